@@ -23,7 +23,21 @@ impl Verifiers for OneUser {
     }
 
     fn bearer(&self) -> Option<&bearer::Keys> {
-        None
+        static KEYS: LazyLock<(bearer::Keys, tempfile::NamedTempFile)> = LazyLock::new(|| {
+            let file = tempfile::NamedTempFile::new().expect("a file");
+            let set =
+                format!(r#"{{"keys":[{{"kty":"RSA","kid":"k","e":"AQAB","n":"{}w"}}]}}"#, "z".repeat(341));
+            std::fs::write(&file, set).expect("the key set can be written");
+            let settings = bearer::Settings {
+                jwks: file.path().display().to_string(),
+                audience: vec!["kafka".into()],
+                issuer: "ours".into(),
+                subject_claim: "sub".into(),
+                clock_skew_s: 30,
+            };
+            (bearer::Keys::start(settings, None).expect("a good key set"), file)
+        });
+        Some(&KEYS.0)
     }
 }
 
@@ -63,7 +77,7 @@ pub fn inputs(target: &str) -> Option<Vec<Vec<u8>>> {
     Some(match target {
         "login" => (0u8..).zip(Mechanism::ALL).map(|(number, mechanism)| {
             let first = match mechanism {
-                Mechanism::OauthBearer => ClientExchange::bearer("a.b.c").first(),
+                Mechanism::OauthBearer => ClientExchange::bearer("eyJhbGciOiJSUzI1NiIsImtpZCI6ImsifQ.eyJzdWIiOiJhIn0.AAAA").first(),
                 _ => ClientExchange::new(mechanism, USER, "secret").first(),
             };
             let last: &[u8] = b"c=biws,r=abcdefghijklmnopqrstuvwxyz,p=AAAAAAAAAAAAAAAAAAAAAAAAAAA=";

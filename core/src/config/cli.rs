@@ -196,9 +196,15 @@ pub struct StartArgs {
     /// Lists of revoked certificates, PEM.
     #[arg(long, value_name = "FILE")]
     pub tls_revoked: Option<String>,
+    /// More certificates, each with its key, for clients that ask for their hosts; separated by commas.
+    #[arg(long, value_name = "FILES")]
+    pub tls_by_name: Option<String>,
     /// Links between nodes: plain, accept, dial or require.
     #[arg(long, value_name = "MODE")]
     pub tls_links: Option<String>,
+    /// Hosts from which new nodes may join over secured links; `*` stands for any beginning.
+    #[arg(long, value_name = "HOSTS")]
+    pub tls_joining: Option<String>,
     /// Whether the admin endpoint speaks HTTPS.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub tls_admin: Option<String>,
@@ -229,6 +235,12 @@ pub struct StartArgs {
     /// Users that a new cluster begins with.
     #[arg(long, value_name = "FILE")]
     pub first_users: Option<String>,
+    /// The secret that delegation tokens are made with, the same on every node.
+    #[arg(long, value_name = "FILE")]
+    pub token_secret: Option<String>,
+    /// Take new passwords from other machines over listeners without TLS.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub set_users_without_tls: Option<String>,
     /// One more Kafka listener. May be repeated.
     #[arg(long, value_name = "NAME=BIND[,ADVERTISE][,KEY=VALUE...]")]
     pub listener: Vec<String>,
@@ -289,7 +301,9 @@ settings! {
     "tls.key" "--tls-key" "CHRONIK_TLS_KEY" tls_key;
     "tls.trusted" "--tls-trusted" "CHRONIK_TLS_TRUSTED" tls_trusted;
     "tls.revoked" "--tls-revoked" "CHRONIK_TLS_REVOKED" tls_revoked;
+    "tls.by_name" "--tls-by-name" "CHRONIK_TLS_BY_NAME" tls_by_name;
     "tls.links" "--tls-links" "CHRONIK_TLS_LINKS" tls_links;
+    "tls.joining" "--tls-joining" "CHRONIK_TLS_JOINING" tls_joining;
     "tls.admin" "--tls-admin" "CHRONIK_TLS_ADMIN" tls_admin;
     "authorization.super_users" "--super-users" "CHRONIK_SUPER_USERS" super_users;
     "authorization.allow_everyone_if_no_acl_found" "--allow-everyone-if-no-acl-found" "CHRONIK_ALLOW_EVERYONE_IF_NO_ACL_FOUND" allow_everyone_if_no_acl_found;
@@ -300,6 +314,8 @@ settings! {
     "oauth.subject_claim" "--oauth-subject-claim" "CHRONIK_OAUTH_SUBJECT_CLAIM" oauth_subject_claim;
     "oauth.clock_skew_s" "--oauth-clock-skew-s" "CHRONIK_OAUTH_CLOCK_SKEW_S" oauth_clock_skew_s;
     "users.first" "--first-users" "CHRONIK_FIRST_USERS" first_users;
+    "users.token_secret" "--token-secret" "CHRONIK_TOKEN_SECRET" token_secret;
+    "users.set_without_tls" "--set-users-without-tls" "CHRONIK_SET_USERS_WITHOUT_TLS" set_users_without_tls;
 }
 
 /// Variable that names the node file.

@@ -20,7 +20,7 @@ use super::rights::{self, Judged};
 use super::service::{Connection, HandlerContext};
 use super::{
     acls, changes, client_quotas, fetch, groups, log_dirs, login, metadata_changes, offsets, produce,
-    producer_id, producers, software, transaction_admin, transactions, users,
+    producer_id, producers, software, tokens, transaction_admin, transactions, users,
 };
 use crate::metadata::command::{TRANSACTION_VERSION, TRANSACTION_VERSION_MAX};
 use crate::metadata::snapshot::{FinalizedFeatures, Snapshot};
@@ -256,7 +256,16 @@ async fn answer(
             return acls::answer(&context, request).await;
         }
         request @ (Request::DescribeUserScramCredentials(_) | Request::AlterUserScramCredentials(_)) => {
-            return users::answer(&context, listener, request).await;
+            return users::answer(&context, listener, caller.from, request).await;
+        }
+        request @ (Request::CreateDelegationToken(_)
+        | Request::RenewDelegationToken(_)
+        | Request::ExpireDelegationToken(_)
+        | Request::DescribeDelegationToken(_)) => {
+            let groups::Caller { identity, from, .. } = caller;
+            return tokens::Asker { context: &context, access, identity, from, version }
+                .answer(request)
+                .await;
         }
         request @ (Request::DescribeClientQuotas(_) | Request::AlterClientQuotas(_)) => {
             return client_quotas::answer(&context, request).await;

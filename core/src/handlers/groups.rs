@@ -4,7 +4,9 @@
 //! Runs on the connection's shard. A group belongs to the partition of `__consumer_offsets` that the hash of
 //! its name picks; the coordinator lives with that partition, on the shard that owns it.
 
+use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use chronik_net::codec::messages::describe_groups_response::DescribedGroup;
 use chronik_net::codec::messages::{
@@ -19,6 +21,7 @@ use super::service::{Connection, HandlerContext};
 use crate::coordinator::{GroupRequest, GroupResponse, RequestKind};
 use crate::metadata::names::CONSUMER_OFFSETS;
 use crate::security::access::Access;
+use crate::security::identity::Identity;
 use crate::shard::message::{Reply, Request as Question};
 
 /// First OffsetFetch version that asks for several groups.
@@ -72,7 +75,10 @@ pub struct Caller {
     /// The request's version.
     pub version: i16,
     client_id: String,
-    client_host: String,
+    /// Who it is.
+    pub identity: Arc<Identity>,
+    /// Where it is.
+    pub from: IpAddr,
 }
 
 impl Caller {
@@ -82,7 +88,8 @@ impl Caller {
         Self {
             version: header.api_version,
             client_id: header.client_id.as_deref().unwrap_or_default().to_owned(),
-            client_host: format!("/{}", connection.peer.ip()),
+            identity: connection.client.identity().cloned().unwrap_or_else(Identity::anonymous),
+            from: connection.peer.ip(),
         }
     }
 
@@ -90,7 +97,7 @@ impl Caller {
         GroupRequest {
             version: self.version,
             client_id: self.client_id.clone().into(),
-            client_host: self.client_host.clone().into(),
+            client_host: format!("/{}", self.from).into(),
             kind,
         }
     }
@@ -123,8 +130,8 @@ async fn one(context: &Rc<HandlerContext>, caller: &Caller, group: &GroupId, kin
 
 /// The answer to a request that fails as a whole.
 pub(super) fn refused(version: i16, kind: RequestKind, error: ResponseError) -> Response {
-    let nobody = Caller { version, client_id: String::new(), client_host: String::new() };
-    response(nobody.request(kind).refused(error))
+    let request = GroupRequest { version, client_id: "".into(), client_host: "".into(), kind };
+    response(request.refused(error))
 }
 
 fn response(answer: GroupResponse) -> Response {

@@ -147,13 +147,17 @@ impl Reply {
         self.send(ErrorCode::None, None, token, lifetime_ms)
     }
 
-    /// Tells the client no more than the mechanism, and not at once: guessing is to take time, and the time is
-    /// not to tell what was wrong.
-    async fn refuse(self, why: Refusal) -> Outcome {
+    /// Notes a failure, and waits: guessing is to take time, and the time is not to tell what was wrong.
+    async fn fail(&self, why: &dyn std::fmt::Display) {
         self.context.security.audit.counts.login(self.mechanism, false);
-        self.context.security.audit.failed_login(self.peer, &self.listener, &why);
+        self.context.security.audit.failed_login(self.peer, &self.listener, why);
         let left_ms = (self.came_ms + FAILURE_DELAY_MS).saturating_sub(clock::monotonic_ms());
         sleep(Duration::from_millis(left_ms)).await;
+    }
+
+    /// Tells the client no more than the mechanism.
+    async fn refuse(self, why: Refusal) -> Outcome {
+        self.fail(&why).await;
         let name = self.mechanism.map_or("", Mechanism::name);
         let text = format!(
             "Authentication failed during authentication due to invalid credentials with SASL mechanism {name}"
@@ -163,14 +167,15 @@ impl Reply {
 
     async fn check(self, check: PasswordCheck, pending: Pending) -> Outcome {
         let checked = match &self.context.password_thread {
-            Some(thread) => thread.check(check).await,
+            Some(thread) => thread.check(self.peer, check).await,
             None => None,
         };
         let known = match checked {
             // The client comes again, later.
             None => {
-                self.context.security.audit.counts.login(self.mechanism, false);
-                return Outcome::Refuse("too many logins at once");
+                let why = "too many logins at once";
+                self.fail(&why).await;
+                return Outcome::Refuse(why);
             }
             Some(Err(why)) => Err(why),
             Some(Ok(login)) => pending.settle(&login, &self.context.router.snapshot().security, wall_ms()),

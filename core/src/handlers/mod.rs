@@ -33,6 +33,7 @@ mod rights;
 pub mod service;
 pub mod settle;
 pub mod software;
+mod tokens;
 pub mod topic_partitions;
 pub mod topic_rights;
 pub mod transaction_admin;

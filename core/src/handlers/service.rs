@@ -50,7 +50,7 @@ pub struct HandlerContext {
     pub sessions: RefCell<SessionCache>,
     /// Who may come in, and what each may do.
     pub security: Arc<NodeSecurity>,
-    /// Checks passwords, where some listener takes them as they are.
+    /// Hashes passwords, where some listener takes them as they are or tokens are made.
     pub password_thread: Option<Rc<PasswordThread>>,
     /// The data directory, for DescribeLogDirs.
     pub data_dir: PathBuf,
@@ -178,13 +178,18 @@ impl Service for BrokerService {
     ) -> Result<(), CloseReason> {
         connection.visit.secured();
         let gate = self.0.security.gate(&connection.listener);
+        if gate.is_some_and(|gate| gate.protocol.has_sasl()) {
+            return Ok(());
+        }
         let ends_at_ms = certificates
             .as_deref()
             .and_then(|chain| expires_at_s(chain.first()?))
             .map(|end_s| end_s.unsigned_abs() * 1_000);
         let principal = gate.and_then(|gate| principal(certificates.as_deref(), &gate.mapping));
         let Some(principal) = principal else {
-            return Err(CloseReason::Service("no rule gives the name in the client's certificate a user"));
+            let why = "no rule gives the name in the client's certificate a user";
+            self.0.security.audit.failed_login(connection.peer.ip(), &connection.listener, &why);
+            return Err(CloseReason::Service(why));
         };
         connection.client.certified(Identity::of_certificate(principal, ends_at_ms));
         Ok(())
@@ -224,6 +229,13 @@ impl Service for BrokerService {
         self.0.metrics.connections.sub(1);
         if let CloseReason::Security(_) = reason {
             connection.visit.failed();
+        }
+        let is_refused = matches!(
+            reason,
+            CloseReason::Security(_) | CloseReason::Frame(_) | CloseReason::Stranger | CloseReason::Crowded
+        );
+        if is_refused && connection.client.is_stranger() {
+            self.0.security.audit.failed_login(connection.peer.ip(), &connection.listener, reason);
         }
         tracing::debug!(
             connection = connection.id,

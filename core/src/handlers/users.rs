@@ -7,6 +7,7 @@
 //! what is stored of it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::rc::Rc;
 
 use chronik_net::codec::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
@@ -32,19 +33,33 @@ use crate::metadata::controller::users::result_of;
 use crate::metadata::security::{PasswordChange, SecurityState, UserKey, UserResult};
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
+const WITHOUT_TLS: &str = "Whoever has read this request on its way could use its passwords: choose others, and send \
+    them over a listener with TLS or from the node's own machine, or set users.set_without_tls";
+
 /// Answers the two, which came by this listener; none for any other request.
-pub async fn answer(context: &Rc<HandlerContext>, listener: &str, request: Request) -> Option<Response> {
+pub async fn answer(
+    context: &Rc<HandlerContext>,
+    listener: &str,
+    from: IpAddr,
+    request: Request,
+) -> Option<Response> {
     Some(match request {
         Request::DescribeUserScramCredentials(request) => {
             Response::DescribeUserScramCredentials(describe(&context.router.snapshot().security, &request))
         }
         Request::AlterUserScramCredentials(request) => {
             let has_tls = context.security.gate(listener).is_some_and(|gate| gate.protocol.has_tls());
-            if !has_tls && !request.upsertions.is_empty() {
-                tracing::warn!(
-                    listener,
-                    "new passwords came over a listener without TLS: whoever read them on the way may use them"
-                );
+            let is_safe =
+                has_tls || from.to_canonical().is_loopback() || context.security.sets_users_without_tls;
+            if !is_safe && !request.upsertions.is_empty() {
+                let names = request.upsertions.iter().map(|row| &*row.name);
+                let names: BTreeSet<&str> =
+                    names.chain(request.deletions.iter().map(|row| &*row.name)).collect();
+                let row =
+                    |name| result_of(name, Err(RowError::new(ResponseError::PolicyViolation, WITHOUT_TLS)));
+                return Some(Response::AlterUserScramCredentials(response(
+                    names.into_iter().map(row).collect(),
+                )));
             }
             Response::AlterUserScramCredentials(alter(context, &request).await)
         }
@@ -147,6 +162,7 @@ fn credential(mechanism: Mechanism, row: &ScramCredentialUpsertion) -> Result<Cr
     // Less than none is too few.
     let iterations = u32::try_from(row.iterations).unwrap_or(0);
     Credential::of_salted_password(mechanism, row.salt.to_vec(), iterations, &row.salted_password)
+        .map(Credential::with_decoy_secret)
         .map_err(|error| RowError::new(ResponseError::UnacceptableCredential, error.to_string()))
 }
 
@@ -238,7 +254,11 @@ mod tests {
         let (changes, _) = sort_out(&request);
         let forwarded = serde_json::to_string(&changes).unwrap();
         let stored = Credential::of_salted_password(Mechanism::ScramSha256, b"salt".to_vec(), 4096, &[7; 32]);
-        assert_eq!(changes[0].credential, stored.ok());
+        let stored = serde_json::to_string(&stored.unwrap()).unwrap();
+        assert!(forwarded.contains(stored.trim_end_matches('}')));
+        let secret =
+            |changes: &[PasswordChange]| changes[0].credential.as_ref().unwrap().as_decoy().secret.to_vec();
+        assert_ne!(secret(&changes), secret(&sort_out(&request).0), "decoys follow from no password");
         assert!(forwarded.contains("stored_key") && !forwarded.contains("BwcHBwcH"), "{forwarded}");
     }
 

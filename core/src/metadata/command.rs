@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use chronik_security::acl::Binding;
 use chronik_security::quota::Entity;
 use chronik_security::sasl::Credential;
+use chronik_security::sasl::delegation::Token;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, Term};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -269,6 +270,15 @@ pub enum Command {
         /// By Kafka's names; none removes.
         changes: Vec<(String, Option<f64>)>,
     },
+    /// Removes delegation tokens, and stores one. Since version 3.
+    ChangeTokens {
+        /// The ids of those that go.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        removed: Vec<String>,
+        /// A new one, or one with another end.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stored: Option<Box<Token>>,
+    },
     /// The commands of this batch answer this request.
     CompleteRequest {
         /// The request.
@@ -316,7 +326,10 @@ impl Command {
     fn version(&self) -> u32 {
         match self {
             Self::MarkDraining { .. } => 2,
-            Self::ChangeAcls { .. } | Self::SetCredential { .. } | Self::ChangeQuotas { .. } => 3,
+            Self::ChangeAcls { .. }
+            | Self::SetCredential { .. }
+            | Self::ChangeQuotas { .. }
+            | Self::ChangeTokens { .. } => 3,
             _ => 1,
         }
     }

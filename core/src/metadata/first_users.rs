@@ -79,6 +79,7 @@ fn user(line: &str) -> Result<PasswordChange, String> {
         return Err(out_of_bounds());
     }
     let credential = Credential::of_salted_password(mechanism, salt, iterations, &salted)
+        .map(Credential::with_decoy_secret)
         .map_err(|error| error.to_string())?;
     let key = UserKey { user: name.to_owned(), mechanism };
     Ok(PasswordChange { key, credential: Some(credential) })

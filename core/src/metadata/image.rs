@@ -12,6 +12,7 @@ use std::sync::Arc;
 use chronik_security::acl::AclSet;
 use chronik_security::quota::{Entity, Filter, QuotaSet};
 use chronik_security::sasl::Credential;
+use chronik_security::sasl::delegation::Token;
 use chronik_wal::types::{NodeId, RaftGroupId, RaftIndex, Term};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -68,6 +69,8 @@ struct ImageSecurity {
     acls: AclSet,
     quotas: Vec<(Entity, BTreeMap<String, f64>)>,
     credentials: Vec<(UserKey, Credential)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tokens: Vec<Token>,
     changes: u64,
 }
 
@@ -181,6 +184,7 @@ fn image_security(state: &SecurityState) -> ImageSecurity {
         acls: state.acls.clone(),
         quotas: state.quotas.describe(&Filter::default()),
         credentials: state.credentials.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        tokens: state.tokens.values().map(|token| Token::clone(token)).collect(),
         changes: state.changes,
     }
 }
@@ -190,6 +194,7 @@ fn read_security(image: ImageSecurity) -> SecurityState {
         acls: image.acls,
         credentials: image.credentials.into_iter().collect(),
         quotas: QuotaSet::default(),
+        tokens: image.tokens.into_iter().map(|token| (token.id.clone(), Arc::new(token))).collect(),
         changes: image.changes,
     };
     for (entity, quotas) in image.quotas {

@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use super::command::Replica;
 use super::controller::AdminResponse;
-use super::security::{PasswordChange, UserResult};
+use super::security::{PasswordChange, TokenChange, UserResult};
 use super::state::Broker;
 
 /// The members that a partition's leader has brought Raft to, all of them voters, and the placement that it
@@ -84,6 +84,8 @@ pub enum ControllerRequest {
     DeleteAcls(DeleteAclsRequest),
     /// AlterUserScramCredentials, without what the client sent of the passwords.
     AlterPasswords(Vec<PasswordChange>),
+    /// The making, renewing or ending of a delegation token.
+    AlterToken(TokenChange),
     /// AlterClientQuotas.
     AlterQuotas(AlterClientQuotasRequest),
     /// Topics that a Metadata request named and that do not exist.
@@ -115,6 +117,19 @@ pub enum ControllerRequest {
 }
 
 impl ControllerRequest {
+    /// Whether it is about users or their rights, of which older nodes know nothing.
+    #[must_use]
+    pub fn is_of_security(&self) -> bool {
+        matches!(
+            self,
+            Self::CreateAcls(_)
+                | Self::DeleteAcls(_)
+                | Self::AlterPasswords(_)
+                | Self::AlterToken(_)
+                | Self::AlterQuotas(_)
+        )
+    }
+
     /// Whose quota it counts towards, and the request itself.
     #[must_use]
     pub fn parts(&self) -> (Option<&Mutator>, &Self) {

@@ -1,4 +1,4 @@
-//! What the cluster knows of its clients: access control lists, the passwords' verifiers, quotas.
+//! What the cluster knows of its clients: access control lists, the passwords' verifiers, tokens, quotas.
 //!
 //! Part of the metadata state, and read by every shard in the snapshot. Cheap to clone.
 //!
@@ -6,10 +6,12 @@
 //! equal: caches go by it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use chronik_security::acl::{AclSet, Binding};
 use chronik_security::quota::{Entity, QuotaSet};
 use chronik_security::sasl::credential::ITERATIONS;
+use chronik_security::sasl::delegation::Token;
 use chronik_security::sasl::{Credential, Decoy, Mechanism};
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +25,8 @@ pub struct SecurityState {
     pub acls: AclSet,
     /// What is stored of the users' passwords.
     pub credentials: BTreeMap<UserKey, Credential>,
+    /// Delegation tokens by their ids.
+    pub tokens: BTreeMap<String, Arc<Token>>,
     /// How much they may ask for in a second.
     pub quotas: QuotaSet,
     /// How often this has changed.
@@ -37,6 +41,28 @@ pub struct PasswordChange {
     pub key: UserKey,
     /// What to store; none forgets.
     pub credential: Option<Credential>,
+}
+
+/// What a client wants done about a delegation token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "change", rename_all = "snake_case")]
+pub enum TokenChange {
+    /// It is to be stored.
+    Issue {
+        /// The new one.
+        token: Box<Token>,
+    },
+    /// It is to end sooner or later than it would.
+    End {
+        /// Which one.
+        fingerprint: String,
+        /// Who asks.
+        user: String,
+        /// When, in Unix milliseconds.
+        now_ms: u64,
+        /// How long it is to be good from then on; none removes it.
+        after_ms: Option<u64>,
+    },
 }
 
 /// What became of a user's changes: all of them are made, or none.
@@ -91,6 +117,21 @@ impl SecurityState {
         for binding in added {
             self.acls.insert(binding.clone());
         }
+        self.changes += 1;
+    }
+
+    /// The delegation token with this fingerprint.
+    #[must_use]
+    pub fn token_by(&self, fingerprint: &str) -> Option<&Token> {
+        self.tokens.values().map(Arc::as_ref).find(|token| token.fingerprint == fingerprint)
+    }
+
+    /// Removes delegation tokens, then stores one.
+    pub fn change_tokens(&mut self, removed: &[String], stored: Option<&Token>) {
+        for id in removed {
+            self.tokens.remove(id);
+        }
+        self.tokens.extend(stored.map(|token| (token.id.clone(), Arc::new(token.clone()))));
         self.changes += 1;
     }
 

@@ -12,6 +12,7 @@ pub mod data;
 pub(crate) mod descriptors;
 pub mod dump;
 mod opening;
+mod privacy;
 pub mod repair;
 pub(crate) mod shard_task;
 mod sparing_disk;

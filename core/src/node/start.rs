@@ -149,6 +149,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     security.recency = recency.clone();
     security.audit.counts.name_listeners(config.listeners.keys());
     let security = Arc::new(security);
+    let open_directories = super::privacy::make_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
     // Two nodes may have been given the same one.
@@ -161,7 +162,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let protection = Protection::new(security.clone(), keepers.admin(), keepers.links_identity());
     let admin = open_admin(config, protection)?;
     introduce(config, &listeners, raft.as_ref(), admin.address());
-    config.security.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    config.security.warnings.iter().chain(&open_directories).for_each(|warning| tracing::warn!("{warning}"));
     let signposts = Signposts::put_up(listeners.iter().map(ReservedPort::address), admin.address());
     let identity = open_identity(config, &OsDisk)?;
     let wal_root = identity.wal_root(&config.data_dir);
@@ -184,7 +185,8 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let snapshot = shards[0].snapshot.clone();
     let metrics = shards.iter().map(|start| start.seed.metrics.clone()).collect();
     let network = raft.map(|listener| {
-        let security = link_security(config.security.links.mode, &keepers);
+        let security =
+            link_security(config.security.links.mode, &keepers).with_joining(&config.security.links.joining);
         (listener, peer_network(config, &identity, &snapshot, advertised.as_ref(), security))
     });
     Ok(Opened {

@@ -1,8 +1,10 @@
-//! How fast connections may come: `max.connection.creation.rate`, and the quotas of addresses.
+//! How fast connections may come: `max.connection.creation.rate` of the node and of listeners, and the quotas
+//! of addresses.
 //!
 //! Asked by the acceptor's thread for each connection, by the newest snapshot: a change holds at once. Links
 //! between nodes come by an acceptor of their own, which has no limit.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -19,13 +21,19 @@ pub struct ArrivalRates {
     security: Arc<NodeSecurity>,
     /// Of all listeners together.
     all: Rate,
+    /// Of the listeners that have a limit of their own, with that.
+    listeners: BTreeMap<String, (Rate, f64)>,
 }
 
 impl ArrivalRates {
     /// Nobody has come yet.
     #[must_use]
     pub fn new(snapshot: Arc<ArcSwap<Snapshot>>, security: Arc<NodeSecurity>) -> Self {
-        Self { snapshot, security, all: Rate::new(QuotaKey::ConnectionCreationRate) }
+        let rate = || Rate::new(QuotaKey::ConnectionCreationRate);
+        let limited = security.limits.iter().filter_map(|(name, limits)| Some((name, limits.rate?)));
+        let listeners =
+            limited.map(|(name, limit)| (name.clone(), (rate(), f64::from(limit.max(1))))).collect();
+        Self { snapshot, security, all: rate(), listeners }
     }
 }
 
@@ -37,11 +45,17 @@ fn limit(snapshot: &Snapshot) -> Option<f64> {
 }
 
 impl Arrivals for ArrivalRates {
-    fn rest_ms(&mut self, _: &str, now_ms: u64) -> u64 {
-        limit(&self.snapshot.load()).map_or(0, |limit| self.all.throttle_ms(limit, now_ms))
+    fn rest_ms(&mut self, listener: &str, now_ms: u64) -> u64 {
+        let own_ms = self.listeners.get(listener).map_or(0, |(rate, limit)| rate.throttle_ms(*limit, now_ms));
+        limit(&self.snapshot.load()).map_or(0, |limit| self.all.throttle_ms(limit, now_ms)).max(own_ms)
     }
 
-    fn hold_ms(&mut self, from: IpAddr, now_ms: u64) -> u64 {
+    fn connections_max(&self, listener: &str) -> usize {
+        let limit = self.security.limits.get(listener).and_then(|limits| limits.connections);
+        limit.map_or(usize::MAX, |limit| limit as usize)
+    }
+
+    fn hold_ms(&mut self, listener: &str, from: IpAddr, now_ms: u64) -> u64 {
         let snapshot = self.snapshot.load();
         if let Some((address, limit)) = snapshot.security.quotas.connection_rate(from) {
             let rate = self.security.counters.rate(QuotaKey::ConnectionCreationRate, address, now_ms);
@@ -53,6 +67,9 @@ impl Arrivals for ArrivalRates {
             }
         }
         // Who is sent away takes nobody's place.
+        if let Some((rate, _)) = self.listeners.get(listener) {
+            rate.record(1, now_ms);
+        }
         if limit(&snapshot).is_some() {
             self.all.record(1, now_ms);
         }
@@ -85,7 +102,7 @@ mod tests {
     /// How many of those who come each millisecond are let in, within ten seconds.
     fn let_in(rates: &mut ArrivalRates, from: &str) -> usize {
         let from = from.parse().unwrap();
-        let comes = |now_ms: &u64| rates.rest_ms("A", *now_ms) == 0 && rates.hold_ms(from, *now_ms) == 0;
+        let comes = |now_ms: &u64| rates.rest_ms("A", *now_ms) == 0 && rates.hold_ms("A", from, *now_ms) == 0;
         (1_000..11_000).filter(comes).count()
     }
 
@@ -103,11 +120,20 @@ mod tests {
     }
 
     #[test]
+    fn a_listener_keeps_to_its_own_rate_and_others_go_on() {
+        let limits = crate::config::server::security::ListenerLimits { rate: Some(5), connections: None };
+        let security = NodeSecurity { limits: [("A".to_owned(), limits)].into(), ..NodeSecurity::default() };
+        let mut rates = ArrivalRates::new(rates("100", &[]).snapshot, Arc::new(security));
+        assert!((45..=60).contains(&let_in(&mut rates, "10.0.0.1")));
+        assert_eq!(rates.rest_ms("B", 11_000), 0);
+    }
+
+    #[test]
     fn who_is_sent_away_takes_nobodys_place() {
         let mut rates = rates("20", &[(Some("10.0.0.1"), 1.0)]);
         let (greedy, other) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
-        let sent_away = (0..1_000).filter(|_| rates.hold_ms(greedy, 1_000) > 0).count();
+        let sent_away = (0..1_000).filter(|_| rates.hold_ms("A", greedy, 1_000) > 0).count();
         assert!(sent_away >= 998, "{sent_away}");
-        assert_eq!((rates.rest_ms("A", 1_000), rates.hold_ms(other, 1_000)), (0, 0));
+        assert_eq!((rates.rest_ms("A", 1_000), rates.hold_ms("A", other, 1_000)), (0, 0));
     }
 }

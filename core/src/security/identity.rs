@@ -16,6 +16,8 @@ pub struct Identity {
     pub mechanism: Option<Mechanism>,
     /// Unix time in milliseconds from which on it is not known any more.
     pub ends_at_ms: Option<u64>,
+    /// The id of the delegation token that it has shown.
+    pub token: Option<String>,
     /// The password that it has shown, as stored.
     shown: Option<Credential>,
 }
@@ -30,19 +32,31 @@ impl Identity {
     /// The owner of a certificate that is good until `ends_at_ms`.
     #[must_use]
     pub fn of_certificate(principal: Principal, ends_at_ms: Option<u64>) -> Arc<Self> {
-        Arc::new(Self { principal, mechanism: None, ends_at_ms, shown: None })
+        Arc::new(Self { principal, mechanism: None, ends_at_ms, token: None, shown: None })
     }
 
     /// A user that has authenticated.
     #[must_use]
     pub fn of_login(login: &Login, mechanism: Mechanism, ends_at_ms: Option<u64>) -> Arc<Self> {
         let (principal, shown) = (Principal::user(&login.user), login.shown.clone());
-        Arc::new(Self { principal, mechanism: Some(mechanism), ends_at_ms, shown })
+        Arc::new(Self {
+            principal,
+            mechanism: Some(mechanism),
+            ends_at_ms,
+            token: login.token.clone(),
+            shown,
+        })
     }
 
-    /// Whether the user still has the password that it has shown.
+    /// Whether the user still has the password that it has shown, or its token lasts as long as its session.
     #[must_use]
     pub fn is_current(&self, state: &SecurityState) -> bool {
+        if let Some(id) = &self.token {
+            return state
+                .tokens
+                .get(id)
+                .is_some_and(|token| Some(token.grant.expires_at_ms) >= self.ends_at_ms);
+        }
         let (Some(shown), Some(mechanism)) = (&self.shown, self.mechanism) else { return true };
         password(state, self.principal.name(), mechanism) == Some(shown)
     }

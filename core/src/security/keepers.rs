@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use chronik_net::peer::security::LinkTls;
 use chronik_security::sasl::bearer;
+use chronik_security::sasl::delegation::Secret;
 use chronik_security::tls::{Keeper, LinkIdentity, MappingRules, Reloaded, ServerIdentity, TlsError};
 
 use super::{Gate, NodeSecurity};
@@ -29,6 +30,9 @@ pub enum SecurityError {
     /// Tokens cannot be checked.
     #[error("[oauth]: {0}")]
     Bearer(#[from] bearer::SettingsError),
+    /// Delegation tokens cannot be made.
+    #[error("users.token_secret: {0}")]
+    TokenSecret(String),
 }
 
 /// Looks after the files of a node's certificates.
@@ -70,7 +74,11 @@ impl Keepers {
         let trusted = config.trusted.clone();
         let bearer =
             config.bearer.clone().map(|settings| bearer::Keys::start(settings, trusted)).transpose()?;
-        let security = NodeSecurity::new(gates, config.authorization.clone(), bearer);
+        let mut security = NodeSecurity::new(gates, config.authorization.clone(), bearer);
+        let secret = config.token_secret.as_deref().map(Secret::read);
+        security.token_secret = secret.transpose().map_err(SecurityError::TokenSecret)?;
+        security.sets_users_without_tls = config.sets_users_without_tls;
+        security.limits.clone_from(&config.limits);
         Ok((Self { listeners, admin, links }, security))
     }
 

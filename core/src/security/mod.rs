@@ -15,11 +15,11 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use chronik_security::acl::Authorizer;
 use chronik_security::client::Protocol;
 use chronik_security::quota::Counters;
-use chronik_security::sasl::{Mechanism, PasswordCache, bearer};
+use chronik_security::sasl::{Mechanism, PasswordCache, bearer, delegation};
 use chronik_security::tls::{MappingRules, ServerIdentity};
 
 use self::identity::Identity;
-use crate::config::server::security::AuthorizationConfig;
+use crate::config::server::security::{AuthorizationConfig, ListenerLimits};
 use crate::metadata::recency::Recency;
 use crate::metadata::security::SecurityState;
 
@@ -70,6 +70,12 @@ pub struct NodeSecurity {
     pub authorization: Option<AuthorizationConfig>,
     /// What bearers' tokens are checked with.
     pub bearer: Option<bearer::Keys>,
+    /// What delegation tokens are made with; none where there are none.
+    pub token_secret: Option<delegation::Secret>,
+    /// Whether new passwords may cross a network in plain text.
+    pub sets_users_without_tls: bool,
+    /// The limits of listeners that have their own.
+    pub limits: BTreeMap<String, ListenerLimits>,
     /// Passwords that were right a moment ago.
     pub passwords: PasswordCache,
     /// What clients have used of their quotas.

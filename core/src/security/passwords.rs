@@ -1,11 +1,13 @@
-//! Checks passwords off the shard: one takes milliseconds of CPU, and a shard has none to spare.
+//! Hashes passwords off the shard: one takes milliseconds of CPU, and a shard has none to spare.
 //!
 //! One [`PasswordThread`] a shard. Invariant: so many checks wait, and no more; a client beyond that is told
 //! that it failed, and tries again.
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,15 +22,20 @@ use super::NodeSecurity;
 /// Checks that wait for the thread: at some 3 ms each, a client gets its answer within the time in which it
 /// must have authenticated.
 const WAITING_MAX: usize = 1_024;
+/// Of one address: who guesses passwords does not keep the others out.
+const WAITING_OF_ADDRESS_MAX: usize = 64;
 
-/// What a check has found, and which one it was.
-type Checked = (u64, Result<Login, Refusal>);
+/// The number of a job, and what has come of it.
+type Checked = (u64, Box<dyn Any + Send>);
+
+/// Where the client of a job is, and where the outcome goes.
+type Waiter = (IpAddr, OneShotSender<Box<dyn Any + Send>>);
 
 /// The thread that checks the passwords of a shard's clients.
 pub struct PasswordThread {
     security: Arc<NodeSecurity>,
     pool: HelperPool<Checked>,
-    waiting: RefCell<BTreeMap<u64, OneShotSender<Result<Login, Refusal>>>>,
+    waiting: RefCell<BTreeMap<u64, Waiter>>,
     last: Cell<u64>,
 }
 
@@ -47,27 +54,41 @@ impl PasswordThread {
     }
 
     /// Checks a password; none when too many wait already.
-    pub async fn check(&self, check: PasswordCheck) -> Option<Result<Login, Refusal>> {
+    pub async fn check(&self, from: IpAddr, check: PasswordCheck) -> Option<Result<Login, Refusal>> {
         if let Some(login) = check.remembered(&self.security.passwords) {
             return Some(Ok(login));
         }
+        let security = self.security.clone();
+        self.run(from, move || check.run(&security.passwords)).await
+    }
+
+    /// Runs a job on the thread; none when too many wait already.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        from: IpAddr,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        if self.waiting.borrow().values().filter(|(address, _)| *address == from).count()
+            >= WAITING_OF_ADDRESS_MAX
+        {
+            return None;
+        }
         let number = self.last.get() + 1;
         self.last.set(number);
-        let security = self.security.clone();
-        let job = Box::new(move || (number, check.run(&security.passwords)));
+        let job = Box::new(move || -> Checked { (number, Box::new(job())) });
         if self.pool.try_submit(job).is_err() {
             return None;
         }
         let (sender, receiver) = oneshot();
-        self.waiting.borrow_mut().insert(number, sender);
-        receiver.await
+        self.waiting.borrow_mut().insert(number, (from, sender));
+        receiver.await?.downcast().ok().map(|outcome| *outcome)
     }
 
     async fn hand_out(self: Rc<Self>, mut inbox: Receiver<Checked>) {
         loop {
             let (number, checked) = inbox.recv().await;
             let sender = self.waiting.borrow_mut().remove(&number);
-            if let Some(sender) = sender {
+            if let Some((_, sender)) = sender {
                 sender.send(checked);
             }
         }

@@ -1,6 +1,6 @@
 //! What logins are checked against, by Kafka's protocol and by HTTP alike.
 
-use chronik_security::sasl::{Credential, Decoy, Mechanism, Verifiers, bearer};
+use chronik_security::sasl::{Credential, Decoy, Mechanism, TokenCredential, Verifiers, bearer};
 
 use super::NodeSecurity;
 use crate::metadata::security::SecurityState;
@@ -16,6 +16,10 @@ pub struct Known<'a> {
 impl Verifiers for Known<'_> {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         self.state.credential(user, mechanism).cloned()
+    }
+
+    fn delegation_token(&self, id: &str, mechanism: Mechanism) -> Option<TokenCredential> {
+        self.security.token_secret.as_ref()?.credential(self.state.tokens.get(id)?, mechanism)
     }
 
     fn bearer(&self) -> Option<&bearer::Keys> {

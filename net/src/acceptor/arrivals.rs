@@ -17,7 +17,13 @@ pub trait Arrivals: Send {
 
     /// A connection has come from this address. It is let in at once, or closed after so many milliseconds: a
     /// client that heard of it sooner would only come again sooner.
-    fn hold_ms(&mut self, from: IpAddr, now_ms: u64) -> u64;
+    fn hold_ms(&mut self, listener: &str, from: IpAddr, now_ms: u64) -> u64;
+
+    /// How many connections this listener may have at a time.
+    fn connections_max(&self, listener: &str) -> usize {
+        let _ = listener;
+        usize::MAX
+    }
 }
 
 /// As fast as they like.
@@ -29,7 +35,7 @@ impl Arrivals for Unlimited {
         0
     }
 
-    fn hold_ms(&mut self, _: IpAddr, _: u64) -> u64 {
+    fn hold_ms(&mut self, _: &str, _: IpAddr, _: u64) -> u64 {
         0
     }
 }

@@ -65,7 +65,10 @@ struct Gate {
 
 impl Gate {
     /// A place for one more connection, or which limit is in the way.
-    fn enter(self: &Arc<Self>, ip: IpAddr) -> Result<Permit, Limit> {
+    fn enter(self: &Arc<Self>, ip: IpAddr, listener: &Arc<usize>) -> Result<Permit, Limit> {
+        if Arc::strong_count(listener) > **listener {
+            return Err(Limit::Listener);
+        }
         let open = self.open.load(Ordering::Relaxed);
         if open >= self.limits.total {
             return Err(Limit::Total);
@@ -80,7 +83,7 @@ impl Gate {
         }
         *count += 1;
         self.open.fetch_add(1, Ordering::Relaxed);
-        Ok(Permit { gate: self.clone(), ip })
+        Ok(Permit { gate: self.clone(), ip, _listener: listener.clone() })
     }
 }
 
@@ -91,6 +94,8 @@ enum Limit {
     Total,
     #[error("its address has as many open as max.connections.per.ip allows: raise it")]
     PerIp,
+    #[error("its listener has as many open as listener.name.NAME.max.connections allows: raise it")]
+    Listener,
     #[error(
         "as many are open as the limit of open files allows: raise `ulimit -n`, or LimitNOFILE= in the unit file, and restart"
     )]
@@ -102,6 +107,7 @@ enum Limit {
 pub struct Permit {
     gate: Arc<Gate>,
     ip: IpAddr,
+    _listener: Arc<usize>,
 }
 
 impl Drop for Permit {
@@ -193,6 +199,7 @@ impl Acceptor {
         let stop = Arc::new(Stop { asked: AtomicBool::new(false), bell });
         let gate = Arc::new(Gate { limits, open: AtomicUsize::new(0), per_ip: Mutex::default() });
         let accept_loop = AcceptLoop {
+            places: listeners.iter().map(|one| Arc::new(arrivals.connections_max(&one.name))).collect(),
             listeners,
             shards,
             arrivals,
@@ -240,6 +247,8 @@ impl Drop for Acceptor {
 }
 
 struct AcceptLoop {
+    /// How many connections each listener may have. Each of its permits holds a reference, and so they are counted.
+    places: Vec<Arc<usize>>,
     listeners: Vec<BoundListener>,
     shards: Vec<Sender<Accepted>>,
     arrivals: Box<dyn Arrivals>,
@@ -331,7 +340,7 @@ impl AcceptLoop {
 
     fn admit(&mut self, index: usize, socket: Socket, peer: SocketAddr) {
         let now_ms = clock::monotonic_ms();
-        let hold_ms = self.arrivals.hold_ms(peer.ip(), now_ms);
+        let hold_ms = self.arrivals.hold_ms(&self.listeners[index].name, peer.ip(), now_ms);
         if hold_ms > 0 {
             self.stats.refused.fetch_add(1, Ordering::Relaxed);
             if self.refusal.is_due() {
@@ -339,7 +348,7 @@ impl AcceptLoop {
             }
             return self.held.hold(OwnedFd::from(socket), now_ms.saturating_add(hold_ms));
         }
-        let permit = match self.gate.enter(peer.ip()) {
+        let permit = match self.gate.enter(peer.ip(), &self.places[index]) {
             Ok(permit) => permit,
             Err(limit) => {
                 self.stats.refused.fetch_add(1, Ordering::Relaxed);

@@ -110,7 +110,7 @@ impl Arrivals for Slowly {
         if listener == "PLAINTEXT" { 3_600_000 } else { 0 }
     }
 
-    fn hold_ms(&mut self, _: IpAddr, _: u64) -> u64 {
+    fn hold_ms(&mut self, _: &str, _: IpAddr, _: u64) -> u64 {
         if std::mem::replace(&mut self.has_come, true) { 0 } else { 50 }
     }
 }

@@ -117,6 +117,10 @@ apis! {
     DescribeLogDirs = 35: advertised 1, served 1 to 5, flexible 2;
     SaslAuthenticate = 36: advertised 0, served 0 to 2, flexible 2;
     CreatePartitions = 37: advertised 0, served 0 to 3, flexible 2;
+    CreateDelegationToken = 38: advertised 1, served 1 to 3, flexible 2;
+    RenewDelegationToken = 39: advertised 1, served 1 to 2, flexible 2;
+    ExpireDelegationToken = 40: advertised 1, served 1 to 2, flexible 2;
+    DescribeDelegationToken = 41: advertised 1, served 1 to 3, flexible 2;
     DeleteGroups = 42: advertised 0, served 0 to 2, flexible 2;
     ElectLeaders = 43: advertised 0, served 0 to 2, flexible 2;
     IncrementalAlterConfigs = 44: advertised 0, served 0 to 1, flexible 1;

@@ -16,7 +16,8 @@ DescribeTopicPartitions ElectLeaders AlterPartitionReassignments ListPartitionRe
 DescribeProducers UnregisterBroker AddRaftVoter RemoveRaftVoter AlterReplicaLogDirs ListConfigResources
 AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit UpdateFeatures DescribeTransactions ListTransactions
 SaslHandshake DescribeAcls CreateAcls DeleteAcls SaslAuthenticate DescribeClientQuotas AlterClientQuotas
-DescribeUserScramCredentials AlterUserScramCredentials""".split()
+DescribeUserScramCredentials AlterUserScramCredentials
+CreateDelegationToken RenewDelegationToken ExpireDelegationToken DescribeDelegationToken""".split()
 FIXED = {"bool": 1, "int8": 1, "int16": 2, "uint16": 2, "int32": 4, "uint32": 4, "int64": 8, "float64": 8, "uuid": 16}
 MAX = 32767
 

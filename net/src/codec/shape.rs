@@ -123,6 +123,10 @@ pub(super) fn request_shape(api: ApiKey) -> Option<&'static [Field]> {
         ApiKey::AlterClientQuotas => shapes::ALTER_CLIENT_QUOTAS,
         ApiKey::DescribeUserScramCredentials => shapes::DESCRIBE_USER_SCRAM_CREDENTIALS,
         ApiKey::AlterUserScramCredentials => shapes::ALTER_USER_SCRAM_CREDENTIALS,
+        ApiKey::CreateDelegationToken => shapes::CREATE_DELEGATION_TOKEN,
+        ApiKey::RenewDelegationToken => shapes::RENEW_DELEGATION_TOKEN,
+        ApiKey::ExpireDelegationToken => shapes::EXPIRE_DELEGATION_TOKEN,
+        ApiKey::DescribeDelegationToken => shapes::DESCRIBE_DELEGATION_TOKEN,
     };
     Some(shape)
 }

@@ -787,3 +787,39 @@ pub(super) static ALTER_USER_SCRAM_CREDENTIALS: &[Field] = &[
         ])),
     ),
 ];
+
+/// CreateDelegationToken, key 38.
+pub(super) static CREATE_DELEGATION_TOKEN: &[Field] = &[
+    Field::new("OwnerPrincipalType", 3, LATEST, String).nullable(3, LATEST),
+    Field::new("OwnerPrincipalName", 3, LATEST, String).nullable(3, LATEST),
+    Field::new(
+        "Renewers",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("PrincipalType", 0, LATEST, String),
+            Field::new("PrincipalName", 0, LATEST, String),
+        ])),
+    ),
+    Field::new("MaxLifetimeMs", 0, LATEST, Fixed(8)),
+];
+
+/// RenewDelegationToken, key 39.
+pub(super) static RENEW_DELEGATION_TOKEN: &[Field] =
+    &[Field::new("Hmac", 0, LATEST, Bytes), Field::new("RenewPeriodMs", 0, LATEST, Fixed(8))];
+
+/// ExpireDelegationToken, key 40.
+pub(super) static EXPIRE_DELEGATION_TOKEN: &[Field] =
+    &[Field::new("Hmac", 0, LATEST, Bytes), Field::new("ExpiryTimePeriodMs", 0, LATEST, Fixed(8))];
+
+/// DescribeDelegationToken, key 41.
+pub(super) static DESCRIBE_DELEGATION_TOKEN: &[Field] = &[Field::new(
+    "Owners",
+    0,
+    LATEST,
+    Array(&Struct(&[
+        Field::new("PrincipalType", 0, LATEST, String),
+        Field::new("PrincipalName", 0, LATEST, String),
+    ])),
+)
+.nullable(0, LATEST)];

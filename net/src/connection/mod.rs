@@ -225,6 +225,9 @@ pub enum CloseReason {
     /// It did not say who it is in time.
     #[error("the client did not authenticate in time")]
     Stranger,
+    /// There is no more room for clients that have not said who they are.
+    #[error("too many clients have still to authenticate")]
+    Crowded,
     /// The client sent a length that is no frame's.
     #[error(transparent)]
     Frame(#[from] crate::frame_reader::FrameError),

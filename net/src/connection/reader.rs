@@ -29,6 +29,13 @@ const READS_PER_TURN: usize = 16;
 /// wait for records (half a second by default), shorter than clients notice.
 const LEAVE_WAIT: Duration = Duration::from_secs(2);
 
+/// Clients that have not said who they are have memory of their own on a shard, so that they cannot make the others
+/// wait. Beyond it they are closed; from half of it on, those that hold more than any usual login.
+const STRANGERS_BYTES_MAX: usize = 64 << 20;
+const LOGIN_BYTES_USUAL: usize = 32 << 10;
+/// What a stranger counts for at least: this bounds their number too.
+const STRANGER_BYTES_MIN: usize = 4 << 10;
+
 /// Reads one connection until its end.
 pub(super) struct Reader<'a, S: Service> {
     shared: &'a Rc<Shared>,
@@ -40,6 +47,8 @@ pub(super) struct Reader<'a, S: Service> {
     unread: Unread,
     /// What the budget knows of it.
     charged_bytes: usize,
+    /// What it has of the memory for strangers.
+    stranger_bytes: usize,
     /// Receives since the connection last waited.
     reads: usize,
 }
@@ -64,6 +73,7 @@ impl<'a, S: Service> Reader<'a, S> {
             counters,
             unread,
             charged_bytes: 0,
+            stranger_bytes: 0,
             reads: 0,
         };
         reader.look_at_client();
@@ -183,6 +193,7 @@ impl<'a, S: Service> Reader<'a, S> {
         }
         if self.shared.is_stranger.get() {
             self.look_at_client();
+            self.settle();
         }
         Ok(())
     }
@@ -271,7 +282,20 @@ impl<'a, S: Service> Reader<'a, S> {
 
     /// Tells the budget what this side holds now.
     fn settle(&mut self) {
-        self.charge(self.unread.held_bytes() + self.socket.held_bytes());
+        let bytes = self.unread.held_bytes() + self.socket.held_bytes();
+        let is_stranger = self.shared.is_stranger.get();
+        self.charge(if is_stranger { 0 } else { bytes });
+        self.charge_stranger(if is_stranger { bytes.max(STRANGER_BYTES_MIN) } else { 0 });
+    }
+
+    fn charge_stranger(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.stranger_bytes, bytes);
+        let all = self.counters.stranger_bytes.get() - before + bytes;
+        self.counters.stranger_bytes.set(all);
+        let most = if bytes > LOGIN_BYTES_USUAL { STRANGERS_BYTES_MAX / 2 } else { STRANGERS_BYTES_MAX };
+        if bytes > before && all > most {
+            self.shared.end(Ending::Now, CloseReason::Crowded);
+        }
     }
 
     fn charge(&mut self, bytes: usize) {
@@ -306,6 +330,7 @@ impl<S: Service> Drop for Reader<'_, S> {
     /// However the connection ends, what it held is given back.
     fn drop(&mut self) {
         self.charge(0);
+        self.charge_stranger(0);
         self.shared.budget.end_overdraft(self.shared.info.id);
     }
 }

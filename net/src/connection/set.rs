@@ -56,6 +56,8 @@ pub(super) struct Counters {
     sent_bytes: Cell<u64>,
     requests: Cell<u64>,
     arrivals: Cell<u64>,
+    /// What the clients hold that have not said who they are.
+    pub(super) stranger_bytes: Cell<usize>,
 }
 
 impl Counters {

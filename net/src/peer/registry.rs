@@ -258,7 +258,11 @@ impl Registry {
         }
         let shown = transport.take_peer().flatten().unwrap_or_default();
         let known = self.lock().members.hosts.get(&theirs.node).cloned();
-        self.security.judge(shown.first(), theirs, known.as_deref(), dialled)
+        self.security.judge(shown.first(), theirs, known.as_deref(), dialled)?;
+        if known.is_some() || dialled.is_some() {
+            return Ok(());
+        }
+        self.security.judge_newcomer(theirs, self.lock().members.hosts.values().map(|host| &**host))
     }
 
     pub(super) fn judge(&self, dialled: Option<i32>, theirs: &Greeting) -> Result<u16, Refusal> {

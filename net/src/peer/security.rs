@@ -6,7 +6,8 @@
 //!
 //! Invariants: a dialling side never falls back to plain text; a certificate of the right authority is not
 //! enough, as clients and other nodes have one too: it must be for the host of the node that its owner says to
-//! be ([`LinkSecurity::judge`]).
+//! be ([`LinkSecurity::judge`]), and a new node must be where nodes are expected
+//! ([`LinkSecurity::judge_newcomer`]).
 
 use std::fmt;
 use std::io;
@@ -57,6 +58,8 @@ pub struct LinkSecurity {
     secured: Option<Secured>,
     /// Peers that are turned away before they have said who they are.
     strangers: Seldom,
+    /// Hosts from which new nodes may come.
+    joining: Vec<String>,
 }
 
 struct Secured {
@@ -76,7 +79,13 @@ impl LinkSecurity {
     #[must_use]
     pub fn new(mode: LinkMode, tls: LinkTls, is_for_host: IsForHost) -> Self {
         let secured = Some(Secured { mode, tls: Mutex::new(tls), is_for_host });
-        Self { secured, strangers: Seldom::default() }
+        Self { secured, ..Self::default() }
+    }
+
+    /// The same, and new nodes may come from these hosts. A `*` at the front stands for any beginning.
+    #[must_use]
+    pub fn with_joining(self, hosts: &[String]) -> Self {
+        Self { joining: hosts.iter().map(|host| host.to_ascii_lowercase()).collect(), ..self }
     }
 
     /// What is spoken.
@@ -145,6 +154,26 @@ impl LinkSecurity {
             "whoever says to be node {node} has shown a certificate that is not for {host}, where that node is: \
              have one issued for this host"
         ))
+    }
+
+    /// Whether a node that nobody knows, and that has proven its host, may come from there. An authority may give
+    /// applications certificates for their hosts as well, and a node may do everything.
+    pub(super) fn judge_newcomer<'a>(
+        &self,
+        theirs: &Greeting,
+        mut hosts_of_nodes: impl Iterator<Item = &'a str>,
+    ) -> Result<(), Refusal> {
+        let host = theirs.address.as_deref().map_or("", host_of).to_ascii_lowercase();
+        let fits =
+            |pattern: &String| pattern.strip_prefix('*').map_or(*pattern == host, |end| host.ends_with(end));
+        if self.joining.iter().any(fits) || hosts_of_nodes.any(|known| known.eq_ignore_ascii_case(&host)) {
+            return Ok(());
+        }
+        let text = format!(
+            "node {} is new, and none is expected at {host}: add that host to tls.joining of the other nodes",
+            theirs.node
+        );
+        Err(Refusal::new(RefusalCode::Untrusted, text))
     }
 
     /// The listening side: looks at the first byte, which tells whether the other side speaks TLS.

@@ -25,6 +25,9 @@ public final class Clients {
         scenarios.put("ways", Ways::run);
         scenarios.put("refusals", Refusals::run);
         scenarios.put("security-tools", SecurityTools::run);
+        scenarios.put("rights", Rights::run);
+        scenarios.put("provider", Tokens::provider);
+        scenarios.put("tokens", Tokens::run);
         scenarios.put("count", ExactlyOnce::count);
         scenarios.put("counted", ExactlyOnce::counted);
         try {

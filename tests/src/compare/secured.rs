@@ -43,7 +43,7 @@ const READERS: &[Reader] = &[Reader {
     measures: ["out", "broker CPU a GB out"],
     arguments: "-c 2 --client native",
     rate: 1.1,
-    cpu: 0.6,
+    cpu: 0.4,
 }];
 
 /// Over TLS.
@@ -55,15 +55,15 @@ pub const TLS: &[Load] = &[
         6,
         (0.0, 0.0, 0.0),
     )
-    .read_back(Aims { rate: Some(1.1), cpu: 0.6, p99: None }, READERS),
-    load("new TLS connections, each with a request", "tls-full", "-m handshakes -c 32", 1, (1.5, 0.6, 1.0))
+    .read_back(Aims { rate: Some(1.1), cpu: 0.4, p99: None }, READERS),
+    load("new TLS connections, each with a request", "tls-full", "-m handshakes -c 32", 1, (3.0, 0.6, 1.0))
         .of_connections(),
     load(
         "the same with resumed sessions",
         "tls-resumed",
         "-m handshakes --resume-sessions -c 32",
         1,
-        (1.5, 0.6, 1.0),
+        (3.0, 0.6, 1.0),
     )
     .of_connections(),
 ];

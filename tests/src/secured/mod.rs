@@ -38,6 +38,8 @@ pub struct Options {
     pub kafka: Vec<(&'static str, &'static str)>,
     /// What it logs.
     pub log: &'static str,
+    /// A directory with `keys.json` of the issuer `ours`, and the `secret` of delegation tokens.
+    pub tokens: Option<PathBuf>,
 }
 
 impl Options {
@@ -45,7 +47,7 @@ impl Options {
     #[must_use]
     pub fn nodes(nodes: i32) -> Self {
         // Kafka waits three seconds for more members of a new group; tests know when theirs are there.
-        Self { nodes, kafka: vec![("group.initial.rebalance.delay.ms", "200")], log: "info" }
+        Self { nodes, kafka: vec![("group.initial.rebalance.delay.ms", "200")], log: "info", tokens: None }
     }
 
     /// With the broker config `name` set on all nodes.

@@ -61,6 +61,12 @@ pub(super) fn adapt(file: &Path, ports: Ports, options: &Options) {
             "\n[listeners.{name}]\nbind = \"127.0.0.1:{port}\"\nadvertise = \"localhost:{port}\"\n{rest}\n"
         );
     }
+    if let Some(directory) = &options.tokens {
+        let (keys, secret) = (directory.join("keys.json"), directory.join("secret"));
+        adapted = adapted.replace("\"PLAIN\"", "\"OAUTHBEARER\"");
+        adapted = adapted.replace("[users]\n", &format!("[users]\ntoken_secret = {secret:?}\n"));
+        adapted += &format!("\n[oauth]\njwks = {keys:?}\nissuer = \"ours\"\naudience = \"kafka\"\n");
+    }
     adapted += "\n[kafka]\n";
     for (name, value) in &options.kafka {
         adapted += &format!("\"{name}\" = \"{value}\"\n");

@@ -2,12 +2,13 @@
 //! TLS with a certificate. Each moves records in transactions, as a user with just the rights for that. Then what
 //! they logged in with is looked for in all that the node tells and writes.
 
+use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use chronik_tests::broker::server_binary;
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::certificates::{Files, Time, issue};
-use chronik_tests::secured::{Listener, Options, Secured, WAYS, password_in};
+use chronik_tests::secured::{Listener, Options, Secured, WAYS, Way, password_in};
 use chronik_tests::{lock, toolchain::Toolchain};
 
 use super::transactions::{MOVERS, Mover};
@@ -20,8 +21,19 @@ const PREFIXES: [&str; 7] = ["java-", "confluent", "aio", "kp", "go", "sarama", 
 #[test]
 fn every_client_gets_in_by_every_way_and_leaves_no_secret() {
     let _machine = lock::beside_others();
+    let (mut cluster, certificate) = through_all("secured-clients", &Options::nodes(1).log("trace"), &WAYS);
+    no_secrets(&mut cluster, &certificate);
+}
+
+#[test]
+fn every_client_gets_into_three_nodes_by_every_listener() {
+    let _machine = lock::alone();
+    through_all("secured-clients-three", &Options::nodes(3), &WAYS[2..]);
+}
+
+fn through_all(name: &str, options: &Options, ways: &[Way]) -> (Secured, Files) {
     let movers: Vec<&Mover> = MOVERS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
-    let mut cluster = Secured::start("secured-clients", &Options::nodes(1).log("trace"));
+    let cluster = Secured::start(name, options);
     let certificate = issue(&cluster.files(), cluster.directory(), USER.0, Time::Good);
     cluster.add_user(USER.0, USER.1);
     allow(&cluster);
@@ -29,12 +41,12 @@ fn every_client_gets_in_by_every_way_and_leaves_no_secret() {
         for (toolchain, scenario, program) in movers {
             let (cluster, certificate) = (&cluster, &certificate);
             scope.spawn(move || match toolchain {
-                Toolchain::Java => through_java(cluster, certificate),
-                _ => through_every_way(cluster, certificate, scenario, program),
+                Toolchain::Java => through_java(cluster, ways, certificate),
+                _ => through_every_way(cluster, ways, certificate, scenario, program),
             });
         }
     });
-    no_secrets(&mut cluster, &certificate);
+    (cluster, certificate)
 }
 
 /// Just what the programs need, of the user and of the certificate.
@@ -52,8 +64,14 @@ fn allow(cluster: &Secured) {
     cluster.done(&format!("{whom} --operation Delete --topic java- --prefixed"));
 }
 
-fn through_every_way(cluster: &Secured, certificate: &Files, scenario: &str, program: &fn() -> Command) {
-    for way in WAYS {
+fn through_every_way(
+    cluster: &Secured,
+    ways: &[Way],
+    certificate: &Files,
+    scenario: &str,
+    program: &fn() -> Command,
+) {
+    for way in ways {
         let mut command = program();
         command.arg(scenario).arg(cluster.address(1, way.listener));
         let name = format!("{scenario} by {} {}", way.protocol, way.mechanism);
@@ -62,14 +80,14 @@ fn through_every_way(cluster: &Secured, certificate: &Files, scenario: &str, pro
 }
 
 /// One program for all ways: a start of a JVM costs more than they do.
-fn through_java(cluster: &Secured, certificate: &Files) {
+fn through_java(cluster: &Secured, ways: &[Way], certificate: &Files) {
     let mut command = java();
     command.arg("ways");
-    for way in WAYS {
+    for way in ways {
         let mechanism = if way.mechanism.is_empty() { "-" } else { way.mechanism };
         command.args([&cluster.address(1, way.listener), way.protocol, mechanism]);
     }
-    for way in WAYS {
+    for way in ways {
         way.tell(&mut command, cluster, USER, Some(certificate));
     }
     run("ways", &mut command);
@@ -107,7 +125,13 @@ fn no_secrets(cluster: &mut Secured, certificate: &Files) {
     cluster.stop(1);
     let mut dump = Command::new(server_binary());
     dump.args(["log", "dump", "--records"]).arg(files.join("node-1/data"));
-    told.push(("log dump".to_owned(), run("log dump", &mut dump)));
+    let dump = run("log dump", &mut dump);
+    for key in ["stored_key", "server_key", "decoy_key"] {
+        let hidden = dump.matches(&format!(r#"{key}\":\"[hidden]\""#)).count();
+        assert!(hidden > 0 && hidden == dump.matches(key).count(), "{key}");
+    }
+    told.push(("log dump".to_owned(), dump));
+    assert_eq!(files.join("node-1/data").metadata().unwrap().mode() & 0o777, 0o700);
     for (place, text) in told {
         assert!(!text.is_empty(), "{place} says something");
         for secret in &secrets {

@@ -5,8 +5,14 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use chronik_net::codec::ApiKey;
+use chronik_net::codec::messages::{SaslHandshakeRequest, SaslHandshakeResponse};
+use chronik_tests::broker::{self, Broker};
 use chronik_tests::lock;
+use chronik_tests::process::eventually;
+use chronik_tests::process::free_port;
 use chronik_tests::secured::{Listener, Options, Secured};
+use chronik_tests::wire::Connection;
 
 /// Connections that do not go on.
 const SILENT: usize = 1_000;
@@ -53,6 +59,10 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
         assert!(is_closed(&mut mistaken), "{bytes:?}");
     }
 
+    eventually("the log names both causes", CLOSED_WITHIN, || {
+        cluster.log(1).matches("login failed").count() >= 2
+    });
+
     let begun = Instant::now();
     cluster.done("topic create while-others-are-silent");
     assert!(cluster.done("topic list").contains("while-others-are-silent"));
@@ -60,4 +70,89 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
 
     assert!(silent.iter_mut().all(is_closed), "a connection that says nothing stays open");
     cluster.done("topic list");
+}
+
+/// A node of one shard with a second listener that takes PLAIN; its address. There is the user `alice`.
+fn with_passwords(name: &str, options: broker::Options) -> (Broker, String) {
+    let address = format!("127.0.0.1:{}", free_port());
+    let login = "security_protocol=SASL_PLAINTEXT,sasl_mechanisms=PLAIN,allow_plain_without_tls=true";
+    let broker =
+        Broker::start_with(name, options.shards(1).argument(&format!("--listener=IN={address},{login}")));
+    let mut add = std::process::Command::new(broker::server_binary());
+    add.args(["user", "add", "alice", "--generate", "--bootstrap", &broker.address()]);
+    chronik_tests::program::run("user add", &mut add);
+    (broker, address)
+}
+
+/// A connection that has sent a wrong password.
+fn guess(address: &str, user: &str) -> Connection {
+    let mut connection = Connection::open(address);
+    let request = SaslHandshakeRequest::default().with_mechanism("PLAIN".into());
+    let answer: SaslHandshakeResponse = connection.ask(ApiKey::SaslHandshake, 0, &request).unwrap();
+    assert_eq!(answer.error_code, 0);
+    connection.send_frame(format!("\0{user}\0a-wrong-guess").as_bytes()).unwrap();
+    connection
+}
+
+#[test]
+fn ten_thousand_wrong_passwords_take_their_time_and_few_lines() {
+    let _machine = lock::beside_others();
+    let (broker, address) = with_passwords("secured-guesses", broker::Options::default());
+    for user in ["alice", "nobody"] {
+        let begun = Instant::now();
+        assert!(guess(&address, user).closes_within(CLOSED_WITHIN));
+        assert!(begun.elapsed() >= Duration::from_millis(99), "{user}");
+    }
+    let mut waiting = std::collections::VecDeque::new();
+    let mut other = broker.connect();
+    for number in 0..10_000 {
+        waiting.push_back(guess(&address, "alice"));
+        if waiting.len() > 500 {
+            waiting.pop_front();
+        }
+        if number % 500 == 0 {
+            other.metadata_all().unwrap();
+        }
+    }
+    assert!(waiting.iter_mut().all(|connection| connection.closes_within(CLOSED_WITHIN)));
+    let log = broker.log();
+    assert!((1..500).contains(&log.matches("login failed").count()) && !log.contains("a-wrong-guess"));
+}
+
+#[test]
+fn frames_of_strangers_are_short_and_take_no_memory_of_the_others() {
+    const LONGEST: i32 = 524_288;
+    let _machine = lock::beside_others();
+    let (broker, address) = with_passwords("secured-frames", broker::Options::default());
+    let announce = |length: i32| {
+        let mut stream = connect(&address);
+        stream.write_all(&length.to_be_bytes()).unwrap();
+        stream
+    };
+    assert!(is_closed(&mut announce(LONGEST + 1)));
+    // More than all requests of a shard may hold.
+    let mut begun: Vec<TcpStream> = (0..600).map(|_| announce(LONGEST)).collect();
+    assert!(is_closed(&mut begun[599]));
+    broker.connect().metadata_all().unwrap();
+    guess(&address, "alice");
+    let log = broker.log();
+    assert!(
+        log.contains("a frame of 524289 bytes")
+            && log.contains("too many clients have still to authenticate")
+    );
+}
+
+#[test]
+fn a_listener_takes_so_many_connections_and_others_go_on() {
+    let _machine = lock::beside_others();
+    let options = broker::Options::default().kafka("listener.name.in.max.connections", "2");
+    let (broker, address) = with_passwords("secured-limit", options);
+    let is_answered = |stream: &mut TcpStream| {
+        stream.write_all(PLAIN_REQUEST).and_then(|()| stream.read_exact(&mut [0])).is_ok()
+    };
+    let mut streams = [(); 3].map(|()| connect(&address));
+    assert_eq!(streams.each_mut().map(is_answered), [true, true, false]);
+    broker.connect().metadata_all().unwrap();
+    drop(streams);
+    eventually("places are given back", CLOSED_WITHIN, || is_answered(&mut connect(&address)));
 }

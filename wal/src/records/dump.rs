@@ -29,7 +29,7 @@ pub fn write_records(batch: &[u8], out: &mut dyn Write) -> io::Result<()> {
             Ok(record) => record,
             Err(error) => return writeln!(out, "    records that cannot be read: {error}"),
         };
-        let (key, value) = (quoted(record.key), quoted(record.value));
+        let (key, value) = (quoted(record.key), without_verifiers(quoted(record.value)));
         write!(out, "    offset {} timestamp {} key {key} value {value}", record.offset, record.timestamp)?;
         for (name, value) in record.headers {
             write!(out, " header {}={}", quoted(Some(name)), quoted(value))?;
@@ -37,6 +37,19 @@ pub fn write_records(batch: &[u8], out: &mut dyn Write) -> io::Result<()> {
         writeln!(out)?;
     }
     Ok(())
+}
+
+/// A quoted value. Of a command of the metadata log that stores a password, the fields that end in `_key` are left
+/// out: the password could be guessed from them, and dumps are sent to others. It is told by its form, since its
+/// file may have been copied anywhere.
+fn without_verifiers(value: String) -> String {
+    const BEFORE: &str = r#"_key\":\""#;
+    if !value.starts_with(r#""{\"version\":"#) || !value.contains(r#"\"stored_key\":"#) {
+        return value;
+    }
+    let mut parts = value.split(BEFORE);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |all, part| all + BEFORE + "[hidden]" + part.trim_start_matches(|c| c != '\\'))
 }
 
 /// Text in quotes with its control characters escaped; what is no text has all but ASCII escaped.

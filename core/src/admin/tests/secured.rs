@@ -56,6 +56,7 @@ impl Place {
             key: self.write("node.key", &issued.key_pem),
             trusted: Some(self.folder.path().join("ca.pem")),
             revoked: None,
+            by_name: Vec::new(),
         };
         server(&TlsSettings { files, client_auth: ClientAuth::Requested, ..TlsSettings::default() }).unwrap()
     }

@@ -113,6 +113,7 @@ fn configuration(authority: &Authority, client_auth: ClientAuth) -> Arc<ServerCo
         key: write("node.key", &issued.key_pem),
         trusted: Some(write("ca.pem", &authority.certificate_pem())),
         revoked: None,
+        by_name: Vec::new(),
     };
     server(&TlsSettings { files, client_auth, ..TlsSettings::default() }).unwrap().config
 }

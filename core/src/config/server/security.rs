@@ -39,6 +39,12 @@ pub struct SecurityConfig {
     pub bearer: Option<tokens::Settings>,
     /// Users that a new cluster begins with, one a line as `kafka-storage format --add-scram` takes them.
     pub first_users: Option<PathBuf>,
+    /// The file with the secret that delegation tokens are made with.
+    pub token_secret: Option<PathBuf>,
+    /// Whether new passwords may cross a network in plain text.
+    pub sets_users_without_tls: bool,
+    /// How many clients the listeners take that have limits of their own, by name.
+    pub limits: BTreeMap<String, ListenerLimits>,
     /// Who signs certificates of those that this node trusts, whatever they are for.
     pub trusted: Option<PathBuf>,
     /// What works, but perhaps not as it is meant. One line each, to be logged at the start.
@@ -60,6 +66,15 @@ pub struct ListenerSecurity {
     pub reauthenticate_ms: u64,
 }
 
+/// How many clients one listener takes, within what the node does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ListenerLimits {
+    /// `listener.name.NAME.max.connections`.
+    pub connections: Option<u32>,
+    /// `listener.name.NAME.max.connection.creation.rate`.
+    pub rate: Option<u32>,
+}
+
 /// How links between nodes are secured.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LinksConfig {
@@ -67,6 +82,8 @@ pub struct LinksConfig {
     pub mode: LinksMode,
     /// The identity that this node shows to others; some unless the mode is plain.
     pub files: Option<Files>,
+    /// `[tls] joining`.
+    pub joining: Vec<String>,
 }
 
 /// The steps from plain links to secured ones.

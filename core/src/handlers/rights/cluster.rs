@@ -1,8 +1,12 @@
 //! Requests that need one right on the cluster, and are refused as a whole.
 
+use chronik_net::codec::messages::alter_partition_reassignments_response::{
+    ReassignablePartitionResponse, ReassignableTopicResponse,
+};
 use chronik_net::codec::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
 };
+use chronik_net::codec::messages::describe_user_scram_credentials_response::DescribeUserScramCredentialsResult;
 use chronik_net::codec::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use chronik_net::codec::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
@@ -50,8 +54,15 @@ fn refused(request: &Request, version: i16) -> Option<Response> {
         Request::DescribeAcls(_) => R::DescribeAcls(acls::refused_listing(DENIED, why)),
         Request::CreateAcls(request) => R::CreateAcls(acls::refused_creation(request, DENIED, why)),
         Request::DeleteAcls(request) => R::DeleteAcls(acls::refused_deletion(request, DENIED, why)),
-        Request::DescribeUserScramCredentials(_) => {
-            R::DescribeUserScramCredentials(whole!(DescribeUserScramCredentialsResponse))
+        Request::DescribeUserScramCredentials(request) => {
+            let rows = request
+                .users
+                .iter()
+                .flatten()
+                .map(|user| whole!(DescribeUserScramCredentialsResult).with_user(user.name.clone()));
+            R::DescribeUserScramCredentials(
+                whole!(DescribeUserScramCredentialsResponse).with_results(rows.collect()),
+            )
         }
         Request::AlterUserScramCredentials(request) => {
             R::AlterUserScramCredentials(users::refused(request, DENIED, why))
@@ -68,8 +79,18 @@ fn refused(request: &Request, version: i16) -> Option<Response> {
         Request::AlterReplicaLogDirs(request) => R::AlterReplicaLogDirs(moves(request)),
         Request::DescribeQuorum(_) => R::DescribeQuorum(whole!(DescribeQuorumResponse)),
         Request::ElectLeaders(request) => R::ElectLeaders(elections(request, version)),
-        Request::AlterPartitionReassignments(_) => {
-            R::AlterPartitionReassignments(whole!(AlterPartitionReassignmentsResponse))
+        Request::AlterPartitionReassignments(request) => {
+            let topics = request.topics.iter().map(|topic| {
+                let rows = topic.partitions.iter().map(|row| {
+                    whole!(ReassignablePartitionResponse).with_partition_index(row.partition_index)
+                });
+                ReassignableTopicResponse::default()
+                    .with_name(topic.name.clone())
+                    .with_partitions(rows.collect())
+            });
+            R::AlterPartitionReassignments(
+                whole!(AlterPartitionReassignmentsResponse).with_responses(topics.collect()),
+            )
         }
         Request::ListPartitionReassignments(_) => {
             R::ListPartitionReassignments(whole!(ListPartitionReassignmentsResponse))

@@ -37,6 +37,7 @@ pub use merge::finish;
 
 /// What may be done of a request.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant)] // Taken apart by the caller, never stored.
 pub enum Judged {
     /// All of it.
     Allowed(Request),
@@ -72,6 +73,11 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
         | Request::Metadata(_)
         | Request::DescribeTopicPartitions(_)
         | Request::DescribeCluster(_) => Judged::Allowed(request),
+        // Their handler asks: what is needed depends on whose token it is.
+        Request::CreateDelegationToken(_)
+        | Request::RenewDelegationToken(_)
+        | Request::ExpireDelegationToken(_)
+        | Request::DescribeDelegationToken(_) => Judged::Allowed(request),
 
         Request::DescribeAcls(_)
         | Request::DescribeLogDirs(_)

@@ -25,7 +25,7 @@ pub const BINDINGS_MAX: usize = 100_000;
 const ANY: i8 = 1;
 
 /// Why users, access control lists and quotas cannot be changed yet.
-pub(super) const NOT_YET: &str =
+pub(crate) const NOT_YET: &str =
     "Users, ACLs and quotas can be changed once every node of the cluster has been upgraded and is up.";
 
 impl Controller {

@@ -147,7 +147,10 @@ pub(super) fn marks_of_use(controller: &Controller, commands: &[Command]) -> Vec
     let is_of_security = |command: &Command| {
         matches!(
             command,
-            Command::ChangeAcls { .. } | Command::SetCredential { .. } | Command::ChangeQuotas { .. }
+            Command::ChangeAcls { .. }
+                | Command::SetCredential { .. }
+                | Command::ChangeQuotas { .. }
+                | Command::ChangeTokens { .. }
         )
     };
     let mut marks = Vec::new();

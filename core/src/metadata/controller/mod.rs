@@ -43,6 +43,7 @@ pub mod members;
 pub mod mutations;
 pub mod partitions;
 pub mod reassign;
+mod tokens;
 pub mod topics;
 pub mod users;
 

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::bootstrap::Hello;
 use super::command::{Replica, RequestId, uuid_text};
 use super::requests::{ControllerReply, ControllerRequest, Mutator, Reached};
-use super::security::{PasswordChange, UserResult};
+use super::security::{PasswordChange, TokenChange, UserResult};
 use super::state::Broker;
 use crate::config::endpoint::Endpoint;
 
@@ -150,6 +150,9 @@ enum RequestHead {
     },
     AlterPasswords {
         changes: Vec<PasswordChange>,
+    },
+    AlterToken {
+        change: TokenChange,
     },
     AutoCreate {
         names: Vec<String>,
@@ -300,6 +303,7 @@ fn request_head(request: &ControllerRequest, out: &mut BytesMut) -> RequestHead 
         ControllerRequest::AlterPasswords(changes) => {
             return RequestHead::AlterPasswords { changes: changes.clone() };
         }
+        ControllerRequest::AlterToken(change) => return RequestHead::AlterToken { change: change.clone() },
         ControllerRequest::AutoCreate(names) => return RequestHead::AutoCreate { names: names.clone() },
         ControllerRequest::ProducerIds(node) => return RequestHead::ProducerIds { node: *node },
         ControllerRequest::Register(node, broker) => {
@@ -321,6 +325,7 @@ fn request_of(head: RequestHead, message: &mut Bytes) -> Result<ControllerReques
     let (key, version) = match head {
         RequestHead::Kafka { key, api_version } => (key, api_version),
         RequestHead::AlterPasswords { changes } => return Ok(ControllerRequest::AlterPasswords(changes)),
+        RequestHead::AlterToken { change } => return Ok(ControllerRequest::AlterToken(change)),
         RequestHead::AutoCreate { names } => return Ok(ControllerRequest::AutoCreate(names)),
         RequestHead::ProducerIds { node } => return Ok(ControllerRequest::ProducerIds(node)),
         RequestHead::Register { node, broker } => return Ok(ControllerRequest::Register(node, broker)),

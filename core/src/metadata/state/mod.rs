@@ -432,6 +432,10 @@ impl MetadataState {
                 Arc::make_mut(&mut self.security).change_quotas(entity, changes);
                 Ok(Change::SecurityChanged)
             }
+            Command::ChangeTokens { removed, stored } => {
+                Arc::make_mut(&mut self.security).change_tokens(removed, stored.as_deref());
+                Ok(Change::SecurityChanged)
+            }
             Command::SetCredential { key, credential } => {
                 Arc::make_mut(&mut self.security).set_credential(key, credential.as_ref());
                 Ok(Change::SecurityChanged)

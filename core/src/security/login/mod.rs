@@ -167,7 +167,7 @@ impl Client {
                     Admission::Close("the client did not authenticate again in time")
                 }
                 _ if self.seen_changes != state.changes && !identity.is_current(state) => {
-                    Admission::Close("the user is gone, or has another password")
+                    Admission::Close("the password or token that the client has shown is gone")
                 }
                 _ => {
                     self.seen_changes = state.changes;

@@ -204,6 +204,8 @@ certificate = "node.pem"
 key = "node.key"
 trusted = "ca.pem"
 links = "require"
+# This authority puts hosts into the certificates of nodes alone.
+joining = ["*"]
 admin = true
 
 [listeners.CLIENTS]

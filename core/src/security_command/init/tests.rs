@@ -27,7 +27,7 @@ fn args(directory: &Path, nodes: &[&str]) -> InitArgs {
 fn files(args: &InitArgs, node: &str) -> Files {
     let folder = args.dir.join(node);
     let [certificate, key, trusted] = ["node.pem", "node.key", CA].map(|name| folder.join(name));
-    Files { certificate, key, trusted: Some(trusted), revoked: None }
+    Files { certificate, key, trusted: Some(trusted), revoked: None, by_name: Vec::new() }
 }
 
 #[test]

@@ -21,6 +21,7 @@ use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 use crate::metadata::command::RequestId;
+use crate::metadata::controller::acls::NOT_YET;
 use crate::metadata::forward::{Answer, Ask, decode_answer, encode_answer, encode_ask};
 use crate::shard::context::ShardContext;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
@@ -184,6 +185,11 @@ impl ControllerHost {
         }
         let reachable = leader.filter(|leader| context.nodes_up.contains(leader));
         let Some(to) = reachable.filter(|_| !leads) else { return self.run_tasks_within(context, RETRY_MS) };
+        if forward.request.is_of_security() && !self.state.has_security() && context.older_nodes.contains(&to)
+        {
+            let refusal = ControllerReply::Refused(ResponseError::UnsupportedVersion, NOT_YET.to_owned());
+            return self.end_forward(context, sequence, Some(refusal));
+        }
         forward.stage = Stage::Sent { to, at_ms: now_ms };
         let body = encode_ask(&Ask::Request { id, timeout_ms, request: (*forward.request).clone() });
         context.out.peer.push(PeerOut { node: to, message: PeerMessage::Ask { id: number, body } });

@@ -110,6 +110,12 @@ impl ControllerHost {
             ControllerRequest::AlterQuotas(request) => {
                 controller.plan_quotas(request, &context).map(ControllerReply::AlterQuotas)
             }
+            ControllerRequest::AlterToken(change) => {
+                controller.plan_token(change, &context).map(|outcome| match outcome {
+                    Ok(()) => ControllerReply::Done,
+                    Err(refusal) => ControllerReply::Refused(refusal.code, refusal.message),
+                })
+            }
             // Neither is planned here, and no limited one holds another.
             ControllerRequest::DescribeQuorum(_) | ControllerRequest::Limited(..) => return None,
             ControllerRequest::AutoCreate(names) => {

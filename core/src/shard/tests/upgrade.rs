@@ -1,10 +1,12 @@
 //! A rolling upgrade: nothing is written that an older node of the cluster could not read.
 
 use chronik_wal::types::{NodeId, RaftGroupId};
+use kafka_protocol::ResponseError;
 
 use super::*;
+use crate::metadata::security::TokenChange;
 use crate::shard::Event;
-use crate::shard::controller::ControllerReply;
+use crate::shard::controller::{ControllerReply, ControllerRequest};
 use crate::shard::message::*;
 
 const LARGE: [(&str, &str); 1] = [("max.message.bytes", "50000000")];
@@ -24,6 +26,19 @@ fn try_topic(cluster: &mut Cluster, name: &str, configs: &[(&str, &str)]) -> i16
     made.topics[0].error_code
 }
 
+/// Why the end of a token that is not there is refused, when it is asked of this node.
+fn try_security(cluster: &mut Cluster, node: i32) -> ResponseError {
+    let change =
+        TokenChange::End { fingerprint: String::new(), user: String::new(), now_ms: 0, after_ms: None };
+    let request = Box::new(ControllerRequest::AlterToken(change));
+    let Reply::Controller(reply) = cluster.answer(node, Request::Controller { request, timeout_ms: 10_000 })
+    else {
+        panic!("an answer of the controller")
+    };
+    let ControllerReply::Refused(code, _) = *reply else { panic!("{reply:?}") };
+    code
+}
+
 #[test]
 fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     const INVALID_CONFIG: i16 = 40;
@@ -37,12 +52,18 @@ fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     assert_eq!(try_topic(&mut cluster, "__transaction_state", &[]), INVALID_TOPIC, "nor transactions");
     assert_eq!(cluster[2].shard.context.snapshot.features.transaction_version, 0);
     assert_eq!(try_topic(&mut cluster, "early", &COMPACT), INVALID_CONFIG, "it could not read the log");
+    for node in 1..=3 {
+        assert_eq!(try_security(&mut cluster, node), ResponseError::UnsupportedVersion);
+    }
     cluster.kill(3, true);
     cluster.advance(1_000);
     assert_eq!(try_large(&mut cluster, "early"), INVALID_CONFIG, "it may come back as it was");
     cluster.restart(3);
     cluster.advance(1_000);
     assert_eq!(try_large(&mut cluster, "large"), 0);
+    for node in 1..=3 {
+        assert_eq!(try_security(&mut cluster, node), ResponseError::DelegationTokenNotFound);
+    }
     // It goes back to the older version: what has not been used is not allowed any more, until it is newer
     // again.
     for node in [1, 2] {

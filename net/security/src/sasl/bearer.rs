@@ -201,7 +201,7 @@ impl Keys {
             return Err(TokenError::Claim(subject_claim.clone()));
         }
         // With the skew, like the check: a token that is taken has some time left.
-        Ok(Login { user: user.to_owned(), by_token: false, expires_at_ms: Some(end_ms), shown: None })
+        Ok(Login { user: user.to_owned(), token: None, expires_at_ms: Some(end_ms), shown: None })
     }
 }
 

@@ -28,6 +28,9 @@ pub struct Credential {
     stored_key: Vec<u8>,
     #[serde(with = "base64_text")]
     server_key: Vec<u8>,
+    /// See [`Self::with_decoy_secret`].
+    #[serde(default, with = "base64_text", skip_serializing_if = "Vec::is_empty")]
+    decoy_key: Vec<u8>,
 }
 
 /// Why a salted password cannot be stored. The texts are for the client that sent it.
@@ -57,10 +60,18 @@ impl Credential {
         Self::with_keys(mechanism, salt, iterations, &salted)
     }
 
+    /// The same with a random secret for [`Self::as_decoy`]. Were the salts of unknown users made from the password
+    /// alone, a stranger could try out guesses against them at home.
+    #[must_use]
+    pub fn with_decoy_secret(self) -> Self {
+        Self { decoy_key: hash::random::<32>().to_vec(), ..self }
+    }
+
     /// To imitate unknown users with: as secret as this one, and as costly.
     #[must_use]
     pub fn as_decoy(&self) -> Decoy<'_> {
-        Decoy { secret: &self.server_key, iterations: self.iterations }
+        let secret = if self.decoy_key.is_empty() { &self.server_key } else { &self.decoy_key };
+        Decoy { secret, iterations: self.iterations }
     }
 
     /// For a password that was salted by a client, as requests carry it.
@@ -92,6 +103,7 @@ impl Credential {
             iterations,
             stored_key: hash::digest(mechanism, &client_key),
             server_key: hash::hmac(mechanism, salted_password, b"Server Key"),
+            decoy_key: Vec::new(),
         }
     }
 
@@ -103,7 +115,7 @@ impl Credential {
             *bit = *random;
         }
         let salt = hash::text(bits).into_bytes();
-        Self { salt, iterations, stored_key: seed.clone(), server_key: seed }
+        Self { salt, iterations, stored_key: seed.clone(), server_key: seed, decoy_key: Vec::new() }
     }
 
     /// Whether this is the password. Takes milliseconds: not for a thread that serves others.

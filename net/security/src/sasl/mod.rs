@@ -10,6 +10,7 @@
 //! 5. `scram`, `oauthbearer`: the texts of the messages.
 //! 6. [`bearer`]: whether a signed token is good.
 //! 7. `jwks`, `keeper`, `fetch`: the keys for that, when they are read again, and how.
+//! 8. [`delegation`]: passwords with an end, by which others act for a user.
 //!
 //! # Invariants
 //! - An unknown user and a wrong password give the same answer, after the same work.
@@ -20,6 +21,7 @@ use std::fmt;
 pub mod bearer;
 pub mod client;
 pub mod credential;
+pub mod delegation;
 mod fetch;
 mod hash;
 mod jwks;

@@ -76,7 +76,7 @@ impl PasswordCheck {
 
     fn login(&self) -> Login {
         let shown = Some(self.credential.clone());
-        Login { user: self.user.clone(), by_token: false, expires_at_ms: None, shown }
+        Login { user: self.user.clone(), token: None, expires_at_ms: None, shown }
     }
 }
 

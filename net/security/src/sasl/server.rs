@@ -21,8 +21,8 @@ use super::{Mechanism, bearer, hash, scram};
 pub struct Login {
     /// The name, without `User:`.
     pub user: String,
-    /// With a delegation token: such a client may not ask for another one.
-    pub by_token: bool,
+    /// The id of the delegation token that it has shown: such a client may not ask for another one.
+    pub token: Option<String>,
     /// When what it showed ceases to be good, in Unix milliseconds.
     pub expires_at_ms: Option<u64>,
     /// What was stored of the user's password when the client proved that it has it. By now there may be another.
@@ -218,7 +218,8 @@ impl Exchange {
         }
 
         // Made for known users too, so that both take the same time.
-        let decoy = decoy(self.mechanism, verifiers, &name);
+        // A token has another one than a user of its name: else equal salts would tell that there is no such user.
+        let decoy = decoy(self.mechanism, verifiers, &format!("{}:{name}", first.by_token));
         let found = if first.by_token {
             verifiers
                 .delegation_token(&name, self.mechanism)
@@ -234,8 +235,8 @@ impl Exchange {
         let nonce = format!("{}{}", first.nonce, self.nonce);
         let answer = format!("r={nonce},s={},i={}", scram::encode(credential.salt()), credential.iterations);
         self.state = State::Proof(Box::new(ExpectedProof {
+            login: Login { user, token: first.by_token.then(|| name.clone()), expires_at_ms, shown },
             name,
-            login: Login { user, by_token: first.by_token, expires_at_ms, shown },
             credential,
             is_known,
             header: header.to_owned(),

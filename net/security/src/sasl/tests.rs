@@ -118,7 +118,7 @@ fn the_example_exchange_gives_the_known_numbers() {
         let Step::Done { answer, login } = server.step(&last, &node, NOW_MS) else { panic!("refused") };
         assert_eq!(String::from_utf8_lossy(&answer), format!("v={signature}"));
         let shown = node.credential(mechanism, "user");
-        assert_eq!(login, Login { user: "user".into(), by_token: false, expires_at_ms: None, shown });
+        assert_eq!(login, Login { user: "user".into(), token: None, expires_at_ms: None, shown });
         assert_eq!(client.step(&answer), Ok(None));
         assert_eq!(refused(server.step(&last, &node, NOW_MS)), Refusal::Over);
     }
@@ -131,7 +131,7 @@ fn each_password_mechanism_lets_in_who_knows_the_password() {
     for mechanism in [Mechanism::Plain, SHA_256, SHA_512] {
         let login = log_in(&node, ClientExchange::new(mechanism, name, "pass,word=")).unwrap();
         let shown = node.credential(if mechanism == SHA_256 { SHA_256 } else { SHA_512 }, name);
-        assert_eq!(login, Login { user: name.into(), by_token: false, expires_at_ms: None, shown });
+        assert_eq!(login, Login { user: name.into(), token: None, expires_at_ms: None, shown });
         for (user, password) in [(name, "pass,word"), ("nobody", "pass,word=")] {
             let refusal = log_in(&node, ClientExchange::new(mechanism, user, password)).unwrap_err();
             assert_eq!(refusal, Refusal::Credentials(user.into()));
@@ -267,7 +267,10 @@ fn a_delegation_token_acts_as_its_owner_until_its_end() {
 
     let login = log_in(&node, client("hmac").by_token()).unwrap();
     let expires_at_ms = Some(NOW_MS + 1);
-    assert_eq!(login, Login { user: "alice".into(), by_token: true, expires_at_ms, shown: None });
+    assert_eq!(
+        login,
+        Login { user: "alice".into(), token: Some("token-id".into()), expires_at_ms, shown: None }
+    );
     assert!(log_in(&node, client("hmac")).is_err(), "a token is no user");
     assert!(log_in(&node, client("password").by_token()).is_err(), "a user is no token");
     node.token.as_mut().unwrap().expires_at_ms = NOW_MS;

@@ -14,6 +14,8 @@ pub struct Files {
     pub trusted: Option<PathBuf>,
     /// Lists of revoked certificates (CRLs). Each concerns what its own issuer has signed.
     pub revoked: Option<PathBuf>,
+    /// More certificates, each with its key in the same file, for clients that ask for their hosts (SNI).
+    pub by_name: Vec<PathBuf>,
 }
 
 /// Kafka's `ssl.client.auth`.

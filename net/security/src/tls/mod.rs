@@ -16,6 +16,7 @@
 //! - A private key is in no error, no `Debug` and no log line.
 //! - No configuration uses the process's default cryptography: what another crate installs there changes nothing.
 
+mod by_name;
 mod certificate;
 pub mod client;
 mod error;

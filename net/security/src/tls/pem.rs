@@ -23,6 +23,7 @@ pub(super) struct Contents {
     pub key: Vec<u8>,
     pub trusted: Option<Vec<u8>>,
     pub revoked: Option<Vec<u8>>,
+    pub by_name: Vec<Vec<u8>>,
 }
 
 impl Contents {
@@ -33,6 +34,7 @@ impl Contents {
             key: read_key(&files.key)?,
             trusted: files.trusted.as_deref().map(read).transpose()?,
             revoked: files.revoked.as_deref().map(read).transpose()?,
+            by_name: files.by_name.iter().map(|path| read_key(path)).collect::<Result<_, _>>()?,
         })
     }
 
@@ -40,7 +42,7 @@ impl Contents {
     pub fn fingerprint(&self) -> [u8; 32] {
         let mut context = Context::new(&SHA256);
         let files = [Some(&self.certificate), Some(&self.key), self.trusted.as_ref(), self.revoked.as_ref()];
-        for file in files {
+        for file in files.into_iter().chain(self.by_name.iter().map(Some)) {
             // The length keeps bytes that move from one file to the next from looking the same.
             context.update(&file.map_or(u64::MAX, |bytes| bytes.len() as u64).to_be_bytes());
             context.update(file.map_or(&[], Vec::as_slice));

@@ -12,6 +12,7 @@ use rustls::server::{
 use rustls::{ServerConfig, SupportedCipherSuite, SupportedProtocolVersion, version};
 use rustls_pki_types::{ServerName, UnixTime};
 
+use super::by_name::{ByName, cover};
 use super::certificate::Name;
 use super::error::TlsError;
 use super::files::{ClientAuth, TlsSettings, TlsVersion};
@@ -23,9 +24,9 @@ use super::trust::{Ourselves, Trust};
 pub struct ServerIdentity {
     /// For new connections. Has a store of sessions of its own.
     pub config: Arc<ServerConfig>,
-    /// When the certificate ends, in seconds since 1970.
+    /// When the first of its certificates ends, in seconds since 1970.
     pub expires_at_s: i64,
-    /// The hosts that the certificate is for (SAN).
+    /// The hosts that its certificates are for (SAN).
     pub names: Vec<String>,
     /// The certificate's subject, as Java writes it.
     pub subject: String,
@@ -47,13 +48,7 @@ impl ServerIdentity {
     /// Whether clients that dial `host` will take the certificate for it. Those that check no names always do.
     #[must_use]
     pub fn serves(&self, host: &str) -> bool {
-        let host = Name::of_host(host).to_string();
-        self.names.iter().any(|name| match name.strip_prefix("*.") {
-            Some(parent) => {
-                host.split_once('.').is_some_and(|(label, rest)| !label.is_empty() && rest == parent)
-            }
-            None => *name == host,
-        })
+        cover(&self.names, host)
     }
 }
 
@@ -88,18 +83,28 @@ pub(super) fn from_contents(
         ));
     }
     warnings.extend(try_out(&identity, &provider, &versions)?);
+    let mut identities = vec![identity];
+    for (path, bytes) in files.by_name.iter().zip(&contents.by_name) {
+        let other = Identity::load((path, bytes), (path, bytes), &provider, now)?;
+        warnings.extend(other.check_chain(path, roots, &provider, now)?);
+        warnings.extend(try_out(&other, &provider, &versions)?);
+        identities.push(other);
+    }
     let verifier = verifier(settings.client_auth, trust.as_ref(), &provider)?;
     warnings.extend(trust.into_iter().flat_map(|trust| trust.warnings));
 
-    let mut config = build(&provider, &versions, verifier, &identity)?;
+    let mut config = build(&provider, &versions, verifier, &identities[0])?;
+    if identities.len() > 1 {
+        config.cert_resolver = Arc::new(ByName::new(&identities));
+    }
     config.session_storage = sessions(settings.sessions);
     // Each ticket takes a place in the store: one is enough, as each handshake brings a new one.
     config.send_tls13_tickets = 1;
     Ok(ServerIdentity {
         config: Arc::new(config),
-        expires_at_s: identity.facts.expires_at_s,
-        names: identity.facts.names.iter().map(Name::to_string).collect(),
-        subject: super::names::subject_name(&identity.chain[0])?,
+        expires_at_s: identities.iter().map(|one| one.facts.expires_at_s).min().unwrap_or_default(),
+        names: identities.iter().flat_map(|one| &one.facts.names).map(Name::to_string).collect(),
+        subject: super::names::subject_name(&identities[0].chain[0])?,
         warnings,
     })
 }

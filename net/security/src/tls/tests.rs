@@ -58,6 +58,7 @@ impl Place {
             key: self.path("node.key"),
             trusted: Some(self.path("ca.pem")),
             revoked: None,
+            by_name: Vec::new(),
         }
     }
 

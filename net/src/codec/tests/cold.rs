@@ -140,7 +140,8 @@ fn encode_cold_request(request: &Request, version: i16) -> BytesMut {
         DescribeQuorum DescribeProducers UnregisterBroker AddRaftVoter RemoveRaftVoter AlterReplicaLogDirs
         ListConfigResources AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit UpdateFeatures
         DescribeTransactions ListTransactions SaslHandshake DescribeAcls CreateAcls DeleteAcls SaslAuthenticate
-        DescribeClientQuotas AlterClientQuotas DescribeUserScramCredentials AlterUserScramCredentials)
+        DescribeClientQuotas AlterClientQuotas DescribeUserScramCredentials AlterUserScramCredentials
+        CreateDelegationToken RenewDelegationToken ExpireDelegationToken DescribeDelegationToken)
 }
 
 /// Whether the general codec cannot write this request.

@@ -90,11 +90,6 @@ const DIFFERENT: &[(&str, i16, i16)] = &[
 
 /// What a default node of Kafka offers and chronik does not, because it has no such thing.
 const ABSENT: &[&str] = &[
-    // Tokens by which a user lets others act for it.
-    "CreateDelegationToken",
-    "RenewDelegationToken",
-    "ExpireDelegationToken",
-    "DescribeDelegationToken",
     // Groups whose assignment the broker makes, share groups, groups of Streams.
     "ConsumerGroupHeartbeat",
     "ConsumerGroupDescribe",

@@ -240,3 +240,19 @@ fn who_must_prove_what() {
         assert_eq!(host_of(address), host);
     }
 }
+
+#[test]
+fn new_nodes_come_only_from_where_nodes_are_expected() {
+    let may_join = |joining: &[&str], address: &str| {
+        let joining: Vec<String> = joining.iter().map(ToString::to_string).collect();
+        let theirs = Greeting { address: Some(address.into()), ..greeting(99) };
+        LinkSecurity::default()
+            .with_joining(&joining)
+            .judge_newcomer(&theirs, ["one.example"].into_iter())
+            .is_ok()
+    };
+    assert!(may_join(&[], "one.example:2") && !may_join(&[], "app.example:1"));
+    assert!(may_join(&["*"], "app.example:1") && may_join(&["::1"], "[::1]:1"));
+    assert!(may_join(&["*.Nodes.example"], "four.nodes.example:1"));
+    assert!(!may_join(&["*.nodes.example", "pp.example"], "app.example:1"));
+}

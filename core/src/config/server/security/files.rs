@@ -27,6 +27,7 @@ pub(super) struct Named {
     pub identity: Option<(PathBuf, PathBuf)>,
     pub trusted: Option<PathBuf>,
     pub revoked: Option<PathBuf>,
+    pub by_name: Vec<PathBuf>,
 }
 
 impl Level {
@@ -51,15 +52,15 @@ impl Level {
 impl Named {
     /// What TLS is set up with; none without a certificate.
     pub(super) fn files(&self) -> Option<Files> {
-        let Self { identity, trusted, revoked } = self.clone();
-        identity.map(|(certificate, key)| Files { certificate, key, trusted, revoked })
+        let Self { identity, trusted, revoked, by_name } = self.clone();
+        identity.map(|(certificate, key)| Files { certificate, key, trusted, revoked, by_name })
     }
 }
 
 impl Settings {
     /// The files by these levels, the narrowest first: the first that names one counts.
     pub(super) fn named_files(&self, levels: &[Level]) -> Result<Named, ServerConfigError> {
-        let mut named = Named::default();
+        let mut named = Named { by_name: self.paths("tls.by_name"), ..Named::default() };
         for (at, level) in levels.iter().enumerate() {
             if named.identity.is_none() {
                 named.identity = self.identity(level, &levels[at..])?;

@@ -14,7 +14,9 @@ pub(super) const OPEN_WITHOUT_ACL: &str = "allow.everyone.if.no.acl.found";
 const OF_AUTHORIZER: [&str; 2] = [SUPER_USERS, OPEN_WITHOUT_ACL];
 
 /// What one listener may have otherwise than the others.
-const OF_LISTENER: [&str; 11] = [
+const OF_LISTENER: [&str; 13] = [
+    "max.connection.creation.rate",
+    "max.connections",
     "sasl.enabled.mechanisms",
     "ssl.allow.dn.changes",
     "ssl.allow.san.changes",

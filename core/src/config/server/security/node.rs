@@ -10,7 +10,8 @@ use chronik_security::tls::{ClientAuth, TlsSettings};
 use super::files::{Level, Named};
 use super::kafka::{OPEN_WITHOUT_ACL, SUPER_USERS};
 use super::words::{LINKS, SWITCH};
-use super::{AuthorizationConfig, LinksConfig, LinksMode, SecurityConfig};
+use super::{AuthorizationConfig, LinksConfig, LinksMode, ListenerLimits, SecurityConfig};
+use crate::config::server::DEFAULT_LISTENER;
 use crate::config::server::ServerConfigError;
 use crate::config::server::settings::{Settings, shown};
 
@@ -38,10 +39,29 @@ impl Settings {
             authorization: self.authorization()?,
             bearer,
             first_users: self.path("users.first"),
+            token_secret: self.path("users.token_secret"),
+            sets_users_without_tls: self.word("users.set_without_tls", SWITCH)?.unwrap_or(false),
+            limits: protocols
+                .keys()
+                .map(String::as_str)
+                .chain([DEFAULT_LISTENER])
+                .filter_map(|name| self.limits(name))
+                .collect(),
             trusted: named.trusted,
             listeners,
             warnings: Vec::new(),
         })
+    }
+
+    /// What is no number is refused with the other configs of Kafka's.
+    fn limits(&self, listener: &str) -> Option<(String, ListenerLimits)> {
+        let prefix = Level::of_listener(listener).kafka;
+        let number = |config: &str| self.text(&format!("{prefix}{config}"))?.trim().parse().ok();
+        let limits = ListenerLimits {
+            connections: number("max.connections"),
+            rate: number("max.connection.creation.rate"),
+        };
+        (limits != ListenerLimits::default()).then(|| (listener.to_owned(), limits))
     }
 
     fn links(&self, named: &Named) -> Result<LinksConfig, ServerConfigError> {
@@ -56,7 +76,7 @@ impl Settings {
             let text = self.text("tls.links").unwrap_or_default();
             return Err(self.error("tls.links", format!("tls.links = {text} needs {missing}")));
         }
-        Ok(LinksConfig { mode, files })
+        Ok(LinksConfig { mode, files, joining: self.list("tls.joining").unwrap_or_default() })
     }
 
     /// Clients of the admin endpoint may show a certificate, where anybody is trusted to sign one.

@@ -89,8 +89,16 @@ impl Settings {
     /// A file. In the node file it may be relative to that, so that a directory with all of them can be moved;
     /// elsewhere to where the node is started. Nothing where it is left empty.
     pub(super) fn path(&self, key: &str) -> Option<PathBuf> {
-        let (text, origin) = self.values.get(key)?;
-        let text = text.trim();
+        self.path_in(key, self.text(key)?.trim())
+    }
+
+    /// A list of such files.
+    pub(super) fn paths(&self, key: &str) -> Vec<PathBuf> {
+        self.list(key).iter().flatten().filter_map(|text| self.path_in(key, text)).collect()
+    }
+
+    fn path_in(&self, key: &str, text: &str) -> Option<PathBuf> {
+        let (_, origin) = self.values.get(key)?;
         let beside = match origin {
             Origin::File(file, _) => Path::new(file).parent(),
             _ => None,

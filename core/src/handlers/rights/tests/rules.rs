@@ -152,7 +152,11 @@ fn about_the_cluster() -> Vec<Rule> {
 }
 
 /// APIs that are not refused here: for everybody, judged by their handlers, or filtered afterwards.
-pub(super) const OTHERS: [Api; 10] = [
+pub(super) const OTHERS: [Api; 14] = [
+    Api::CreateDelegationToken,
+    Api::RenewDelegationToken,
+    Api::ExpireDelegationToken,
+    Api::DescribeDelegationToken,
     Api::ApiVersions,
     Api::SaslHandshake,
     Api::SaslAuthenticate,

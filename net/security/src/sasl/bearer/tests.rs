@@ -105,7 +105,7 @@ fn tokens_of_each_kind_of_key_are_good() {
         let login = check(&keys, &provider.sign(&claims())).unwrap();
         assert_eq!(login.user, "alice");
         assert_eq!(login.expires_at_ms, Some((NOW_S + 330) * 1000));
-        assert!(!login.by_token);
+        assert!(login.token.is_none());
     }
     let as_other = providers[0].sign_with(&json!({ "alg": "PS512", "kid": "p" }), &claims());
     assert_eq!(check(&keys, &as_other), Err(TokenError::Signature));

@@ -114,7 +114,7 @@ fn a_wrong_word_is_told_with_the_nearest_right_one() {
         ("tls.certifcate = \"c\"", "node.toml:1: unknown key tls.certifcate; did you mean tls.certificate?"),
         (
             "tls.ca = \"c\"",
-            "node.toml:1: unknown key tls.ca; [tls] has certificate, key, trusted, revoked, links, admin",
+            "node.toml:1: unknown key tls.ca; [tls] has certificate, key, trusted, revoked, by_name, links, joining, admin",
         ),
         (
             "authorization = true",

@@ -1,0 +1,69 @@
+//! Which certificate a client is shown, by the host that it asks for (SNI). Belongs to one configuration.
+//!
+//! The listener's own is shown unless it is not for that host and another one is. The name decides nothing else:
+//! whom the listener trusts is the same for all.
+
+use std::sync::Arc;
+
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+
+use super::certificate::Name;
+use super::identity::Identity;
+
+/// Certificates and the hosts that each is for; the listener's own first.
+#[derive(Debug)]
+pub(super) struct ByName(Vec<(Vec<String>, Arc<dyn ResolvesServerCert>)>);
+
+impl ByName {
+    pub(super) fn new(identities: &[Identity]) -> Self {
+        let entry = |identity: &Identity| {
+            (identity.facts.names.iter().map(Name::to_string).collect(), Arc::clone(&identity.resolver) as _)
+        };
+        Self(identities.iter().map(entry).collect())
+    }
+}
+
+impl ResolvesServerCert for ByName {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let named = hello.server_name().and_then(|host| self.0.iter().find(|(names, _)| cover(names, host)));
+        named.or(self.0.first())?.1.resolve(hello)
+    }
+}
+
+/// Whether one of a certificate's names stands for this host.
+pub(super) fn cover(names: &[String], host: &str) -> bool {
+    let host = Name::of_host(host).to_string();
+    names.iter().any(|name| match name.strip_prefix("*.") {
+        Some(parent) => host.split_once('.').is_some_and(|(label, rest)| !label.is_empty() && rest == parent),
+        None => *name == host,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::identity::shake_hands;
+    use super::super::tests::{HOST, Place};
+    use super::super::{ClientAuth, Keeper};
+
+    #[test]
+    fn a_client_is_shown_the_certificate_of_the_host_that_it_asks_for() {
+        let place = Place::new();
+        let write = |days| {
+            let issued = place.authority.node(&["outside.example".to_owned()], days).unwrap();
+            place.write("outside.pem", &format!("{}{}", issued.key_pem, issued.certificate_pem))
+        };
+        let mut settings = place.settings(ClientAuth::None);
+        settings.files.by_name = vec![write(1)];
+        let mut keeper = Keeper::new(settings).unwrap();
+        let first = keeper.current().load_full();
+        for (host, gets_in) in
+            [(HOST, true), ("OUTSIDE.example", true), ("10.0.0.1", true), ("no.example", false)]
+        {
+            let shaken = shake_hands(place.client(None), first.config.clone(), host.try_into().unwrap());
+            assert_eq!((shaken.is_ok(), first.serves(host)), (gets_in, gets_in), "{host}");
+        }
+        write(3);
+        assert!(keeper.look().unwrap().unwrap().expires_at_s > first.expires_at_s, "the soonest end counts");
+    }
+}

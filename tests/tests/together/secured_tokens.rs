@@ -1,0 +1,34 @@
+//! Java's client logs in to three nodes by tokens: those that a provider has signed, and delegation tokens.
+
+use chronik_tests::program::{java, run};
+use chronik_tests::secured::{Listener, Options, Secured, WAYS};
+use chronik_tests::{lock, paths, toolchain::Toolchain};
+
+#[test]
+fn tokens_let_their_bearers_in_and_show_in_no_log() {
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let _machine = lock::beside_others();
+    let provider = paths::scratch("token-provider");
+    run("provider", java().arg("provider").arg(provider.path()));
+    let options = Options { tokens: Some(provider.path().to_owned()), ..Options::nodes(3).log("debug") };
+    std::fs::write(provider.path().join("secret"), "known to all nodes, and to nobody else\n").unwrap();
+    let cluster = Secured::start("secured-tokens", &options);
+    for user in ["alice", "bob", "eve"] {
+        cluster.add_user(user, user);
+    }
+    cluster.done("acl add --allow-principal User:alice --operation Describe --topic hers");
+    cluster.done("topic create hers --partitions 1");
+
+    let mut command = java();
+    command.args(["tokens", &cluster.bootstrap(Listener::Clients)]);
+    command.arg(cluster.admin_properties()).arg(provider.path());
+    let said = run("tokens", WAYS[0].tell(&mut command, &cluster, ("nobody", "nothing"), None));
+
+    let logs: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
+    assert!(logs.contains("it is from somebody else") && logs.contains("delegation token made"));
+    let delegated = said.lines().find_map(|line| line.strip_prefix("secret ")).unwrap();
+    let signed = std::fs::read_to_string(provider.path().join("theirs")).unwrap();
+    assert!(!logs.contains(delegated) && !logs.contains(&signed) && !logs.contains("nobody else"));
+}
