@@ -49,6 +49,16 @@ pub enum Bug {
     RightsOutlived,
     /// An image takes the place of the metadata log, and the rights from before it go on.
     RightsOutliveImage,
+    /// A partition goes to a member of a group while another one has still to give it up.
+    AssignedWhileOwned,
+    /// A heartbeat is answered before its records are committed.
+    HeartbeatAnsweredEarly,
+    /// A member of a group is believed whatever epoch it names.
+    AnyMemberEpoch,
+    /// Records of a share group are delivered and acknowledged before their state is committed.
+    ShareAnsweredEarly,
+    /// Records that were acquired when their leader changed count as done.
+    AcquiredCountAsDone,
 }
 
 #[cfg(debug_assertions)]

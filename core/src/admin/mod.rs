@@ -36,6 +36,7 @@ mod protection;
 mod raft_metrics;
 mod request;
 mod security_metrics;
+mod shares;
 pub mod signpost;
 mod status;
 mod transactions;

@@ -32,7 +32,16 @@ const GROUPS_MAX: usize = 2_000;
 const OFFSETS_MAX: usize = 10_000;
 
 /// The states of consumer groups; each always has its series.
-const GROUP_STATES: [&str; 5] = ["Empty", "PreparingRebalance", "CompletingRebalance", "Stable", "Dead"];
+const GROUP_STATES: [&str; 8] = [
+    "Empty",
+    "PreparingRebalance",
+    "CompletingRebalance",
+    "Stable",
+    "Dead",
+    "Assigning",
+    "Reconciling",
+    "NotReady",
+];
 
 /// APIs whose latency always has its series.
 const ALWAYS_TIMED: [ApiKey; 2] = [ApiKey::Produce, ApiKey::Fetch];
@@ -57,6 +66,7 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
     wal(&mut families, view, &answers);
     compaction(&mut families, view);
     transactions::metrics(&mut families, &answers);
+    super::shares::metrics(&mut families, &answers);
     requests(&mut families, view);
     traffic(&mut families, view);
     cluster(&mut families, view, &answers);
@@ -393,7 +403,7 @@ fn partitions(families: &mut Families, answers: &Answers) -> usize {
 /// Series of consumer groups. Gives how many groups, and how many committed offsets, have none.
 fn groups(families: &mut Families, view: &NodeView, answers: &Answers) -> (usize, usize) {
     let totals = || answers.reports.iter().map(|report| &report.totals);
-    families.gauge("chronik_groups", "Consumer groups whose coordinator is here, by state.");
+    families.gauge("chronik_groups", "Groups of all kinds whose coordinator is here, by state.");
     for state in GROUP_STATES {
         let count: usize = totals().filter_map(|totals| totals.group_states.get(state)).sum();
         families.set(label("state", state), count);

@@ -202,6 +202,7 @@ fn group(row: &GroupReport, watermarks: &Watermarks<'_>) -> Value {
     let lag: i64 = lags.sum();
     json!({
         "group": &*row.id,
+        "type": row.kind,
         "state": row.state,
         "protocol_type": row.protocol_type.as_deref(),
         "members": row.member_count,

@@ -41,6 +41,11 @@ pub struct BrokerConfig {
     pub group_min_session_timeout_ms: i32,
     pub group_max_session_timeout_ms: i32,
     pub group_max_size: i32,
+    pub group_share_max_share_sessions: i32,
+    pub share_coordinator_state_topic_num_partitions: i32,
+    pub share_coordinator_state_topic_replication_factor: i16,
+    pub share_coordinator_state_topic_segment_bytes: i32,
+    pub share_coordinator_write_timeout_ms: i32,
     pub socket_request_max_bytes: i32,
     pub sasl_server_max_receive_size: i32,
     pub delegation_token_expiry_time_ms: i64,
@@ -110,6 +115,13 @@ impl BrokerConfig {
             group_min_session_timeout_ms: int("group.min.session.timeout.ms"),
             group_max_session_timeout_ms: int("group.max.session.timeout.ms"),
             group_max_size: int("group.max.size"),
+            group_share_max_share_sessions: int("group.share.max.share.sessions"),
+            share_coordinator_state_topic_num_partitions: int("share.coordinator.state.topic.num.partitions"),
+            share_coordinator_state_topic_replication_factor: short(
+                "share.coordinator.state.topic.replication.factor",
+            ),
+            share_coordinator_state_topic_segment_bytes: int("share.coordinator.state.topic.segment.bytes"),
+            share_coordinator_write_timeout_ms: int("share.coordinator.write.timeout.ms"),
             socket_request_max_bytes: int("socket.request.max.bytes"),
             sasl_server_max_receive_size: int("sasl.server.max.receive.size"),
             delegation_token_expiry_time_ms: long("delegation.token.expiry.time.ms"),
@@ -190,7 +202,7 @@ pub fn check_together(layers: &BrokerLayers) -> Result<(), ConfigError> {
             "group.min.session.timeout.ms must not be above group.max.session.timeout.ms".to_owned(),
         ));
     }
-    Ok(())
+    super::group::check_defaults(layers)
 }
 
 fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, ConfigError> {
@@ -206,14 +218,21 @@ fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, C
         "message.max.bytes" if number > i64::from(MESSAGE_BYTES_MAX) => {
             refuse(format!("Value must be no more than {MESSAGE_BYTES_MAX}"))
         }
-        "num.partitions" | "offsets.topic.num.partitions" | "transaction.state.log.num.partitions"
+        "num.partitions"
+        | "offsets.topic.num.partitions"
+        | "transaction.state.log.num.partitions"
+        | "share.coordinator.state.topic.num.partitions"
             if number > i64::from(PARTITIONS_MAX) =>
         {
             refuse(format!("Value must be no more than {PARTITIONS_MAX}"))
         }
         "default.replication.factor" if number < 1 => refuse("Value must be at least 1".to_owned()),
         // Kafka's internal segments may be of any size; ours, like all segments, are of 1 MiB and more.
-        "offsets.topic.segment.bytes" | "transaction.state.log.segment.bytes" if number < 1 << 20 => {
+        "offsets.topic.segment.bytes"
+        | "transaction.state.log.segment.bytes"
+        | "share.coordinator.state.topic.segment.bytes"
+            if number < 1 << 20 =>
+        {
             refuse("Value must be at least 1048576".to_owned())
         }
         "log.retention.ms" | "log.retention.minutes" | "log.retention.hours"

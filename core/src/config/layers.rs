@@ -33,6 +33,8 @@ pub enum Source {
     Static = 4,
     /// Nowhere.
     Default = 5,
+    /// Set for the group.
+    Group = 8,
 }
 
 /// One place that gives a config a value.

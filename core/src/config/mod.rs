@@ -16,6 +16,7 @@ pub(crate) mod broker;
 pub mod cli;
 pub mod definition;
 pub mod endpoint;
+pub(crate) mod group;
 pub(crate) mod layers;
 pub mod server;
 pub(crate) mod suggest;

@@ -1,6 +1,6 @@
-//! The configs of Kafka 4.3.1, read once from the two tables beside this file.
+//! The configs of Kafka 4.3.1, read once from the tables beside this file.
 //!
-//! `broker_configs.tsv` and `topic_configs.tsv` hold Kafka's documentation (name, type, default, valid
+//! Those of brokers, topics and groups hold Kafka's documentation (name, type, default, valid
 //! values, importance, update mode or server default) and two columns of ours: what chronik does with the
 //! config, and one sentence about it, or about what to do instead. Update modes are Kafka's, but for what secures
 //! a node: that never changes over the wire.
@@ -12,6 +12,7 @@ use super::suggest::nearest;
 
 static BROKER_TABLE: &str = include_str!("broker_configs.tsv");
 static TOPIC_TABLE: &str = include_str!("topic_configs.tsv");
+static GROUP_TABLE: &str = include_str!("group_configs.tsv");
 
 /// All broker configs, sorted by name.
 #[must_use]
@@ -25,6 +26,21 @@ pub fn broker_configs() -> &'static [ConfigDefinition] {
 pub fn topic_configs() -> &'static [ConfigDefinition] {
     static DEFINITIONS: OnceLock<Vec<ConfigDefinition>> = OnceLock::new();
     DEFINITIONS.get_or_init(|| sorted(TOPIC_TABLE.lines().skip(1).map(topic_row)))
+}
+
+/// All group configs, sorted by name.
+#[must_use]
+pub fn group_configs() -> &'static [ConfigDefinition] {
+    static DEFINITIONS: OnceLock<Vec<ConfigDefinition>> = OnceLock::new();
+    DEFINITIONS.get_or_init(|| sorted(GROUP_TABLE.lines().skip(1).map(topic_row)))
+}
+
+/// The group config of this name.
+///
+/// # Errors
+/// [`ConfigError::Unknown`], with the nearest name that exists.
+pub fn group_config(name: &str) -> Result<&'static ConfigDefinition, ConfigError> {
+    find(group_configs(), "group", name)
 }
 
 /// The broker config of this name.

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::brokers::Brokers;
 use super::coordinator::{Coordinator, TopicPartition, group_id};
 use super::group_view::{described, listed};
+use super::modern_group::SHARE;
 use super::offsets::{extents, extents_within, resolve};
 use super::place::Place;
 use crate::cluster_command::change::{progress, said};
@@ -72,8 +73,7 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
     let mut json = Vec::new();
     for name in groups {
         let mut coordinator = Coordinator::new(name);
-        let group = look(brokers, &mut coordinator)?;
-        let committed = coordinator.committed(brokers)?;
+        let (group, committed) = look(brokers, &mut coordinator)?;
         if group.group_state.as_str() == DEAD && committed.is_empty() {
             return Err(unknown(name));
         }
@@ -100,7 +100,24 @@ fn unknown(group: &str) -> Failure {
     Failure::Refused(format!("there is no group '{group}'; chronik-server group list shows them"))
 }
 
-fn look(brokers: &mut Brokers, coordinator: &mut Coordinator) -> Result<DescribedGroup, Failure> {
+/// A group of any kind, and its offsets.
+fn look(
+    brokers: &mut Brokers,
+    coordinator: &mut Coordinator,
+) -> Result<(DescribedGroup, Vec<(TopicPartition, i64)>), Failure> {
+    let mut group = classic_group(brokers, coordinator)?;
+    if group.group_state.as_str() == DEAD {
+        group = coordinator.modern_group(brokers)?.unwrap_or(group);
+    }
+    let offsets = if group.protocol_type.as_str() == SHARE {
+        coordinator.starts(brokers)?
+    } else {
+        coordinator.committed(brokers)?
+    };
+    Ok((group, offsets))
+}
+
+fn classic_group(brokers: &mut Brokers, coordinator: &mut Coordinator) -> Result<DescribedGroup, Failure> {
     let request = DescribeGroupsRequest::default().with_groups(vec![coordinator.group.clone()]);
     let code = |answer: &DescribeGroupsResponse| answer.groups.first().map_or(0, |group| group.error_code);
     let answer: DescribeGroupsResponse = coordinator.ask(brokers, ApiKey::DescribeGroups, &request, code)?;
@@ -131,8 +148,7 @@ fn reset(
     dry_run: bool,
 ) -> Result<Outcome, Failure> {
     let mut coordinator = Coordinator::new(name);
-    let group = look(brokers, &mut coordinator)?;
-    let committed = coordinator.committed(brokers)?;
+    let (group, committed) = look(brokers, &mut coordinator)?;
     if ![EMPTY, DEAD].contains(&group.group_state.as_str()) {
         return Err(Failure::Refused(format!(
             "group '{name}' has {} member(s) that read on from where they are: stop them first",
@@ -165,7 +181,9 @@ fn reset(
         rows.push(vec![topic.clone(), index.to_string(), told, offset.to_string()]);
         json.push(json!({ "topic": topic, "partition": index, "from": before, "to": offset }));
     }
-    if !dry_run {
+    if !dry_run && group.protocol_type.as_str() == SHARE {
+        coordinator.set_starts(brokers, &offsets)?;
+    } else if !dry_run {
         let nobody = (&StrBytes::default(), -1);
         if let Some(error) = coordinator.commit(brokers, nobody, &offsets)? {
             let why = said(error.code(), None);

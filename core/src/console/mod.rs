@@ -24,6 +24,7 @@ mod consume;
 mod coordinator;
 mod group;
 mod group_view;
+mod modern_group;
 mod offsets;
 mod place;
 mod produce;

@@ -1,5 +1,7 @@
 //! The input and output of a group coordinator: requests, responses, appends, settings.
 
+use chronik_net::codec::ErrorCode;
+use chronik_net::codec::modern::{ModernRequest, ModernResponse};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
@@ -19,9 +21,12 @@ use kafka_protocol::messages::{
     SyncGroupResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use std::sync::Arc;
 
+use super::modern::TopicSight;
 use super::offsets::{in_transaction, plain_commit};
 use super::records::Record;
+use super::share::ShareMessage;
 use super::transaction::{MarkerOrder, ProducerEpoch};
 use super::wire::STRING_BYTES_MAX;
 
@@ -91,6 +96,8 @@ pub enum Action<R = GroupResponse> {
     /// Have a marker written, and report with
     /// [`marker_written`](super::TransactionCoordinator::marker_written).
     Mark(MarkerOrder),
+    /// Ask about a share group's state, and report with [`share_answered`](super::GroupCoordinator::share_answered).
+    Share(ShareMessage),
 }
 
 /// The broker settings that groups and offsets obey. Names and defaults are Kafka's.
@@ -160,6 +167,8 @@ pub enum RequestKind {
     ListGroups(ListGroupsRequest),
     DescribeGroups(DescribeGroupsRequest),
     DeleteGroups(DeleteGroupsRequest),
+    /// About one consumer, share or streams group; with the topics that its sender sees, unless that is all.
+    Modern(Arc<ModernRequest>, Option<Arc<dyn TopicSight>>),
 }
 
 /// The answers.
@@ -177,6 +186,7 @@ pub enum GroupResponse {
     ListGroups(ListGroupsResponse),
     DescribeGroups(DescribeGroupsResponse),
     DeleteGroups(DeleteGroupsResponse),
+    Modern(ModernResponse),
 }
 
 /// The partition of `__consumer_offsets` that keeps a group: Java's hash of its id, modulo their number.
@@ -189,11 +199,20 @@ pub fn partition_for_group(group_id: &str, partition_count: i32) -> i32 {
 }
 
 impl GroupRequest {
+    /// A request whose sender plays no part.
+    #[must_use]
+    pub fn of_nobody(version: i16, kind: RequestKind) -> Self {
+        Self { version, client_id: StrBytes::new(), client_host: StrBytes::new(), kind }
+    }
+
     /// The whole request refused with one error.
     #[must_use]
     pub fn refused(&self, error: ResponseError) -> GroupResponse {
         let code = error.code();
         let response = match &self.kind {
+            RequestKind::Modern(request, _) => {
+                GroupResponse::Modern(request.refused(ErrorCode::from_wire(code)))
+            }
             RequestKind::JoinGroup(request) => {
                 GroupResponse::JoinGroup(join_error(request.member_id.clone(), error))
             }
@@ -303,8 +322,10 @@ impl GroupResponse {
             Self::DeleteGroups(response) => {
                 response.results.iter_mut().for_each(|result| result.error_code = code);
             }
+            Self::Modern(response) => *response = response.failed(ErrorCode::from_wire(code)),
+            Self::ListGroups(response) => *response = ListGroupsResponse::default().with_error_code(code),
             // Never wait for an append of their own.
-            Self::OffsetFetch(_) | Self::ListGroups(_) | Self::DescribeGroups(_) => {}
+            Self::OffsetFetch(_) | Self::DescribeGroups(_) => {}
         }
         self
     }

@@ -63,6 +63,10 @@ pub(super) struct InFlight {
     failed: Option<AppendError>,
     /// OffsetFetches that asked for stable offsets and wait until all before them is decided.
     pub(super) fetches: Vec<(CallId, Box<GroupRequest>)>,
+    /// Its records of modern groups.
+    pub(super) modern: Vec<Record>,
+    /// Answers that rest on it.
+    pub(super) held: Vec<(Waiter, GroupResponse)>,
 }
 
 impl GroupCoordinator {
@@ -79,12 +83,18 @@ impl GroupCoordinator {
         if result == Err(AppendError::TimedOut) {
             return self.time_out_append(token);
         }
+        if result.is_err() && self.in_flight.get(&token).is_some_and(|append| !append.modern.is_empty()) {
+            // Modern groups are ahead of the log for good now: it has to be read again.
+            return self.deactivate();
+        }
         self.timers.cancel(&TimerKey::Append(token));
         let keys = self.store.resolve(token, result.is_ok());
         self.note_committed(&keys, result.is_ok());
         let Some(append) = self.in_flight.remove(&token) else { return };
         let result = append.failed.map_or(result, Err);
         self.complete(append.completion, result);
+        append.modern.into_iter().for_each(|record| self.modern.store(record.key, record.value));
+        self.answer_held(append.held, Ok(()));
         if result.is_err() {
             self.forget_unborn(&keys);
         }
@@ -136,10 +146,33 @@ impl GroupCoordinator {
                 Some(producer) => self.store.stage_in_transaction(token, producer, staged),
                 None => self.store.stage(token, staged),
             }
-            self.in_flight.insert(token, InFlight { completion, failed: None, fetches: Vec::new() });
-            let timeout_ms = u64::try_from(self.config.offsets_commit_timeout_ms).unwrap_or(0);
-            self.timers.schedule(TimerKey::Append(token), self.deadline_in(timeout_ms));
-            self.actions.push(Action::Append { token, records, producer });
+            self.send_append(token, records, producer, completion);
+        }
+    }
+
+    /// Hands one batch to the owner.
+    pub(super) fn send_append(
+        &mut self,
+        token: AppendToken,
+        records: Vec<Record>,
+        producer: Option<ProducerEpoch>,
+        completion: Completion,
+    ) -> &mut InFlight {
+        let timeout_ms = u64::try_from(self.config.offsets_commit_timeout_ms).unwrap_or(0);
+        self.timers.schedule(TimerKey::Append(token), self.deadline_in(timeout_ms));
+        self.actions.push(Action::Append { token, records, producer });
+        let append =
+            InFlight { completion, failed: None, fetches: Vec::new(), modern: Vec::new(), held: Vec::new() };
+        self.in_flight.entry(token).or_insert(append)
+    }
+
+    pub(super) fn answer_held(
+        &mut self,
+        held: Vec<(Waiter, GroupResponse)>,
+        result: Result<(), ResponseError>,
+    ) {
+        for (waiter, response) in held {
+            self.reply(waiter, if let Err(error) = result { response.failed(error) } else { response });
         }
     }
 
@@ -171,6 +204,7 @@ impl GroupCoordinator {
     pub(super) fn time_out_append(&mut self, token: AppendToken) {
         let Some(append) = self.in_flight.get_mut(&token) else { return };
         let fetches = std::mem::take(&mut append.fetches);
+        let held = std::mem::take(&mut append.held);
         let follow_up = match &append.completion {
             // No client waits; the steps that follow the result remain.
             Completion::Nothing | Completion::Part { .. } | Completion::GroupCreated { .. } => {
@@ -182,6 +216,7 @@ impl GroupCoordinator {
             }
             _ => std::mem::replace(&mut append.completion, Completion::Nothing),
         };
+        self.answer_held(held, Err(ResponseError::CoordinatorNotAvailable));
         match follow_up {
             Completion::GroupsDeleted { reply, .. } => {
                 let answer = Completion::GroupsDeleted { reply, groups: Vec::new() };

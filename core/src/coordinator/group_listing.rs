@@ -1,6 +1,7 @@
 //! Requests of administrators: ListGroups, DescribeGroups, DeleteGroups.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
@@ -22,29 +23,29 @@ use super::service::GroupCoordinator;
 use super::store::Change;
 
 /// The type that ListGroups gives to these groups (KIP-848).
-const GROUP_TYPE: &str = "classic";
+pub(super) const GROUP_TYPE: &str = "classic";
 /// From this version on DescribeGroups says that a group is missing (KIP-1043).
 const VERSION_WITH_GROUP_ID_NOT_FOUND: i16 = 6;
 
 impl GroupCoordinator {
     pub(super) fn list_groups(&mut self, waiter: Waiter, request: &ListGroupsRequest) {
-        let states: BTreeSet<String> =
-            request.states_filter.iter().map(|state| state.trim().to_lowercase()).collect();
-        let is_type_wanted = request.types_filter.is_empty()
-            || request.types_filter.iter().any(|name| name.trim().eq_ignore_ascii_case(GROUP_TYPE));
-        let listed = self.groups.values().filter(|group| {
-            let is_state_wanted = states.is_empty() || states.contains(&group.state.name().to_lowercase());
-            group.is_committed && group.state != State::Dead && is_type_wanted && is_state_wanted
-        });
-        let groups = listed.map(|group| {
-            ListedGroup::default()
-                .with_group_id(GroupId(wire(&group.id)))
-                .with_protocol_type(group.protocol_type.as_deref().map(wire).unwrap_or_default())
-                .with_group_state(StrBytes::from_static_str(group.state.name()))
-                .with_group_type(StrBytes::from_static_str(GROUP_TYPE))
-        });
+        let [states, types] = [&request.states_filter, &request.types_filter]
+            .map(|filter| filter.iter().map(|name| name.trim().to_lowercase()).collect::<BTreeSet<_>>());
+        let fits = |filter: &BTreeSet<String>, name: &str| {
+            filter.is_empty() || filter.contains(&name.to_lowercase())
+        };
+        let classic = self.groups.values().filter(|group| group.is_committed && group.state != State::Dead);
+        let all = classic.map(Group::report).chain(self.modern.reports(Bound::Unbounded));
+        let groups =
+            all.filter(|group| fits(&states, group.state) && fits(&types, group.kind)).map(|group| {
+                ListedGroup::default()
+                    .with_group_id(GroupId(wire(&group.id)))
+                    .with_protocol_type(group.protocol_type.as_deref().map(wire).unwrap_or_default())
+                    .with_group_state(StrBytes::from_static_str(group.state))
+                    .with_group_type(StrBytes::from_static_str(group.kind))
+            });
         let response = ListGroupsResponse::default().with_groups(groups.collect());
-        self.reply(waiter, GroupResponse::ListGroups(response));
+        self.reply_when_committed(waiter, GroupResponse::ListGroups(response));
     }
 
     pub(super) fn describe_groups(&mut self, waiter: Waiter, request: &DescribeGroupsRequest) {
@@ -64,13 +65,18 @@ impl GroupCoordinator {
     }
 
     pub(super) fn delete_groups(&mut self, waiter: Waiter, request: &DeleteGroupsRequest) {
+        if self.deletes_states_first(waiter, request) {
+            return;
+        }
         let mut changes = Vec::new();
         let mut deleted: Vec<Name> = Vec::new();
         let mut results = Vec::with_capacity(request.groups_names.len());
         for group_id in &request.groups_names {
             let result = DeletableGroupResult::default().with_group_id(group_id.clone());
+            self.prepare_deletion(group_id);
             let state = self.groups.get(group_id.as_str()).map(|group| group.state);
             let error = match state {
+                None if self.modern.has(group_id) => Some(ResponseError::NonEmptyGroup),
                 None | Some(State::Dead) => Some(ResponseError::GroupIdNotFound),
                 Some(State::Empty) => None,
                 Some(_) => Some(ResponseError::NonEmptyGroup),

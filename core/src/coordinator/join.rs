@@ -13,7 +13,7 @@ use super::service::{GROUPS_MAX, GroupCoordinator};
 use super::store::Change;
 
 /// From this version on a member without an id must come back with the one it is given (KIP-394).
-const VERSION_WITH_MEMBER_ID_REQUIRED: i16 = 4;
+pub(super) const VERSION_WITH_MEMBER_ID_REQUIRED: i16 = 4;
 /// From this version on a returning static leader can be told to leave the assignment as it is (KIP-814).
 const VERSION_WITH_SKIP_ASSIGNMENT: i16 = 9;
 /// How long the first JoinGroup of a member may wait: it cannot heartbeat yet (Kafka's

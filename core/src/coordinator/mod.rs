@@ -1,5 +1,5 @@
-//! The group coordinator: classic consumer groups and committed offsets, as Kafka 4.3.1 keeps them. The
-//! transaction coordinator is in [`transaction`].
+//! The group coordinator: classic consumer groups and committed offsets, as Kafka 4.3.1 keeps them. Its
+//! consumer, share and streams groups are in [`modern`]; the other coordinators in [`transaction`] and [`share`].
 //!
 //! One [`GroupCoordinator`] exists for each partition of `__consumer_offsets` that this node leads. It lives
 //! on the shard that owns the partition and is a pure state machine: requests, results of appends and the
@@ -10,7 +10,7 @@
 //! `store` (records as state, committed and pending; `open_offsets` those of open transactions), `member` and
 //! `group` (the state of one group), `timers`, `service` (the coordinator itself), `appends`, then its work:
 //! `join`, `rebalance`, `session` (sync, heartbeat, leave), `offsets`, `topics` (the topics that offsets
-//! belong to), `group_listing`.
+//! belong to), `expiry`, `group_listing`.
 //!
 //! # Life of a coordinator
 //! [`new`](GroupCoordinator::new), [`load`](GroupCoordinator::load) of every committed record in order, then
@@ -34,10 +34,13 @@
 //!   it waits for ends, or when the coordinator is deactivated.
 
 pub(crate) mod api;
+pub mod modern;
 pub mod records;
 pub(crate) mod report;
+pub mod share;
 
 mod appends;
+mod expiry;
 mod group;
 mod group_listing;
 mod join;

@@ -1,7 +1,5 @@
-//! Committed offsets: OffsetCommit, OffsetFetch, OffsetDelete and expiry. Which topic an offset belongs to:
+//! Committed offsets: OffsetCommit, OffsetFetch and OffsetDelete. Which topic an offset belongs to:
 //! `topics`.
-
-use std::ops::Bound;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_commit_request::{
@@ -27,21 +25,20 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::Name;
-use super::api::{GroupRequest, GroupResponse, RequestKind, commit_error, fetch_groups, fetch_response};
+use super::api::{
+    GroupRequest, GroupResponse, RequestKind, commit_error, fetch_group_error, fetch_groups, fetch_response,
+};
 use super::appends::Completion;
 use super::group::{Group, State};
 use super::member::{Waiter, wire};
 use super::records::OffsetAndMetadata;
 use super::service::{GROUPS_MAX, GroupCoordinator};
 use super::store::{Change, Slot};
-use super::timers::TimerKey;
 use super::topics::{Named, with_partition};
 use super::transaction::ProducerEpoch;
 
 /// From this version on a commit for a missing group is told so (KIP-848).
 const VERSION_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
-/// Groups that one tick searches for expired offsets: about a millisecond of work when each has a few dozen.
-const EXPIRY_GROUPS_PER_TICK: usize = 500;
 /// What OffsetCommit says when the broker shall decide how long to keep the offset.
 const DEFAULT_RETENTION_TIME: i64 = -1;
 
@@ -54,7 +51,10 @@ impl GroupCoordinator {
             topic.partitions.iter().map(|row| with_partition(named, row.partition_index).is_ok())
         });
         let checked = match partitions.any(|is_there| is_there) {
-            true => self.check_commit(waiter, request),
+            true => self
+                .modern
+                .check_commit(request, &topics, Some(waiter.version))
+                .unwrap_or_else(|| self.check_commit(waiter, request)),
             // None of the partitions exists, so the group is not checked.
             false => Err(ResponseError::UnknownTopicOrPartition),
         };
@@ -75,18 +75,24 @@ impl GroupCoordinator {
         if changes.is_empty() {
             return self.reply(waiter, GroupResponse::OffsetCommit(response));
         }
-        // Offsets without a group make a simple group: empty, without a protocol.
-        let wall_ms = self.clock.wall_ms;
-        self.groups.entry(name).or_insert_with_key(|name| Group::new(name.clone(), wall_ms));
+        self.make_if_missing(name);
         let response = Box::new(GroupResponse::OffsetCommit(response));
         self.append(changes, Completion::Reply { waiter, response });
+    }
+
+    /// Offsets without a group make a simple group: empty, without a protocol.
+    fn make_if_missing(&mut self, name: Name) {
+        if !self.modern.has(&name) {
+            self.groups.entry(name).or_insert_with_key(|name| Group::new(name.clone(), self.clock.wall_ms));
+        }
     }
 
     /// TxnOffsetCommit. The partition's leader has made sure that the producer's transaction is open.
     pub(super) fn commit_in_transaction(&mut self, waiter: Waiter, request: &TxnOffsetCommitRequest) {
         let topics: Vec<Named> = request.topics.iter().map(|topic| self.topic_of_name(&topic.name)).collect();
         let commit = plain_commit(request);
-        if let Err(error) = self.check_transactional_commit(request) {
+        let checked = self.modern.check_commit(&commit, &topics, None);
+        if let Err(error) = checked.unwrap_or_else(|| self.check_transactional_commit(request)) {
             let mut response = commit_error(&commit, error);
             refuse_unknown(&mut response, &topics);
             return self.reply(waiter, in_transaction(response));
@@ -97,8 +103,7 @@ impl GroupCoordinator {
         if changes.is_empty() {
             return self.reply(waiter, response);
         }
-        let wall_ms = self.clock.wall_ms;
-        self.groups.entry(name).or_insert_with_key(|name| Group::new(name.clone(), wall_ms));
+        self.make_if_missing(name);
         let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
         self.append_for(Some(producer), changes, Completion::Reply { waiter, response: Box::new(response) });
     }
@@ -223,12 +228,7 @@ impl GroupCoordinator {
         }
         // A consumer that takes a partition over must not start from before a commit that its former owner is
         // about to be told of.
-        let waiting = GroupRequest {
-            version: waiter.version,
-            client_id: StrBytes::new(),
-            client_host: StrBytes::new(),
-            kind: RequestKind::OffsetFetch(request),
-        };
+        let waiting = GroupRequest::of_nobody(waiter.version, RequestKind::OffsetFetch(request));
         if let Some(GroupRequest { kind: RequestKind::OffsetFetch(request), .. }) =
             self.await_in_flight(waiter.call, waiting)
         {
@@ -268,6 +268,11 @@ impl GroupCoordinator {
     }
 
     fn fetched_group(&self, group: &OffsetFetchRequestGroup, version: i16) -> OffsetFetchResponseGroup {
+        if let Err(error) =
+            self.modern.check_fetch(&group.group_id, group.member_id.as_deref(), group.member_epoch)
+        {
+            return fetch_group_error(group, error, version);
+        }
         let topics = match &group.topics {
             Some(topics) => {
                 topics.iter().map(|topic| self.fetched_topic(&group.group_id, topic, version)).collect()
@@ -320,7 +325,10 @@ impl GroupCoordinator {
     }
 
     pub(super) fn delete_offsets(&mut self, waiter: Waiter, request: &OffsetDeleteRequest) {
-        let refusal = match self.groups.get(request.group_id.as_str()) {
+        let name: Name = request.group_id.as_str().into();
+        let group = self.groups.get(&name);
+        let refusal = match group {
+            None if self.modern.keeps_offsets(&name) => None,
             None => Some(ResponseError::GroupIdNotFound),
             Some(group) => check_offset_delete(group),
         };
@@ -328,12 +336,14 @@ impl GroupCoordinator {
             let response = OffsetDeleteResponse::default().with_error_code(error.code());
             return self.reply(waiter, GroupResponse::OffsetDelete(response));
         }
-        let Some(group) = self.groups.get(request.group_id.as_str()) else { return };
         let mut changes = Vec::new();
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in &request.topics {
             let named = self.topic_of_name(&topic.name);
-            let is_subscribed = group.is_subscribed(&topic.name);
+            let is_subscribed = group.map_or_else(
+                || self.modern.reads(&name, &topic.name),
+                |group| group.is_subscribed(&topic.name),
+            );
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
                 let index = partition.partition_index;
@@ -347,11 +357,11 @@ impl GroupCoordinator {
                         .with_partition_index(index)
                         .with_error_code(error_code),
                 );
-                let slot = self.store.offset(&group.id, &topic.name, index);
+                let slot = self.store.offset(&name, &topic.name, index);
                 let exists = slot.is_some_and(|slot| slot.newest().is_some())
-                    || self.store.open.has(&group.id, &topic.name, index);
+                    || self.store.open.has(&name, &topic.name, index);
                 if error_code == 0 && exists {
-                    changes.push(offset_tombstone(&group.id, &topic.name.as_str().into(), index));
+                    changes.push(offset_tombstone(&name, &topic.name.as_str().into(), index));
                 }
             }
             topics.push(
@@ -365,84 +375,6 @@ impl GroupCoordinator {
             return self.reply(waiter, response);
         }
         self.append(changes, Completion::Reply { waiter, response: Box::new(response) });
-    }
-
-    pub(super) fn schedule_expiry(&mut self) {
-        let interval_ms = u64::try_from(self.config.offsets_retention_check_interval_ms).unwrap_or(0).max(1);
-        let deadline_ms = self.deadline_in(interval_ms);
-        self.timers.schedule(TimerKey::Expiry, deadline_ms);
-    }
-
-    /// Deletes the offsets that no consumer has needed for `offsets.retention.minutes`, and empty groups left
-    /// without any.
-    ///
-    /// Looks at some groups at a time, so that the shard is never held up by the whole of them.
-    pub(super) fn expire_offsets(&mut self) {
-        let from = self.expiry_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut changes = Vec::new();
-        let mut ended = Vec::new();
-        let mut looked_at_count = 0;
-        for group in self.groups.range::<Name, _>((from, Bound::Unbounded)).map(|(_, group)| group) {
-            let expired = self.expired_offsets(group);
-            let is_ending = expired.is_all && group.state == State::Empty && group.pending_members.is_empty();
-            changes.extend(expired.tombstones);
-            if is_ending {
-                changes.push(Change::Group { group: group.id.clone(), value: None });
-                ended.push(group.id.clone());
-            }
-            looked_at_count += 1;
-            if looked_at_count == EXPIRY_GROUPS_PER_TICK {
-                self.expiry_cursor = Some(group.id.clone());
-                break;
-            }
-        }
-        self.bury(&ended);
-        self.append(changes, Completion::GroupsDeleted { reply: None, groups: ended });
-        if self.expiry_cursor.is_some() {
-            let next_ms = self.deadline_in(1);
-            self.timers.schedule(TimerKey::Expiry, next_ms);
-        } else {
-            self.schedule_expiry();
-        }
-    }
-
-    fn expired_offsets(&self, group: &Group) -> Expired {
-        let is_all = self.store.open.of_group(&group.id).next().is_none();
-        let mut expired = Expired { tombstones: Vec::new(), is_all };
-        for (topic, slots) in self.store.offsets_of(&group.id).into_iter().flatten() {
-            for (index, slot) in slots {
-                let is_expired = !slot.is_pending()
-                    && !self.store.open.has(&group.id, topic, *index)
-                    && slot.committed().is_some_and(|value| self.is_expired(group, topic, value));
-                if is_expired {
-                    expired.tombstones.push(offset_tombstone(&group.id, topic, *index));
-                } else {
-                    expired.is_all = false;
-                }
-            }
-        }
-        expired
-    }
-
-    /// Kafka's rule (KIP-211): a simple group counts from the commit, an empty group from when it became
-    /// empty, a stable group of consumers from the commit and only for topics that no member subscribes to
-    /// any more. Any other group keeps all.
-    fn is_expired(&self, group: &Group, topic: &str, value: &OffsetAndMetadata) -> bool {
-        let since_ms = match (&group.protocol_type, group.state) {
-            (None, _) => value.commit_timestamp_ms,
-            (Some(_), State::Empty) => group.state_timestamp_ms.unwrap_or(value.commit_timestamp_ms),
-            (Some(_), State::Stable) if group.uses_consumer_protocol() && group.knows_subscriptions() => {
-                value.commit_timestamp_ms
-            }
-            _ => return false,
-        };
-        if group.is_subscribed(topic) {
-            return false;
-        }
-        match value.expire_timestamp_ms {
-            Some(expire_timestamp_ms) => self.clock.wall_ms >= expire_timestamp_ms,
-            None => self.clock.wall_ms.saturating_sub(since_ms) >= self.config.offsets_retention_ms,
-        }
     }
 }
 
@@ -460,7 +392,12 @@ pub(super) fn plain_commit(request: &TxnOffsetCommitRequest) -> OffsetCommitRequ
             .with_name(topic.name.clone())
             .with_partitions(partitions.collect())
     });
-    OffsetCommitRequest::default().with_group_id(request.group_id.clone()).with_topics(topics.collect())
+    OffsetCommitRequest::default()
+        .with_group_id(request.group_id.clone())
+        .with_member_id(request.member_id.clone())
+        .with_generation_id_or_member_epoch(request.generation_id)
+        .with_group_instance_id(request.group_instance_id.clone())
+        .with_topics(topics.collect())
 }
 
 /// The answer as TxnOffsetCommit has it.
@@ -485,13 +422,6 @@ fn refuse_unknown(response: &mut OffsetCommitResponse, topics: &[Named]) {
             }
         }
     }
-}
-
-/// What has expired in one group.
-struct Expired {
-    tombstones: Vec<Change>,
-    /// Nothing is left (or nothing was there).
-    is_all: bool,
 }
 
 /// The change that deletes an offset.

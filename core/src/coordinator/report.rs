@@ -3,13 +3,17 @@
 use std::ops::Bound;
 
 use super::Name;
+use super::group::Group;
+use super::group_listing::GROUP_TYPE;
 use super::service::GroupCoordinator;
 
-/// One consumer group.
+/// One group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
     /// Its id.
     pub id: Name,
+    /// `classic`, `consumer`, `share` or `streams`.
+    pub kind: &'static str,
     /// Its state, by Kafka's name.
     pub state: &'static str,
     /// `consumer`, or what its members said; none before the first member.
@@ -29,8 +33,23 @@ pub struct CommittedOffset {
     pub topic: Name,
     /// The partition's number.
     pub partition: i32,
-    /// The next offset that the group will read.
+    /// The next offset that the group will read. Of a share group: its start, plus the records above that are done.
     pub offset: i64,
+}
+
+impl Group {
+    /// Without its offsets.
+    pub(super) fn report(&self) -> GroupReport {
+        GroupReport {
+            id: self.id.clone(),
+            kind: GROUP_TYPE,
+            state: self.state.name(),
+            protocol_type: self.protocol_type.clone(),
+            member_count: self.members.len(),
+            offsets: Vec::new(),
+            offsets_left_out: 0,
+        }
+    }
 }
 
 impl GroupCoordinator {
@@ -39,17 +58,16 @@ impl GroupCoordinator {
     #[must_use]
     pub fn reports(&self, after: Option<&str>, limit: usize, offsets_max: usize) -> Vec<GroupReport> {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let groups = self.groups.range::<str, _>((after, Bound::Unbounded)).take(limit);
+        let classic = self.groups.range::<str, _>((after, Bound::Unbounded)).map(|(_, group)| group.report());
+        let mut groups: Vec<GroupReport> =
+            classic.take(limit).chain(self.modern.reports(after).take(limit)).collect();
+        groups.sort_by(|one, other| one.id.cmp(&other.id));
         let mut room = offsets_max;
-        let report = |(id, group): (&Name, &super::group::Group)| {
-            let mut report = GroupReport {
-                id: id.clone(),
-                state: group.state.name(),
-                protocol_type: group.protocol_type.clone(),
-                member_count: group.members.len(),
-                offsets: Vec::new(),
-                offsets_left_out: 0,
-            };
+        let report = |mut report: GroupReport| {
+            let id = &report.id.clone();
+            let mut positions = self.modern.positions(id);
+            report.offsets.extend(positions.by_ref().take(room));
+            (room, report.offsets_left_out) = (room - report.offsets.len(), positions.count());
             for (topic, partitions) in self.store.offsets_of(id).into_iter().flatten() {
                 if room == 0 {
                     report.offsets_left_out += partitions.len();
@@ -72,6 +90,6 @@ impl GroupCoordinator {
             }
             report
         };
-        groups.map(report).collect()
+        groups.into_iter().take(limit).map(report).collect()
     }
 }

@@ -2,6 +2,7 @@
 //! beside.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use chronik_wal::planted::{Bug, is_planted};
@@ -15,6 +16,7 @@ use super::api::{
 use super::appends::InFlight;
 use super::group::Group;
 use super::member::{Member, Waiter};
+use super::modern::{ModernGroups, Sender};
 use super::records::{Record, RecordError, RecordKey};
 use super::store::{Change, Store};
 use super::timers::{TimerKey, Timers};
@@ -56,6 +58,7 @@ pub struct GroupCoordinator {
     pub(super) clock: Clock,
     pub(super) store: Store,
     pub(super) groups: BTreeMap<Name, Group>,
+    pub(super) modern: ModernGroups,
     pub(super) timers: Timers,
     pub(super) topics: Arc<dyn Topics>,
     pub(super) deletions: Deletions,
@@ -79,6 +82,7 @@ impl GroupCoordinator {
             clock: Clock::default(),
             store: Store::default(),
             groups: BTreeMap::new(),
+            modern: ModernGroups::default(),
             timers: Timers::default(),
             topics,
             deletions: Deletions::default(),
@@ -120,7 +124,7 @@ impl GroupCoordinator {
     ) -> Result<(), RecordError> {
         assert!(self.phase != Phase::Active, "records are loaded before a coordinator is active");
         self.phase = Phase::Loading;
-        let loaded = self.store.load(producer, key, value);
+        let loaded = self.modern.load(key, value).unwrap_or_else(|| self.store.load(producer, key, value));
         if loaded.is_err() {
             self.unreadable_count += 1;
         }
@@ -151,10 +155,14 @@ impl GroupCoordinator {
     pub fn activate(&mut self, now_ms: u64, wall_ms: i64) {
         self.clock = Clock { now_ms, wall_ms };
         self.phase = Phase::Active;
+        self.activate_modern();
+        let mut downgraded = Vec::new();
         let mut groups: BTreeMap<Name, Group> = BTreeMap::new();
         for (name, slot) in self.store.group_values() {
             if let Some(value) = slot.committed() {
                 groups.insert(name.clone(), Group::from_record(name.clone(), value));
+                downgraded
+                    .extend((value.leader.is_none() && !value.members.is_empty()).then(|| name.clone()));
             }
         }
         let in_transactions = self.store.open.keys().map(RecordKey::group);
@@ -166,12 +174,13 @@ impl GroupCoordinator {
             };
             groups.entry(name.clone()).or_insert_with(simple);
         }
+        groups.retain(|name, _| !self.modern.has(name) && !self.groups.contains_key(name));
         for (_, mut group) in groups {
             let member_ids: Vec<Name> = group.members.keys().cloned().collect();
             for member_id in member_ids {
                 self.restart_session(&group, &member_id);
             }
-            if group.members.len() > self.size_max() {
+            if group.members.len() > self.size_max() || downgraded.contains(&group.id) {
                 self.prepare_rebalance(&mut group);
             }
             self.put(group);
@@ -191,11 +200,13 @@ impl GroupCoordinator {
         }
         for (_, append) in std::mem::take(&mut self.in_flight) {
             self.refuse_completion(append.completion, error);
+            self.answer_held(append.held, Err(error));
             for (call, request) in append.fetches {
                 let response = request.refused(error);
                 self.reply(Waiter { call, version: request.version }, response);
             }
         }
+        self.deactivate_modern();
         // Appends that were not taken yet must not be made under another term.
         self.actions.retain(|action| matches!(action, Action::Reply { .. }));
         self.store = Store::default();
@@ -218,6 +229,9 @@ impl GroupCoordinator {
         if let Some(response) = self.refusal(&request) {
             return self.reply(waiter, response);
         }
+        if self.serves_classic_member(waiter, &request) {
+            return;
+        }
         let GroupRequest { version: _, client_id, client_host, kind } = request;
         match kind {
             RequestKind::JoinGroup(request) => self.join_group(waiter, &client_id, &client_host, &request),
@@ -231,6 +245,10 @@ impl GroupCoordinator {
             RequestKind::ListGroups(request) => self.list_groups(waiter, &request),
             RequestKind::DescribeGroups(request) => self.describe_groups(waiter, &request),
             RequestKind::DeleteGroups(request) => self.delete_groups(waiter, &request),
+            RequestKind::Modern(request, sight) => self.handle_modern(
+                &Sender { waiter, client_id: &client_id, client_host: &client_host, sight },
+                &request,
+            ),
         }
     }
 
@@ -244,6 +262,11 @@ impl GroupCoordinator {
                 TimerKey::Sync(group) => self.sync_time_is_up(&group),
                 TimerKey::Session { group, member_id } => self.session_is_over(&group, &member_id),
                 TimerKey::Expiry => self.expire_offsets(),
+                TimerKey::ModernExpiry => self.expire_modern(),
+                TimerKey::Member { group, member_id } => self.member_is_due(&group, &member_id),
+                TimerKey::Errand(number) => self.errand_is_due(number),
+                TimerKey::Call(call) => self.refuse_call(call, ResponseError::CoordinatorNotAvailable),
+                TimerKey::Positions(group) => self.positions_are_due(&group),
             }
         }
     }
@@ -266,7 +289,8 @@ impl GroupCoordinator {
     pub fn live_records(&self) -> impl Iterator<Item = Record> {
         let timestamp_ms = self.clock.wall_ms;
         let groups = self.store.group_values().filter_map(move |(group, slot)| {
-            let value = slot.newest()?.clone();
+            // Modern groups count as far as they are committed: so does a group that is becoming one.
+            let value = slot.newest().or(slot.committed().filter(|_| self.modern.has(group)))?.clone();
             Some(Change::Group { group: group.clone(), value: Some(value) }.record(timestamp_ms))
         });
         let offsets = self.store.all_offsets().filter_map(move |(group, topic, partition, slot)| {
@@ -275,7 +299,7 @@ impl GroupCoordinator {
                 Change::Offset { group: group.clone(), topic: topic.clone(), partition, value: Some(value) };
             Some(change.record(timestamp_ms))
         });
-        groups.chain(offsets)
+        groups.chain(self.modern.live_records(timestamp_ms)).chain(offsets)
     }
 
     /// All committed offsets: group, topic, partition, offset.
@@ -289,8 +313,9 @@ impl GroupCoordinator {
     #[must_use]
     pub fn group_counts(&self) -> BTreeMap<&'static str, usize> {
         let mut counts = BTreeMap::new();
-        for group in self.groups.values() {
-            *counts.entry(group.state.name()).or_default() += 1;
+        let modern = self.modern.reports(Bound::Unbounded).map(|group| group.state);
+        for state in self.groups.values().map(|group| group.state.name()).chain(modern) {
+            *counts.entry(state).or_default() += 1;
         }
         counts
     }
@@ -327,6 +352,7 @@ impl GroupCoordinator {
                 | RequestKind::TxnOffsetCommit(_)
                 | RequestKind::OffsetDelete(_)
                 | RequestKind::DeleteGroups(_)
+                | RequestKind::Modern(..)
         );
         if writes && self.store.in_flight_count() >= APPENDS_IN_FLIGHT_MAX {
             return Some(request.refused(ResponseError::CoordinatorNotAvailable));

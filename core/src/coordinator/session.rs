@@ -22,7 +22,7 @@ use super::store::Change;
 use super::timers::TimerKey;
 
 /// From this version on LeaveGroup names several members (KIP-345).
-const VERSION_WITH_LEAVE_BATCH: i16 = 3;
+pub(super) const VERSION_WITH_LEAVE_BATCH: i16 = 3;
 
 impl GroupCoordinator {
     pub(super) fn sync_group(&mut self, waiter: Waiter, request: &SyncGroupRequest) {

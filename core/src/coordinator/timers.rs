@@ -18,6 +18,16 @@ pub(super) enum TimerKey {
     Session { group: Name, member_id: Name },
     /// The next search for expired offsets.
     Expiry,
+    /// The next part of that search among modern groups.
+    ModernExpiry,
+    /// A member of a modern group may have run out of time.
+    Member { group: Name, member_id: Name },
+    /// A question to a share coordinator is to be sent.
+    Errand(i64),
+    /// The time by which a call that waits for such questions is answered.
+    Call(u64),
+    /// A share group asks where it stands.
+    Positions(Name),
 }
 
 /// Deadlines by key. Scheduling a key again replaces its deadline.
@@ -38,6 +48,13 @@ impl<K: Ord + Clone> Timers<K> {
         self.cancel(&key);
         self.by_key.insert(key.clone(), deadline_ms);
         self.by_time.insert((deadline_ms, key));
+    }
+
+    /// Sets the deadline of `key`, unless it has an earlier one.
+    pub(super) fn schedule_by(&mut self, key: K, deadline_ms: u64) {
+        if self.by_key.get(&key).is_none_or(|set_ms| deadline_ms < *set_ms) {
+            self.schedule(key, deadline_ms);
+        }
     }
 
     /// Forgets the deadline of `key`, if there is one.

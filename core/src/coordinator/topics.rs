@@ -11,12 +11,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use chronik_net::codec::modern::ModernRequest;
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 use super::Name;
 use super::api::{GroupRequest, RequestKind};
 use super::appends::Completion;
+use super::modern::Settings;
 use super::offsets::offset_tombstone;
 use super::records::{OffsetAndMetadata, RecordKey};
 use super::service::{Clock, GroupCoordinator};
@@ -28,12 +30,16 @@ const BY_ID_FROM: i16 = 10;
 /// it stops just then.
 const DELETIONS_KEPT_MAX: usize = 1_024;
 
-/// The topics of the cluster, as far as this node knows.
+/// The topics of the cluster and the configs of its groups, as far as this node knows.
 pub trait Topics: Send + Sync {
     /// The topic that has this name.
     fn topic(&self, name: &str) -> Option<KnownTopic>;
     /// The topic that has this id.
     fn topic_by_id(&self, id: &Uuid) -> Option<KnownTopic>;
+    /// The names of all.
+    fn names(&self) -> Vec<&Name>;
+    /// What a consumer, share or streams group obeys.
+    fn settings(&self, group: &str) -> Arc<Settings>;
 }
 
 /// What a coordinator has to know of a topic.
@@ -86,6 +92,7 @@ impl GroupCoordinator {
     /// The metadata have changed. Deleted topics are told of by [`GroupCoordinator::topic_deleted`] besides.
     pub fn set_topics(&mut self, topics: Arc<dyn Topics>) {
         self.topics = topics;
+        self.modern.topics_version += 1;
     }
 
     /// Whether a request would be refused because of topics or partitions that the metadata do not name. They
@@ -107,6 +114,12 @@ impl GroupCoordinator {
                     let named = self.topic_of_name(&topic.name);
                     topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
                 }),
+                RequestKind::Modern(request, _) => match &**request {
+                    ModernRequest::AlterShareGroupOffsets(asked) => {
+                        asked.topics.iter().any(|topic| self.topics.topic(&topic.topic_name).is_none())
+                    }
+                    _ => false,
+                },
                 // By name, what is not there has no offsets.
                 RequestKind::OffsetFetch(request) if version >= BY_ID_FROM => {
                     let mut topics =
@@ -141,9 +154,11 @@ impl GroupCoordinator {
     #[must_use]
     pub fn has_strays(&self) -> bool {
         let mut offsets = self.store.all_offsets();
-        offsets.any(|(_, topic, partition, slot)| {
-            slot.newest().is_some_and(|value| !self.is_current(topic, partition, value))
-        })
+        // Modern groups would take partitions from their members that only this node has not heard of.
+        self.modern.live_records(0).next().is_some()
+            || offsets.any(|(_, topic, partition, slot)| {
+                slot.newest().is_some_and(|value| !self.is_current(topic, partition, value))
+            })
     }
 
     /// Deletes what was committed for topics and partitions that are not there.
@@ -181,6 +196,7 @@ impl GroupCoordinator {
         });
         changes.extend(open);
         self.append(changes, Completion::Nothing);
+        self.shared_topic_deleted(topic_id);
     }
 }
 

@@ -5,6 +5,7 @@
 //! allocated.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use chronik_net::codec::Wire;
 
 use super::Name;
 use super::records::RecordError;
@@ -194,4 +195,21 @@ pub(super) fn put_bytes(buffer: &mut BytesMut, bytes: &[u8]) {
     let length = i32::try_from(bytes.len()).expect("a field is shorter than the frame it came in");
     buffer.put_i32(length);
     buffer.put_slice(bytes);
+}
+
+/// The value of a record of version 0 in the flexible encoding.
+///
+/// # Panics
+/// As [`put_string`].
+pub(super) fn encode_value(value: &impl Wire) -> Bytes {
+    value.to_versioned(0).expect("its strings have come in requests")
+}
+
+/// Reads such a value of a record of this type.
+pub(super) fn decode_value<T: Wire>((key, bytes): (i16, &[u8])) -> Result<T, RecordError> {
+    let mut reader = chronik_net::codec::Reader::of_record(bytes);
+    match reader.i16()? {
+        0 => Ok(T::read(&mut reader, 0)?),
+        version => Err(RecordError::UnknownValueVersion { key, version }),
+    }
 }

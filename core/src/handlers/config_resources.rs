@@ -1,8 +1,7 @@
 //! ListConfigResources 0 and 1: everything whose configs DescribeConfigs can be asked for. Version 0 was
 //! called ListClientMetricsResources, and lists only subscriptions to clients' metrics.
 //!
-//! No group has configs of its own here, and no subscription to clients' metrics can be made: as on a Kafka
-//! where none are set, these lists are empty.
+//! Groups are those with configs of their own. No subscription to clients' metrics can be made: that list is empty.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +10,8 @@ use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP};
-use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_TOPIC};
+use super::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS};
+use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
 use crate::metadata::snapshot::Snapshot;
 
 /// Answers a ListConfigResources request that came in on this listener.
@@ -54,6 +53,7 @@ fn names(snapshot: &Snapshot, kind: i8, listener: &str) -> Vec<StrBytes> {
         RESOURCE_BROKER | RESOURCE_BROKER_LOGGER => {
             snapshot.reachable(listener).map(|(node, ..)| StrBytes::from_string(node.0.to_string())).collect()
         }
+        RESOURCE_GROUP => snapshot.groups.configs.keys().cloned().map(StrBytes::from_string).collect(),
         _ => Vec::new(),
     }
 }

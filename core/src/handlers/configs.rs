@@ -17,8 +17,8 @@ use tracing::level_filters::LevelFilter;
 
 use crate::config::definition::{ConfigDefinition, UpdateMode};
 use crate::config::layers::{BrokerLayers, ConfigMap, Source, SourcedValue, topic_chain, topic_value};
-use crate::config::tables::{broker_configs, topic_configs};
-use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_TOPIC};
+use crate::config::tables::{broker_configs, group_configs, topic_configs};
+use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
 use crate::metadata::names::check_topic_name;
 use crate::metadata::snapshot::Snapshot;
 
@@ -26,8 +26,6 @@ use crate::metadata::snapshot::Snapshot;
 pub const RESOURCE_BROKER_LOGGER: i8 = 8;
 /// Subscriptions to clients' metrics.
 pub const RESOURCE_CLIENT_METRICS: i8 = 16;
-/// Groups.
-pub const RESOURCE_GROUP: i8 = 32;
 
 /// Where Kafka says that the level of a logger comes from.
 const SOURCE_BROKER_LOGGER: i8 = 6;
@@ -93,6 +91,9 @@ fn describe(
         (RESOURCE_BROKER_LOGGER, name) => {
             invalid(format!("Unexpected broker id, expected {} but received {name}", snapshot.node))
         }
+        (RESOURCE_GROUP, "") => invalid("Group name must not be empty".to_owned()),
+        (RESOURCE_GROUP, name) => Ok(wanted
+            .of_group(&snapshot.groups.configs.get(name).cloned().unwrap_or_default(), &snapshot.layers)),
         (kind, _) => invalid(format!("Resource type {kind} is not supported by this broker.")),
     }
 }
@@ -114,6 +115,20 @@ impl Wanted<'_> {
             .map(|definition| {
                 let value = Some(topic_value(definition, overrides, layers));
                 self.row(definition, value, topic_chain(definition, overrides, layers), false)
+            })
+            .collect()
+    }
+
+    fn of_group(&self, own: &ConfigMap, layers: &BrokerLayers) -> Vec<DescribeConfigsResourceResult> {
+        let wanted = group_configs().iter().filter(|definition| self.includes(definition.name));
+        wanted
+            .map(|definition| {
+                let mut chain = topic_chain(definition, own, layers);
+                chain
+                    .iter_mut()
+                    .filter(|entry| entry.source == Source::Topic)
+                    .for_each(|entry| entry.source = Source::Group);
+                self.row(definition, Some(topic_value(definition, own, layers)), chain, false)
             })
             .collect()
     }

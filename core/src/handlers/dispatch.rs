@@ -19,9 +19,10 @@ use super::meter::Meter;
 use super::rights::{self, Judged};
 use super::service::{Connection, HandlerContext};
 use super::{
-    acls, changes, client_quotas, fetch, groups, log_dirs, login, metadata_changes, offsets, produce,
+    acls, changes, client_quotas, fetch, groups, log_dirs, login, metadata_changes, modern, offsets, produce,
     producer_id, producers, software, tokens, transaction_admin, transactions, users,
 };
+use crate::coordinator::modern::Kind;
 use crate::metadata::command::{TRANSACTION_VERSION, TRANSACTION_VERSION_MAX};
 use crate::metadata::snapshot::{FinalizedFeatures, Snapshot};
 use crate::security::access::Access;
@@ -154,6 +155,9 @@ fn start(
 ) -> Later {
     match request {
         Request::Fetch(request) => fetch::start(context, connection, header, request, meter.clone()),
+        Request::Modern(request) if matches!(header.api, ApiKey::ShareFetch | ApiKey::ShareAcknowledge) => {
+            modern::delivery::start(context, connection, header, *request, meter.clone())
+        }
         Request::ApiVersions(request) => {
             let response = if request.is_valid(header.api_version) {
                 let (name, version) = (&request.client_software_name, &request.client_software_version);
@@ -173,16 +177,21 @@ fn start(
 
 /// What is served, and the features that the cluster runs at (core/docs/safety.md, rule 26).
 fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
-    let FinalizedFeatures { transaction_version, epoch } = snapshot.features;
-    let name = || StrBytes::from_static_str(TRANSACTION_VERSION);
-    let supported = SupportedFeature { name: name(), min_version: 0, max_version: TRANSACTION_VERSION_MAX };
-    let mut response = ApiVersionsResponse::supported(vec![supported]);
+    let FinalizedFeatures { transaction_version, group_versions, epoch } = snapshot.features;
+    let of_groups = Kind::ALL.map(|kind| (kind.feature(), 1, group_versions[kind as usize]));
+    let all =
+        of_groups.into_iter().chain([(TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, transaction_version)]);
+    let all = all.map(|(name, most, level)| (StrBytes::from_static_str(name), most, level));
+    let supported =
+        all.clone().map(|(name, max_version, _)| SupportedFeature { name, min_version: 0, max_version });
+    let mut response = ApiVersionsResponse::supported(supported.collect());
     if epoch > 0 {
         response.finalized_epoch = Some(i64::from(epoch));
     }
-    if transaction_version > 0 {
-        response.finalized_features = vec![FinalizedFeature { name: name(), level: transaction_version }];
-    }
+    response.finalized_features = all
+        .filter(|(.., level)| *level > 0)
+        .map(|(name, _, level)| FinalizedFeature { name, level })
+        .collect();
     response
 }
 
@@ -229,6 +238,9 @@ async fn answer(
 ) -> Option<Response> {
     let (context, version) = (context.clone(), header.api_version);
     Some(match request {
+        Request::Modern(request) => {
+            Response::Modern(Box::pin(modern::answer(&context, &caller, access, meter, *request)).await)
+        }
         Request::ListOffsets(request) => offsets::list(context, version, request).await,
         Request::OffsetForLeaderEpoch(request) => offsets::epoch_ends(context, request).await,
         Request::DeleteRecords(request) => offsets::delete_records(context, request).await,

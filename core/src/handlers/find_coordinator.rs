@@ -105,7 +105,7 @@ fn coordinator(
     match key_type {
         GROUP | TRANSACTION => {}
         // INVALID_REQUEST is what clients do not retry: they tell their user at once, with this text.
-        2 => return failed(ResponseError::InvalidRequest, "Share groups are not available on this broker."),
+        2 => return failed(ResponseError::InvalidRequest, "Only nodes talk to share coordinators."),
         _ => return failed(ResponseError::InvalidRequest, "Unknown coordinator type."),
     }
     let leader = leader_of(snapshot, key, key_type).filter(|leader| !lost.contains(&leader.node));

@@ -103,10 +103,10 @@ impl Caller {
     }
 }
 
-async fn ask(
+pub(super) async fn ask(
     context: &Rc<HandlerContext>,
     caller: &Caller,
-    group: &GroupId,
+    group: &str,
     kind: RequestKind,
 ) -> GroupResponse {
     let request = caller.request(kind);
@@ -130,12 +130,12 @@ async fn one(context: &Rc<HandlerContext>, caller: &Caller, group: &GroupId, kin
 
 /// The answer to a request that fails as a whole.
 pub(super) fn refused(version: i16, kind: RequestKind, error: ResponseError) -> Response {
-    let request = GroupRequest { version, client_id: "".into(), client_host: "".into(), kind };
-    response(request.refused(error))
+    response(GroupRequest::of_nobody(version, kind).refused(error))
 }
 
 fn response(answer: GroupResponse) -> Response {
     match answer {
+        GroupResponse::Modern(response) => Response::Modern(response),
         GroupResponse::JoinGroup(response) => Response::JoinGroup(response),
         GroupResponse::SyncGroup(response) => Response::SyncGroup(response),
         GroupResponse::Heartbeat(response) => Response::Heartbeat(response),

@@ -86,6 +86,14 @@ impl Meter {
         wait_ms == 0
     }
 
+    /// Counts so many bytes of records that are sent in any case: they are locked for this client.
+    pub fn delivered(&self, bytes: usize) {
+        if let Some(running) = &self.0 {
+            let wait_ms = running.limits.delivered(bytes as u64, clock::monotonic_ms());
+            running.wait_for(QuotaKey::ConsumerByteRate, wait_ms);
+        }
+    }
+
     /// A change that the metadata leader is to count, where the client has a quota for it. `knows_refusal` says
     /// whether it may be answered with THROTTLING_QUOTA_EXCEEDED.
     #[must_use]

@@ -25,6 +25,7 @@ mod login;
 pub mod metadata;
 pub mod metadata_changes;
 pub mod meter;
+pub mod modern;
 pub mod offsets;
 pub mod produce;
 pub mod producer_id;

@@ -21,6 +21,8 @@ use rustls::pki_types::CertificateDer;
 use super::affinity::{self, Affinity};
 use super::dispatch::{self, Done, Outcome, Started};
 use super::fetch_session::{PartitionKey, SessionCache, SessionParcel, TopicKey};
+use super::modern::delivery;
+use super::modern::sessions::{ShareSessions, UsedSessions};
 use super::topic_rights::TopicRights;
 use crate::metadata::names::is_internal;
 use crate::metadata::snapshot::{Snapshot, TopicView};
@@ -48,6 +50,8 @@ pub struct HandlerContext {
     pub of_all: Vec<Arc<ShardMetrics>>,
     /// The fetch sessions of the connections that are on this shard.
     pub sessions: RefCell<SessionCache>,
+    /// The share sessions of the node.
+    pub share_sessions: Arc<ShareSessions>,
     /// Who may come in, and what each may do.
     pub security: Arc<NodeSecurity>,
     /// Hashes passwords, where some listener takes them as they are or tokens are made.
@@ -96,6 +100,8 @@ pub struct Connection {
     pub session_id: i32,
     /// That session while the connection moves: it goes along.
     session: Option<SessionParcel>,
+    /// The share sessions that its client uses.
+    pub share_sessions: UsedSessions,
     /// How much it may ask for.
     pub quotas: ClientQuotas,
     /// For how long it is to start nothing more, as its last request has shown; taken when that has started.
@@ -121,6 +127,7 @@ impl Connection {
             trust: HeaderTrust::Claimed,
             session_id: 0,
             session: None,
+            share_sessions: UsedSessions::default(),
             quotas: ClientQuotas::default(),
             mute_ms: 0,
             affinity: Affinity::default(),
@@ -227,6 +234,9 @@ impl Service for BrokerService {
 
     fn closed(&self, connection: Connection, reason: &CloseReason) {
         self.0.metrics.connections.sub(1);
+        for session in self.0.share_sessions.leave(connection.id, connection.share_sessions) {
+            delivery::release(&self.0, &session);
+        }
         if let CloseReason::Security(_) = reason {
             connection.visit.failed();
         }

@@ -490,7 +490,7 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     let loggers = describe(&world, 8, "1", None).unwrap();
     assert_eq!(loggers.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["root"]);
     for (kind, name, code) in
-        [(2, "no", 3), (2, "..", 17), (4, "2", 42), (4, "x", 42), (8, "2", 42), (16, "", 42), (32, "g", 42)]
+        [(2, "no", 3), (2, "..", 17), (4, "2", 42), (4, "x", 42), (8, "2", 42), (16, "", 42), (32, "", 42)]
     {
         assert_eq!(describe(&world, kind, name, None), Err(code), "{kind} {name}");
     }

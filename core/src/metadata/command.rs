@@ -27,7 +27,7 @@ use super::security::UserKey;
 use crate::config::endpoint::Endpoint;
 
 /// The newest version of a record that this build reads.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 
 /// A record of the metadata log that cannot be applied.
 #[derive(Debug, Error)]
@@ -86,6 +86,8 @@ pub enum ConfigScope {
     Broker(NodeId),
     /// All brokers.
     Cluster,
+    /// One group, whether it exists or not. Since version 4.
+    Group(String),
 }
 
 /// Identifies a forwarded admin request by its sender and its number there, so that a retry is recognised
@@ -311,6 +313,13 @@ pub const SECURITY: &str = "security";
 /// The level of [`SECURITY`] once there are some.
 pub const SECURITY_USED: i16 = 2;
 
+/// The feature of a cluster whose nodes all know consumer, share and streams groups: 1 allows them, and is taken
+/// back should an older node come.
+pub const GROUPS: &str = "groups";
+
+/// The level of [`GROUPS`] once there may be one, or configs of one.
+pub const GROUPS_USED: i16 = 2;
+
 /// Kafka's feature: from level 2 on clients leave it to the leaders to add partitions to a transaction, and
 /// get a new epoch with each one (KIP-890).
 pub const TRANSACTION_VERSION: &str = "transaction.version";
@@ -318,7 +327,7 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 /// The highest level of [`TRANSACTION_VERSION`].
 pub const TRANSACTION_VERSION_MAX: i16 = 2;
 
-/// Counts the changes of [`TRANSACTION_VERSION`]; a feature itself, so that every version keeps it.
+/// Counts the changes of Kafka's own features; a feature itself, so that every version keeps it.
 pub const FEATURES_EPOCH: &str = "features.epoch";
 
 impl Command {
@@ -330,6 +339,7 @@ impl Command {
             | Self::SetCredential { .. }
             | Self::ChangeQuotas { .. }
             | Self::ChangeTokens { .. } => 3,
+            Self::ChangeConfigs { scope: ConfigScope::Group(_), .. } => 4,
             _ => 1,
         }
     }
@@ -428,8 +438,8 @@ mod tests {
 
     #[test]
     fn newer_and_malformed_records_are_refused() {
-        let newer = br#"{"version":4,"command":{"type":"something_new"}}"#;
-        assert!(matches!(decode(newer), Err(DecodeError::Newer(4))));
+        let newer = br#"{"version":5,"command":{"type":"something_new"}}"#;
+        assert!(matches!(decode(newer), Err(DecodeError::Newer(5))));
         assert!(matches!(decode(b"{}"), Err(DecodeError::Malformed(_))));
         let unknown = br#"{"version":1,"command":{"type":"something_new"}}"#;
         assert!(matches!(decode(unknown), Err(DecodeError::Malformed(_))));

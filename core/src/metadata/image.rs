@@ -4,7 +4,7 @@
 //! frame or file that carries the image. A newer version is refused (core/docs/safety.md, rule 25). It is
 //! written in the oldest version that holds all of the state: 2 adds the brokers that are being drained and
 //! those that were removed, 3 the members of a group of which one has lost its log while it was to go, 4 users and
-//! access control lists and quotas.
+//! access control lists and quotas, 5 the configs of groups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::config::layers::ConfigMap;
 
 const MAGIC: &[u8; 8] = b"CHRNKMDI";
 /// The newest version that this build reads.
-pub const IMAGE_VERSION: u32 = 4;
+pub const IMAGE_VERSION: u32 = 5;
 
 /// An image that cannot be read.
 #[derive(Debug, Error)]
@@ -55,6 +55,8 @@ struct Image {
     topics: Vec<ImageTopic>,
     cluster_configs: ConfigMap,
     broker_configs: Vec<(NodeId, ConfigMap)>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    group_configs: BTreeMap<String, ConfigMap>,
     features: BTreeMap<String, i16>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     security: Option<ImageSecurity>,
@@ -120,6 +122,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
         topics: state.topics.values().map(|topic| image_topic(topic)).collect(),
         cluster_configs: (*state.cluster_configs).clone(),
         broker_configs: state.broker_configs.iter().map(|(node, map)| (*node, (**map).clone())).collect(),
+        group_configs: state.group_configs.iter().map(|(id, map)| (id.clone(), (**map).clone())).collect(),
         features: (*state.features).clone(),
         security: (!state.security.is_unused()).then(|| image_security(&state.security)),
         last_group: state.last_group,
@@ -130,6 +133,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     let mut partitions = image.topics.iter().flat_map(|topic| &topic.partitions);
     let version: u32 = match image.draining.is_empty() && image.departed.is_empty() {
+        _ if !image.group_configs.is_empty() => 5,
         _ if image.security.is_some() => 4,
         _ if partitions.any(|partition| !partition.base.is_empty()) => 3,
         true => 1,
@@ -161,6 +165,9 @@ pub fn decode(bytes: &[u8]) -> Result<MetadataState, ImageError> {
         cluster_configs: Arc::new(image.cluster_configs),
         broker_configs: Arc::new(
             image.broker_configs.into_iter().map(|(node, map)| (node, Arc::new(map))).collect(),
+        ),
+        group_configs: Arc::new(
+            image.group_configs.into_iter().map(|(id, map)| (id, Arc::new(map))).collect(),
         ),
         features: Arc::new(image.features),
         security: Arc::new(image.security.map(read_security).unwrap_or_default()),

@@ -18,6 +18,7 @@ pub mod command;
 pub(crate) mod controller;
 pub mod first_users;
 pub(crate) mod forward;
+pub(crate) mod groups;
 pub mod image;
 pub mod names;
 pub(crate) mod placement;

@@ -6,6 +6,8 @@ use thiserror::Error;
 pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 /// The topic of transaction state.
 pub const TRANSACTION_STATE: &str = "__transaction_state";
+/// The topic of the states of share groups.
+pub const SHARE_STATE: &str = "__share_group_state";
 /// The metadata log's own directory; never a topic.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
 /// Kafka's bound: name, dash and partition must fit a file name of 255 bytes.
@@ -54,7 +56,7 @@ pub fn check_topic_name(name: &str) -> Result<(), NameError> {
 /// Whether the broker itself keeps state in the topic.
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
-    matches!(name, CONSUMER_OFFSETS | TRANSACTION_STATE)
+    matches!(name, CONSUMER_OFFSETS | TRANSACTION_STATE | SHARE_STATE)
 }
 
 /// The name with '.' as '_'; two topics with the same one collide in metric names. None when the name has

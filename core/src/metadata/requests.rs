@@ -90,6 +90,8 @@ pub enum ControllerRequest {
     AlterQuotas(AlterClientQuotasRequest),
     /// Topics that a Metadata request named and that do not exist.
     AutoCreate(Vec<String>),
+    /// The first consumer or streams group is about to be made.
+    UseGroups,
     /// A block of producer ids for a node; it comes with the metadata log.
     ProducerIds(NodeId),
     /// A node has started, or has other addresses.

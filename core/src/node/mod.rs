@@ -107,6 +107,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         inboxes.push((mail_inbox, socket_inbox, peers));
     }
     let (ways, moved) = ways(shard_count)?;
+    let share_sessions = Arc::default();
     let tasks = shards.into_iter().zip(inboxes).zip(moved).map(
         |((start, (mail_inbox, socket_inbox, network)), moved)| ShardTask {
             start,
@@ -115,6 +116,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             moved,
             ways: ways.clone(),
             of_all: metrics.clone(),
+            share_sessions: Arc::clone(&share_sessions),
             senders: mail.clone(),
             snapshot: published.clone(),
             security: security.clone(),

@@ -20,6 +20,7 @@ use chronik_wal::disk::Disk;
 use super::data::ShardStart;
 use crate::config::broker::BrokerConfig;
 use crate::handlers::fetch_session::SessionCache;
+use crate::handlers::modern::sessions::ShareSessions;
 use crate::handlers::service::{BrokerService, Connection, HandlerContext};
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
@@ -59,6 +60,8 @@ pub struct ShardTask {
     pub ways: Ways<Connection>,
     /// What every shard counts, in order.
     pub of_all: Vec<Arc<ShardMetrics>>,
+    /// The share sessions of the node.
+    pub share_sessions: Arc<ShareSessions>,
     /// Every shard's mailbox, in order.
     pub senders: Vec<Sender<Mail>>,
     /// The published metadata.
@@ -95,6 +98,7 @@ impl ShardTask {
             moved,
             ways,
             of_all,
+            share_sessions,
             senders,
             snapshot,
             security,
@@ -126,6 +130,7 @@ impl ShardTask {
             node_probe: Box::new(peers.clone()),
             metrics: seed.metrics.clone(),
             of_all,
+            share_sessions,
             sessions: RefCell::new(sessions(config, &seed)),
             security,
             password_thread,

@@ -119,6 +119,12 @@ impl Limits {
         throttle_ms
     }
 
+    /// Counts an answer that is sent however soon; the client then waits for so many milliseconds.
+    #[must_use]
+    pub fn delivered(&self, bytes: u64, now_ms: u64) -> u64 {
+        self.fetch.as_ref().map_or(0, |limit| limit.record(bytes, now_ms))
+    }
+
     /// The most that one fetch should ask for.
     #[must_use]
     pub fn fetch_bytes_max(&self) -> u64 {

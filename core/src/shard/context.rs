@@ -65,7 +65,7 @@ pub(crate) struct ShardContext {
     /// Nodes whose links are up.
     pub(super) nodes_up: BTreeSet<NodeId>,
     /// Of these, the ones that run an older chronik ([`super::Event::OlderNode`]).
-    pub(super) older_nodes: BTreeSet<NodeId>,
+    pub(super) older_nodes: BTreeMap<NodeId, u16>,
     pub(super) changed: Changed,
     pub(super) memory: MemoryUse,
     pub(super) jobs: BTreeMap<JobId, JobOwner>,
@@ -78,6 +78,11 @@ pub(crate) struct ShardContext {
 }
 
 impl ShardContext {
+    /// Whether a node is known to lack what came with this version of the protocol between nodes.
+    pub(super) fn is_older_than(&self, node: NodeId, version: u16) -> bool {
+        self.older_nodes.get(&node).is_some_and(|own| *own < version)
+    }
+
     /// Answers a call.
     pub(super) fn reply(&mut self, call: Call, reply: Reply) {
         self.out.replies.push((call, reply));
@@ -86,7 +91,9 @@ impl ShardContext {
     /// Says something to the shard of a node that owns a partition; the node may be this one.
     pub(super) fn tell(&mut self, node: NodeId, message: PeerMessage) {
         match &message {
-            PeerMessage::Transaction { group, .. } if node == self.node => {
+            PeerMessage::Transaction { group, .. } | PeerMessage::Share { group, .. }
+                if node == self.node =>
+            {
                 let owner = shard_of(*group, self.shard_count);
                 self.out.messages.push((owner, Event::Peer { from: node, message }));
             }

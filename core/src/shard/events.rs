@@ -60,8 +60,8 @@ pub enum Event {
         message: PeerMessage,
     },
     /// A node that can be reached now runs an older chronik, which lacks some of what this one does. Comes
-    /// before [`Event::NodeUp`].
-    OlderNode(NodeId),
+    /// before [`Event::NodeUp`], with its version of the protocol between nodes.
+    OlderNode(NodeId, u16),
     /// A node can be reached now.
     NodeUp(NodeId),
     /// A node cannot be reached any more.
@@ -196,6 +196,8 @@ pub(crate) enum JobOwner {
     CatchUp { group: RaftGroupId, low: RaftIndex, high: RaftIndex },
     /// The replay of a coordinator's partition, from this offset on.
     Load(RaftGroupId, KafkaOffset),
+    /// A share group's window, by its number.
+    Share(u64),
     /// The WAL itself.
     Wal,
     /// Batches that are opened before they are proposed.
@@ -221,6 +223,8 @@ pub(crate) enum Timer {
     /// Shard 0 runs its periodic tasks.
     Controller,
     Coordinator(RaftGroupId),
+    /// A share group's window, or a request that waits for some, by its number.
+    Share(u64),
     /// Time to give leaderships back to the preferred replicas.
     Balance,
     /// Time for the next steps towards other placements.

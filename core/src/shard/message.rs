@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use chronik_net::codec::ErrorCode;
+use chronik_net::codec::modern::Delivery;
 use chronik_wal::batch::batches;
 use chronik_wal::producer_state::{AbortedTransaction, ProducerView};
 use chronik_wal::records::Marker;
@@ -19,6 +20,8 @@ use uuid::Uuid;
 use super::Event;
 use super::controller::elections::Election;
 use super::controller::{ControllerReply, ControllerRequest};
+use super::shares::ShareRequest;
+use crate::coordinator::share::ShareMessage;
 use crate::coordinator::transaction::{ProducerEpoch, TransactionAnswer, TransactionRequest};
 use crate::coordinator::{GroupRequest, GroupResponse};
 
@@ -76,6 +79,13 @@ pub enum PeerMessage {
         group: RaftGroupId,
         /// What is said.
         message: TransactionMessage,
+    },
+    /// About the state of a share group.
+    Share {
+        /// The partition that it is for.
+        group: RaftGroupId,
+        /// The question or the answer.
+        message: ShareMessage,
     },
     /// A question to the other node's shard 0, in the form of `metadata::forward`.
     Ask {
@@ -240,6 +250,8 @@ pub enum Request {
     },
     /// The same for every coordinator of the shard (ListGroups).
     GroupAll(Box<GroupRequest>),
+    /// Of a member of a share group, to the leaders of its partitions.
+    Share(Box<ShareRequest>),
     /// A request to the transaction coordinator of this `__transaction_state` partition.
     Transaction {
         /// The Raft group of the partition.
@@ -296,6 +308,8 @@ pub enum Reply {
     Group(Box<GroupResponse>),
     /// Every coordinator's answer.
     GroupAll(Vec<GroupResponse>),
+    /// To [`Request::Share`]: one for each item.
+    Share(Vec<Delivery>),
     /// A transaction coordinator's answer.
     Transaction(Box<TransactionAnswer>),
     /// Every transaction coordinator's answer.

@@ -11,6 +11,7 @@
 //! | `replication/` | messages, members, in-sync sets, leader transfers |
 //! | `storage/` | partition files, retention, the end of the WAL |
 //! | `coordinators/` | consumer groups and transactions on the partitions that are led here |
+//! | `shares/` | which member of a share group has which records of the partitions that are led here |
 //! | `creation.rs` | new partitions, a few at a time |
 //! | `controller/` | shard 0 only: the metadata group |
 //!
@@ -39,6 +40,7 @@ pub(crate) mod open;
 pub(crate) mod partition;
 pub(crate) mod replication;
 pub(crate) mod report;
+pub mod shares;
 mod stop;
 pub(crate) mod storage;
 mod to_controller;
@@ -63,8 +65,10 @@ pub(crate) use self::events::{JobOwner, Timer};
 use self::message::{Call, PeerMessage, Reply, Request, TransactionMessage};
 use self::partition::Partition;
 use self::replication::Replication;
+use self::shares::ShareLeaders;
 use self::storage::{Storage, files_deleted};
 use crate::coordinator::GroupRequest;
+use crate::coordinator::share::{Operation, ShareMessage};
 use crate::metrics::ShardMetrics;
 
 /// One shard of a node. See the module's documentation.
@@ -74,6 +78,7 @@ pub struct Shard {
     replication: Replication,
     storage: Storage,
     coordinators: AllCoordinators,
+    shares: ShareLeaders,
     creation: PartitionCreation,
     /// On shard 0: the metadata group.
     controller: Option<ControllerHost>,
@@ -110,8 +115,8 @@ impl Shard {
                 self.on_controller(|controller, context| controller.leaders_reported(context, events))
             }
             Event::Peer { from, message } => self.peer_message(from, message),
-            Event::OlderNode(node) => {
-                self.context.older_nodes.insert(node);
+            Event::OlderNode(node, version) => {
+                self.context.older_nodes.insert(node, version);
             }
             Event::NodeUp(node) => self.node_up(node),
             Event::NodeDown { node, refused } => self.node_down(node, refused),
@@ -172,6 +177,7 @@ impl Shard {
             Request::TransactionAll(request) => {
                 self.coordinators.transactions.request_to_all(&mut self.context, call, &request);
             }
+            Request::Share(request) => self.shares.request(&mut self.context, call, *request),
             Request::Markers(items) => self.clients.write_markers(&mut self.context, call, &items),
             Request::Controller { request, timeout_ms } => self.on_controller(|controller, context| {
                 controller.admin_request(context, call, *request, timeout_ms);
@@ -228,6 +234,20 @@ impl Shard {
         }
     }
 
+    /// The coordinator of a share group, that of one of its states, and the leader of its partition talk.
+    fn share_message(&mut self, from: NodeId, group: RaftGroupId, message: ShareMessage) {
+        let context = &mut self.context;
+        match (message.is_answer, message.operation) {
+            (true, Operation::Read | Operation::Write) => self.shares.answered(context, group, message),
+            (true, _) => self.coordinators.groups.share_answered(context, group, &message),
+            (false, Operation::End) => ShareLeaders::tell_end(context, from, group, &message),
+            (false, _) => {
+                let wait = self.coordinators.shares.request(context, Asker::Node(from), group, message);
+                self.ask_for(wait);
+            }
+        }
+    }
+
     /// A shard of another node has sent a message.
     fn peer_message(&mut self, from: NodeId, message: PeerMessage) {
         match message {
@@ -244,6 +264,7 @@ impl Shard {
                 self.storage.compacted_elsewhere(&mut self.context, from, group, peer, up_to);
             }
             PeerMessage::Transaction { group, message } => self.transaction_message(from, group, message),
+            PeerMessage::Share { group, message } => self.share_message(from, group, message),
             PeerMessage::Ask { id, body } => {
                 let transfers =
                     self.on_controller(|controller, context| controller.asked(context, from, id, &body));
@@ -304,6 +325,9 @@ impl Shard {
             }
             (JobOwner::Load(group, from), JobDone::File(done)) => {
                 self.coordinators.log_read(&self.context, group, from, done);
+            }
+            (JobOwner::Share(number), JobDone::File(done)) => {
+                self.shares.job_done(&mut self.context, number, done)
             }
             (JobOwner::Deleted, JobDone::File(done)) => files_deleted(&mut self.context, done),
             (JobOwner::Compaction(group), JobDone::File(done)) => {

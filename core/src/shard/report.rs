@@ -13,6 +13,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 
 use super::Shard;
+use super::shares::ShareFigures;
 use crate::coordinator::report::GroupReport;
 use crate::coordinator::transaction::{TransactionFigures, TransactionView};
 use crate::shard::partition::{Partition, PartitionName};
@@ -204,6 +205,8 @@ pub struct Totals {
     pub group_states: BTreeMap<&'static str, usize>,
     /// Coordinators that are still reading their partition.
     pub coordinators_loading: usize,
+    /// Share groups in the partitions that are led here.
+    pub shares: ShareFigures,
     /// Transactions whose coordinator is here.
     pub transactions: TransactionFigures,
     /// Open transactions in partitions led here, counted once for each.
@@ -297,6 +300,7 @@ impl Shard {
             fetches: requests.fetches,
             jobs: self.context.jobs.len(),
             group_states: self.coordinators.groups.group_counts(),
+            shares: self.shares.figures(),
             coordinators_loading: self.coordinators.loading_count(),
             transactions: self.coordinators.transactions.figures(self.context.now.wall_ms),
             ..Totals::default()

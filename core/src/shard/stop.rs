@@ -37,6 +37,7 @@ impl Shard {
     fn drain(&mut self) {
         self.context.stopping = Stopping::Draining;
         self.clients.answer_fetches(&mut self.context);
+        self.shares.stop(&mut self.context);
     }
 
     /// The next step of a clean stop, once the one before is done. Partition files are not flushed: the WAL

@@ -17,8 +17,9 @@ use super::Shard;
 use super::creation::MADE_PER_TURN_MAX;
 use crate::config::broker::BrokerConfig;
 use crate::config::topic::TopicConfig;
+use crate::coordinator::share::ShareCoordinator;
 use crate::metadata::command::ConfigScope;
-use crate::metadata::names::{CLUSTER_METADATA, CONSUMER_OFFSETS, TRANSACTION_STATE};
+use crate::metadata::names::{CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::metadata::state::{Change, Topic};
 use crate::shard::partition::{Partition, PartitionName, is_compacted, producer_limits};
@@ -65,6 +66,7 @@ impl Shard {
                         self.configure(&topic);
                     }
                 }
+                Change::ConfigsChanged(ConfigScope::Group(_)) => {}
                 Change::ConfigsChanged(_) | Change::FeatureChanged(_) => self.configure_all(),
                 _ => {}
             }
@@ -189,6 +191,10 @@ impl Shard {
             CONSUMER_OFFSETS => {
                 self.coordinators.groups.add_groups(&mut self.context, group, partition, self.start_seed);
             }
+            SHARE_STATE => {
+                let coordinator = ShareCoordinator::new(self.context.snapshot.clone());
+                self.coordinators.shares.add(&self.context, group, coordinator);
+            }
             TRANSACTION_STATE => self.coordinators.transactions.add_transactions(&self.context, group),
             _ => {}
         }
@@ -198,6 +204,7 @@ impl Shard {
         self.coordinators.end(&mut self.context, group);
         self.run_coordinators();
         self.coordinators.remove(group);
+        self.shares.partition_touched(group);
     }
 
     fn configure(&mut self, topic: &TopicView) {

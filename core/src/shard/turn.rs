@@ -147,6 +147,7 @@ impl Shard {
                     });
                 }
                 Timer::Coordinator(group) => self.coordinators.timer_due(&self.context, group),
+                Timer::Share(number) => self.shares.timer_due(&mut self.context, number),
                 Timer::Balance => self.replication.balance(&mut self.context),
                 // A stop goes on in this very turn; requests for a transfer are answered when their time is
                 // up.
@@ -403,7 +404,9 @@ impl Shard {
     fn wake_touched(&mut self) {
         for group in std::mem::take(&mut self.context.changed.touched) {
             self.clients.wake_fetches(&mut self.context, group);
+            self.shares.partition_touched(group);
         }
+        self.shares.run(&mut self.context);
     }
 
     /// This node's id.

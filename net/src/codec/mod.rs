@@ -6,7 +6,8 @@
 //! `frame`, `header`, `error`, `request` and `response` (the two ways in and out), then the hand-written
 //! messages `produce`, `fetch`, `fetch_response`, `metadata`, `metadata_response`, `api_versions`,
 //! `create_topics` (versions 0 and 1), `newer` and `offsets_by_id` (versions above those of
-//! `kafka_protocol`), and last `shape` with its tables in `shapes`: the guard before `kafka_protocol`, which
+//! `kafka_protocol`), `modern` (declared through `flexible`),
+//! and last `shape` with its tables in `shapes`: the guard before `kafka_protocol`, which
 //! carries all other messages.
 //!
 //! Invariants:
@@ -24,10 +25,12 @@ mod create_topics;
 mod error;
 mod fetch;
 mod fetch_response;
+mod flexible;
 mod frame;
 mod header;
 mod metadata;
 mod metadata_response;
+pub mod modern;
 mod newer;
 mod offsets_by_id;
 mod produce;
@@ -52,6 +55,7 @@ pub use fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, HIGH_W
 pub use fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchPartitionResponse, FetchResponse, FetchTopicResponse,
 };
+pub use flexible::{Batches, Fault, Unsent, Wire, sentence};
 pub use frame::{FRAME_BYTES_MAX_DEFAULT, FrameLengthError, frame_length};
 pub use header::{RequestHeader, RequestPrefix, decode_header_rest};
 pub use metadata::{

@@ -10,6 +10,7 @@ use super::create_topics;
 use super::fetch::FetchRequest;
 use super::header::{RequestHeader, RequestPrefix, decode_header_rest};
 use super::metadata::MetadataRequest;
+use super::modern::{ModernRequest, modern_api};
 use super::newer;
 use super::offsets_by_id;
 use super::produce::ProduceRequest;
@@ -116,6 +117,8 @@ macro_rules! requests {
             ApiVersions(ApiVersionsRequest),
             /// WriteTxnMarkers.
             WriteTxnMarkers(WriteTxnMarkersRequest),
+            /// One of consumer, share or streams groups.
+            Modern(Box<ModernRequest>),
             $(
                 #[doc = concat!(stringify!($name), ".")]
                 $name(messages::$cold),
@@ -132,6 +135,7 @@ macro_rules! requests {
                     Request::Metadata(_) => ApiKey::Metadata,
                     Request::ApiVersions(_) => ApiKey::ApiVersions,
                     Request::WriteTxnMarkers(_) => ApiKey::WriteTxnMarkers,
+                    Request::Modern(request) => request.api(),
                     $(Request::$name(_) => ApiKey::$name,)*
                 }
             }
@@ -147,6 +151,9 @@ macro_rules! requests {
                 ApiKey::ApiVersions => ApiVersionsRequest::decode(&mut frame, version).map(Request::ApiVersions),
                 ApiKey::WriteTxnMarkers => {
                     WriteTxnMarkersRequest::decode(&mut frame, version).map(Request::WriteTxnMarkers)
+                }
+                modern_api!() => {
+                    frame.read(|reader| ModernRequest::read(api, reader, version)).map(Box::new).map(Request::Modern)
                 }
                 ApiKey::CreateTopics if version < create_topics::GENERAL_FROM => {
                     let body = checked_body(api, version, frame.into_rest())?;

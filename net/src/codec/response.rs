@@ -9,6 +9,7 @@ use super::api_versions::ApiVersionsResponse;
 use super::create_topics;
 use super::fetch_response::FetchResponse;
 use super::header::RequestHeader;
+use super::modern::ModernResponse;
 use super::newer;
 use super::produce::ProduceResponse;
 use super::writer::{EncodeError, ResponseFrame};
@@ -28,6 +29,8 @@ macro_rules! responses {
             Metadata(ResponseFrame),
             /// ApiVersions.
             ApiVersions(ApiVersionsResponse),
+            /// One of consumer, share or streams groups.
+            Modern(ModernResponse),
             $(
                 #[doc = concat!(stringify!($name), ".")]
                 $name(messages::$cold),
@@ -47,6 +50,7 @@ macro_rules! responses {
                     Response::Fetch(_) => ApiKey::Fetch,
                     Response::Metadata(_) => ApiKey::Metadata,
                     Response::ApiVersions(_) => ApiKey::ApiVersions,
+                    Response::Modern(response) => response.api(),
                     $(Response::$name(_) => ApiKey::$name,)*
                     $(Response::$plain(_) => ApiKey::$plain,)*
                 }
@@ -60,6 +64,7 @@ macro_rules! responses {
                     Response::Produce(response) => response.throttle_time_ms = throttle_ms,
                     Response::Fetch(response) => response.throttle_time_ms = throttle_ms,
                     Response::ApiVersions(response) => response.throttle_time_ms = throttle_ms,
+                    Response::Modern(response) => response.set_throttle_ms(throttle_ms),
                     // Written already.
                     Response::Metadata(_) => {}
                     $(Response::$name(response) => response.throttle_time_ms = throttle_ms,)*
@@ -74,6 +79,11 @@ macro_rules! responses {
                 Response::Fetch(response) => response.encode(header),
                 Response::Metadata(frame) => Ok(frame),
                 Response::ApiVersions(response) => response.encode(header),
+                Response::Modern(response) => {
+                    let mut writer = header.response_writer(128);
+                    response.write(&mut writer, header.api_version);
+                    writer.finish()
+                }
                 Response::CreateTopics(response) if header.api_version < create_topics::GENERAL_FROM => {
                     create_topics::encode_old(header, &response)
                 }

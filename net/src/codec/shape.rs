@@ -7,6 +7,7 @@
 //! are in `shapes`.
 
 use super::api::ApiKey;
+use super::modern::modern_api;
 use super::shapes;
 use super::wire::{Reader, WireError};
 
@@ -72,7 +73,8 @@ pub(super) fn request_shape(api: ApiKey) -> Option<&'static [Field]> {
         | ApiKey::Fetch
         | ApiKey::Metadata
         | ApiKey::ApiVersions
-        | ApiKey::WriteTxnMarkers => return None,
+        | ApiKey::WriteTxnMarkers
+        | modern_api!() => return None,
         ApiKey::ListOffsets => shapes::LIST_OFFSETS,
         ApiKey::OffsetCommit => shapes::OFFSET_COMMIT,
         ApiKey::OffsetFetch => shapes::OFFSET_FETCH,

@@ -90,6 +90,12 @@ impl<'a> Reader<'a> {
         Self { bytes, flexible, limits: Limits::FULL }
     }
 
+    /// For a record that a node has written: it may have more elements than a request, as many as its bytes hold.
+    #[must_use]
+    pub fn of_record(bytes: &'a [u8]) -> Self {
+        Self { bytes, flexible: true, limits: Limits { elements_left: bytes.len(), ..Limits::FULL } }
+    }
+
     /// Bytes not read yet.
     #[must_use]
     pub fn left(&self) -> usize {

@@ -47,6 +47,9 @@ pub enum RecordError {
     /// A field is null that may not be.
     #[error("a field of the record is null that may not be")]
     UnexpectedNull,
+    /// A value in the flexible encoding is none of its type.
+    #[error("the record cannot be read: {0}")]
+    Malformed(#[from] chronik_net::codec::WireError),
     /// The key's type is not one that this version knows.
     #[error("record type {0} is not known: it was written by a newer version")]
     UnknownKey(i16),

@@ -24,6 +24,7 @@ fn every_request() -> Vec<(i16, RequestKind)> {
 /// The error of an answer, wherever its kind keeps it.
 fn code(response: &GroupResponse) -> Option<i16> {
     Some(match response {
+        GroupResponse::Modern(_) => return None,
         GroupResponse::JoinGroup(response) => response.error_code,
         GroupResponse::SyncGroup(response) => response.error_code,
         GroupResponse::Heartbeat(response) => response.error_code,

@@ -4,6 +4,7 @@
 mod failover;
 mod group_listing;
 mod membership;
+mod modern;
 mod offsets;
 mod simulation;
 mod statics;
@@ -44,11 +45,19 @@ pub(super) fn text(text: &str) -> StrBytes {
 /// How many partitions each topic has.
 pub(super) const PARTITION_COUNT: usize = 20_000;
 
-/// The topics that there are, by name.
+/// The topics that there are, by name; and the settings of all groups.
 #[derive(Clone)]
-pub(super) struct Table(BTreeMap<String, KnownTopic>);
+pub(super) struct Table(BTreeMap<String, KnownTopic>, Arc<super::modern::Settings>);
 
 impl Topics for Table {
+    fn names(&self) -> Vec<&Name> {
+        self.0.values().map(|topic| &topic.name).collect()
+    }
+
+    fn settings(&self, _: &str) -> Arc<super::modern::Settings> {
+        self.1.clone()
+    }
+
     fn topic(&self, name: &str) -> Option<KnownTopic> {
         self.0.get(name).cloned()
     }
@@ -60,7 +69,10 @@ impl Topics for Table {
 
 /// `t`, whose id is 1, and `old`.
 pub(super) fn table() -> Table {
-    Table(BTreeMap::from([("t", 1), ("old", 2)].map(|(name, id)| (name.to_owned(), topic(name, id)))))
+    Table(
+        BTreeMap::from([("t", 1), ("old", 2)].map(|(name, id)| (name.to_owned(), topic(name, id)))),
+        Arc::default(),
+    )
 }
 
 pub(super) fn topic(name: &str, id: u128) -> KnownTopic {
@@ -78,6 +90,8 @@ pub(super) struct Bench {
     pub(super) now_ms: u64,
     pub(super) config: GroupConfig,
     pub(super) topics: Table,
+    /// What share coordinators have been asked.
+    pub(super) errands: Vec<share::ShareMessage>,
     next_call: u64,
     next_id: u128,
 }
@@ -98,6 +112,7 @@ impl Bench {
             now_ms: 0,
             config,
             topics: table(),
+            errands: Vec::new(),
             next_call: 1,
             next_id: 0,
         };
@@ -146,6 +161,7 @@ impl Bench {
                         assert_encodes(&response, version);
                         self.replies.insert(call, response);
                     }
+                    Action::Share(message) => self.errands.push(message),
                     Action::Mark(order) => panic!("a group writes no markers: {order:?}"),
                     Action::Append { token, records, producer: _ } => {
                         assert!(!records.is_empty());
@@ -300,6 +316,7 @@ pub(super) fn load(coordinator: &mut GroupCoordinator, log: &[Record]) {
 fn assert_encodes(response: &GroupResponse, version: i16) {
     let mut buffer = bytes::BytesMut::new();
     let encoded = match response {
+        GroupResponse::Modern(_) => Ok(()),
         GroupResponse::JoinGroup(response) => response.encode(&mut buffer, version),
         GroupResponse::SyncGroup(response) => response.encode(&mut buffer, version),
         GroupResponse::Heartbeat(response) => response.encode(&mut buffer, version),

@@ -12,8 +12,8 @@ use chronik_security::acl::Operation;
 use kafka_protocol::ResponseError;
 
 use super::{Judge, Judged, message, take_denied};
-use crate::handlers::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP};
-use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_TOPIC};
+use crate::handlers::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS};
+use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
 
 impl Judge<'_> {
     /// Whether this may be done to the configs of a resource.

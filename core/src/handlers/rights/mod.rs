@@ -73,6 +73,8 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
         | Request::Metadata(_)
         | Request::DescribeTopicPartitions(_)
         | Request::DescribeCluster(_) => Judged::Allowed(request),
+        // Judged group by group, in `modern::rights`.
+        Request::Modern(_) => Judged::Allowed(request),
         // Their handler asks: what is needed depends on whose token it is.
         Request::CreateDelegationToken(_)
         | Request::RenewDelegationToken(_)

@@ -66,6 +66,7 @@ impl Rig {
             node_probe: Box::new(Present),
             metrics: Arc::clone(&metrics),
             of_all: vec![metrics],
+            share_sessions: Arc::default(),
             sessions: RefCell::new(SessionCache::new(10, 0, 1, 1)),
             security,
             password_thread: None,

@@ -1,4 +1,4 @@
-//! AlterConfigs and IncrementalAlterConfigs: of topics, of one broker, of all brokers.
+//! AlterConfigs and IncrementalAlterConfigs: of topics, of groups, of one broker, of all brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,12 @@ use kafka_protocol::protocol::StrBytes;
 use super::{Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, RowError, refused_yet};
 use crate::config::broker::check_dynamic;
 use crate::config::definition::{ConfigDefinition, ConfigError, Kind, split_list};
+use crate::config::group;
 use crate::config::layers::{BrokerLayers, ConfigMap, topic_value};
-use crate::config::tables::{broker_config, topic_config};
+use crate::config::tables::{broker_config, group_config, topic_config};
 use crate::config::topic::{check_together, check_topic_config};
-use crate::metadata::command::{Command, ConfigScope};
+use crate::metadata::command::{Command, ConfigScope, GROUPS};
+use crate::metadata::groups::CONFIGURED_GROUPS_MAX;
 use crate::metadata::names::is_internal;
 use crate::metadata::state::MetadataState;
 
@@ -26,6 +28,8 @@ use crate::metadata::state::MetadataState;
 pub const RESOURCE_TOPIC: i8 = 2;
 /// Resource type of a broker; the empty name means all brokers.
 pub const RESOURCE_BROKER: i8 = 4;
+/// Resource type of a group.
+pub const RESOURCE_GROUP: i8 = 32;
 
 /// What to do with one config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,8 +130,16 @@ impl Controller {
         resources.iter().for_each(|r| *counts.entry((r.kind, r.name)).or_default() += 1);
         let mut bytes_left = REQUEST_CONFIG_BYTES_MAX;
         let (mut commands, mut errors) = (Vec::new(), Vec::new());
+        let configured = &self.speculative.group_configs;
+        let mut group_count = configured.len();
         for resource in &resources {
+            let is_new_group = resource.kind == RESOURCE_GROUP && !configured.contains_key(resource.name);
+            group_count += usize::from(is_new_group);
             let planned = match counts[&(resource.kind, resource.name)] {
+                1 if is_new_group && group_count > CONFIGURED_GROUPS_MAX => Err(RowError::new(
+                    ResponseError::PolicyViolation,
+                    format!("At most {CONFIGURED_GROUPS_MAX} groups may have configs."),
+                )),
                 1 => plan_resource(resource, &self.speculative, &context.snapshot.layers, &mut bytes_left),
                 _ => Err(invalid_request("Each resource must appear at most once.")),
             };
@@ -202,6 +214,9 @@ fn plan_resource(
     if matches!(scope, ConfigScope::Topic(_)) {
         check_together(&after).map_err(|error| config_error(&error))?;
     }
+    if matches!(scope, ConfigScope::Group(_)) {
+        group::check_together(&after, layers).map_err(|error| config_error(&error))?;
+    }
     Ok((!changes.is_empty()).then_some(Command::ChangeConfigs { scope, changes }))
 }
 
@@ -248,7 +263,21 @@ fn find_resource<'a>(
             }
             Ok((ConfigScope::Broker(node), state.set_for_broker(node)))
         }
+        (RESOURCE_GROUP, name) => Ok((ConfigScope::Group(name.to_owned()), find_group(name, state)?)),
         (kind, _) => Err(invalid_request(format!("Resource type {kind} is not supported by this broker."))),
+    }
+}
+
+/// What is set for a group.
+fn find_group<'a>(name: &str, state: &'a MetadataState) -> Result<&'a ConfigMap, RowError> {
+    static NONE: ConfigMap = ConfigMap::new();
+    match state.group_configs.get(name) {
+        Some(configs) => Ok(configs),
+        None if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
+        None if state.feature_level(GROUPS) == 0 => Err(invalid_request(
+            "Groups have configs once every node of the cluster has been upgraded and is up.",
+        )),
+        None => Ok(&NONE),
     }
 }
 
@@ -260,7 +289,11 @@ fn altered_value(
     layers: &BrokerLayers,
 ) -> Result<Option<String>, RowError> {
     let of_topic = matches!(scope, ConfigScope::Topic(_));
-    let definition = if of_topic { topic_config(alteration.name) } else { broker_config(alteration.name) };
+    let definition = match scope {
+        ConfigScope::Topic(_) => topic_config(alteration.name),
+        ConfigScope::Group(_) => group_config(alteration.name),
+        ConfigScope::Broker(_) | ConfigScope::Cluster => broker_config(alteration.name),
+    };
     let for_all = *scope == ConfigScope::Cluster;
     if alteration.operation == Operation::Delete {
         // A config that cannot be set is not set either, so Kafka refuses no removal (checked with 4.3.1).
@@ -275,6 +308,11 @@ fn altered_value(
         }
         Operation::Set | Operation::Delete => given.to_owned(),
     };
+    if matches!(scope, ConfigScope::Group(_)) {
+        return group::check_group_config(definition.name, &value, layers)
+            .map(Some)
+            .map_err(|error| config_error(&error));
+    }
     let checked = match of_topic {
         true => check_topic_config(definition.name, &value),
         false => check_dynamic(definition.name, &value, for_all),

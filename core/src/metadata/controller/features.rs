@@ -2,21 +2,24 @@
 //!
 //! A private feature is allowed (level 1) once every broker has been seen to run a chronik that has it, and
 //! taken back should an older one come. Its next level says that it has been used: then no older node is let
-//! in. `transaction.version` is Kafka's own, for clients: administrators change it with UpdateFeatures.
+//! in. `transaction.version` and those of the kinds of groups are Kafka's own, for clients: administrators change
+//! them with UpdateFeatures.
 
 use chronik_net::codec::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 use chronik_net::codec::messages::update_features_response::{
     UpdatableFeatureResult, UpdateFeaturesResponse,
 };
+use chronik_net::peer::handshake::{COMPACTION_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
 use super::{AdminResponse, Controller, Plan, PlanContext};
+use crate::coordinator::modern::Kind;
 use crate::metadata::command::{
-    COMPACTION, COMPACTION_USED, Command, FEATURES_EPOCH, LARGE_BATCHES, SECURITY, SECURITY_USED,
-    TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, TRANSACTIONS, TRANSACTIONS_USED,
+    COMPACTION, COMPACTION_USED, Command, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, LARGE_BATCHES,
+    SECURITY, SECURITY_USED, TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, TRANSACTIONS, TRANSACTIONS_USED,
 };
-use crate::metadata::names::TRANSACTION_STATE;
+use crate::metadata::names::{SHARE_STATE, TRANSACTION_STATE};
 
 /// Kafka's code of an ordinary upgrade; 2 and 3 are downgrades.
 const UPGRADE: i8 = 1;
@@ -25,18 +28,22 @@ const UNSAFE_DOWNGRADE: i8 = 3;
 const ROWS_TO: i16 = 1;
 
 impl Controller {
-    /// A broker runs an older version again. What has not been used yet is not allowed any more.
-    pub fn plan_fewer_features(&mut self) -> Plan<()> {
+    /// A broker runs an older chronik, with this version of the protocol between nodes. What it lacks
+    /// and has not been used yet is not allowed any more.
+    pub fn plan_fewer_features(&mut self, version: u16) -> Plan<()> {
         let mut commands = Vec::new();
-        if self.speculative.feature_level(COMPACTION) == 1 {
+        if version < COMPACTION_FROM && self.speculative.feature_level(COMPACTION) == 1 {
             commands.push(set(COMPACTION, 0));
         }
-        if self.speculative.feature_level(SECURITY) == 1 {
+        if version < SECURITY_FROM && self.speculative.feature_level(SECURITY) == 1 {
             commands.push(set(SECURITY, 0));
         }
-        if self.speculative.feature_level(TRANSACTIONS) == 1 {
+        if version < TRANSACTIONS_FROM && self.speculative.feature_level(TRANSACTIONS) == 1 {
             commands.push(set(TRANSACTIONS, 0));
-            commands.extend(self.change_transaction_version(0));
+            commands.extend(self.change_public(TRANSACTION_VERSION, 0));
+        }
+        if version < GROUPS_FROM && self.speculative.feature_level(GROUPS) == 1 {
+            commands.extend(self.allow_groups(0));
         }
         self.finish(commands, (), Vec::new())
     }
@@ -51,9 +58,25 @@ impl Controller {
         let mut commands: Vec<Command> = missing.map(|(name, level)| set(name, level)).collect();
         if self.speculative.feature_level(TRANSACTIONS) == 0 {
             commands.push(set(TRANSACTIONS, 1));
-            commands.extend(self.change_transaction_version(TRANSACTION_VERSION_MAX));
+            commands.extend(self.change_public(TRANSACTION_VERSION, TRANSACTION_VERSION_MAX));
+        }
+        if self.speculative.feature_level(GROUPS) == 0 {
+            commands.extend(self.allow_groups(1));
         }
         self.finish(commands, (), Vec::new())
+    }
+
+    fn allow_groups(&self, level: i16) -> impl Iterator<Item = Command> {
+        Kind::ALL
+            .into_iter()
+            .flat_map(move |kind| self.change_public(kind.feature(), level))
+            .chain([set(GROUPS, level)])
+    }
+
+    /// The first consumer, share or streams group is about to be made.
+    pub fn plan_use_of_groups(&mut self) -> Plan<()> {
+        let mark = (self.speculative.feature_level(GROUPS) > 0).then(|| set(GROUPS, GROUPS_USED));
+        self.finish(mark.into_iter().collect(), (), Vec::new())
     }
 
     /// UpdateFeatures 0 to 2: all of the updates, or none.
@@ -66,7 +89,7 @@ impl Controller {
         let mut commands = Vec::new();
         for update in &request.feature_updates {
             match self.judge_update(update, version) {
-                Ok(()) => commands.extend(self.change_transaction_version(update.max_version_level)),
+                Ok(()) => commands.extend(self.change_public(&update.feature, update.max_version_level)),
                 Err(why) => {
                     let why = format!(
                         "The update failed for all features since the following feature had an error: Invalid update \
@@ -106,18 +129,20 @@ impl Controller {
         if level < 0 {
             return Err("A feature version cannot be less than 0.".to_owned());
         }
-        if &*update.feature != TRANSACTION_VERSION {
-            return Err("The cluster does not support this feature.".to_owned());
-        }
-        if self.speculative.feature_level(TRANSACTIONS) == 0 {
+        let (allowed_by, most) = match &*update.feature {
+            TRANSACTION_VERSION => (TRANSACTIONS, TRANSACTION_VERSION_MAX),
+            name if Kind::ALL.iter().any(|kind| kind.feature() == name) => (GROUPS, 1),
+            _ => return Err("The cluster does not support this feature.".to_owned()),
+        };
+        if self.speculative.feature_level(allowed_by) == 0 {
             return Err(
                 "It can be changed once every node of the cluster has been upgraded and is up.".to_owned()
             );
         }
-        if level > TRANSACTION_VERSION_MAX {
-            return Err(format!("The cluster only supports versions 0-{TRANSACTION_VERSION_MAX}."));
+        if level > most {
+            return Err(format!("The cluster only supports versions 0-{most}."));
         }
-        let current = self.speculative.feature_level(TRANSACTION_VERSION);
+        let current = self.speculative.feature_level(&update.feature);
         if level < current && is_upgrade {
             return Err("Can't downgrade the version of this feature without setting the upgrade type to either safe or \
                         unsafe downgrade."
@@ -130,12 +155,12 @@ impl Controller {
     }
 
     /// Clients believe the answer with the highest epoch: each change has one of its own.
-    fn change_transaction_version(&self, level: i16) -> Vec<Command> {
-        if self.speculative.feature_level(TRANSACTION_VERSION) == level {
+    fn change_public(&self, name: &str, level: i16) -> Vec<Command> {
+        if self.speculative.feature_level(name) == level {
             return Vec::new();
         }
         let epoch = self.speculative.feature_level(FEATURES_EPOCH).saturating_add(1);
-        vec![set(TRANSACTION_VERSION, level), set(FEATURES_EPOCH, epoch)]
+        vec![set(name, level), set(FEATURES_EPOCH, epoch)]
     }
 }
 
@@ -153,7 +178,14 @@ pub(super) fn marks_of_use(controller: &Controller, commands: &[Command]) -> Vec
                 | Command::ChangeTokens { .. }
         )
     };
+    let is_of_groups = |command: &Command| match command {
+        Command::CreateTopic { name, .. } => name == SHARE_STATE,
+        other => matches!(other, Command::ChangeConfigs { scope: ConfigScope::Group(_), .. }),
+    };
     let mut marks = Vec::new();
+    if level(GROUPS) < GROUPS_USED && commands.iter().any(is_of_groups) {
+        marks.push(set(GROUPS, GROUPS_USED));
+    }
     if level(SECURITY) < SECURITY_USED && commands.iter().any(is_of_security) {
         marks.push(set(SECURITY, SECURITY_USED));
     }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{Controller, Plan};
 use crate::metadata::command::{Command, Replica};
-use crate::metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE};
+use crate::metadata::names::{CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
 use crate::metadata::placement::{Candidate, place, ring};
 use crate::metadata::requests::Reached;
 use crate::metadata::snapshot::Snapshot;
@@ -68,7 +68,7 @@ impl Controller {
         let ring = ring(&candidates);
         let mut commands = Vec::new();
         let (_, PeerId(mut peer)) = self.speculative.next_ids();
-        let internal: Vec<_> = [CONSUMER_OFFSETS, TRANSACTION_STATE]
+        let internal: Vec<_> = [CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE]
             .iter()
             .filter_map(|name| self.speculative.topic(name))
             .collect();
@@ -106,6 +106,7 @@ fn candidates(controller: &Controller, snapshot: &Snapshot) -> Vec<Candidate> {
 /// brokers.
 pub(super) fn internal_replicas(snapshot: &Snapshot, topic: &str, brokers: usize) -> usize {
     let configured = match topic {
+        SHARE_STATE => snapshot.config.share_coordinator_state_topic_replication_factor,
         TRANSACTION_STATE => snapshot.config.transaction_state_log_replication_factor,
         _ => snapshot.config.offsets_topic_replication_factor,
     };

@@ -508,7 +508,7 @@ fn every_error_of_alter_configs() {
         (alter(4, "one", &[("log.retention.ms", SET, Some("1"))]), 42, "Node id must be an integer"),
         (alter(8, "1", &[]), 42, "Resource type 8 is not supported"),
         (alter(16, "m", &[]), 42, "Resource type 16 is not supported"),
-        (alter(32, "g", &[]), 42, "Resource type 32 is not supported"),
+        (alter(32, "g", &[]), 42, "once every node of the cluster has been upgraded"),
     ];
     for (resource, code, message) in rows {
         let mut world = World::new();
@@ -622,7 +622,8 @@ fn levels_change_as_administrators_ask() {
         (NAME, -1, 1, "cannot be less than 0"),
         (NAME, 1, 1, "Can't downgrade the version"),
         (NAME, 2, 9, "does not support the given upgrade type"),
-        ("group.version", 1, 1, "does not support this feature"),
+        ("group.version", 2, 1, "only supports versions 0-1"),
+        ("no.such.version", 1, 1, "does not support this feature"),
     ] {
         let (code, why) = update(&mut world, feature, level, upgrade_type, false);
         assert!(code == 95 && why.contains(expected), "{feature} {level}: {why}");
@@ -636,7 +637,7 @@ fn levels_change_as_administrators_ask() {
     assert_eq!(update(&mut world, NAME, 2, 1, false).0, 0);
     assert_eq!(told(&world), (2, 3), "the epoch never goes back");
     // An older node comes: there was no transaction yet.
-    let older = world.plan(|controller, _| controller.plan_fewer_features());
+    let older = world.plan(|controller, _| controller.plan_fewer_features(1));
     world.commit(older);
     assert_eq!(told(&world), (0, 4));
     newer(&mut world);
@@ -648,7 +649,7 @@ fn levels_change_as_administrators_ask() {
     assert_eq!(configs["compression.type"], "uncompressed");
     assert_eq!(world.state.topic(names[0]).unwrap().partitions.len(), 50);
     assert!(world.builder.current().has_transactions);
-    let older = world.plan(|controller, _| controller.plan_fewer_features());
+    let older = world.plan(|controller, _| controller.plan_fewer_features(1));
     assert!(
         older.commands.iter().all(|command| !format!("{command:?}").contains("transaction")),
         "{older:?}"

@@ -19,9 +19,9 @@ use crate::config::broker::BrokerConfig;
 use crate::config::layers::{BrokerLayers, ConfigMap, Source, topic_chain, topic_value};
 use crate::config::tables::topic_configs;
 use crate::config::topic::{check_topic_config, check_topic_configs};
-use crate::metadata::command::{Command, PartitionPlacement};
+use crate::metadata::command::{Command, GROUPS, PartitionPlacement};
 use crate::metadata::names::{
-    CLUSTER_METADATA, CONSUMER_OFFSETS, TRANSACTION_STATE, check_topic_name, is_internal,
+    CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE, check_topic_name, is_internal,
 };
 use crate::metadata::state::{MetadataState, Topic};
 
@@ -206,6 +206,11 @@ fn plan_internal(
             "Transactions are available once every node of the cluster has been upgraded and is up.";
         return Err(RowError::new(ResponseError::InvalidTopicException, message));
     }
+    if &**topic.name == SHARE_STATE && state.feature_level(GROUPS) == 0 {
+        let message =
+            "Share groups are available once every node of the cluster has been upgraded and is up.";
+        return Err(RowError::new(ResponseError::InvalidTopicException, message));
+    }
     let mut topic = topic.clone();
     if topic.assignments.is_empty() {
         // As many as there are brokers for: the topic gets more replicas when more brokers come.
@@ -215,6 +220,9 @@ fn plan_internal(
     }
     let (compression, segment_bytes) = match is_of_transactions {
         true => ("uncompressed", config.transaction_state_log_segment_bytes),
+        false if &**topic.name == SHARE_STATE => {
+            ("producer", config.share_coordinator_state_topic_segment_bytes)
+        }
         false => ("producer", config.offsets_topic_segment_bytes),
     };
     let mut configs: ConfigMap = [
@@ -317,6 +325,10 @@ fn assigned_partitions(
 fn automatic_topic(name: &str, config: &BrokerConfig) -> CreatableTopic {
     let (partitions, replication_factor) = match name {
         CONSUMER_OFFSETS => (config.offsets_topic_num_partitions, config.offsets_topic_replication_factor),
+        SHARE_STATE => (
+            config.share_coordinator_state_topic_num_partitions,
+            config.share_coordinator_state_topic_replication_factor,
+        ),
         TRANSACTION_STATE => {
             (config.transaction_state_log_num_partitions, config.transaction_state_log_replication_factor)
         }

@@ -154,6 +154,7 @@ enum RequestHead {
     AlterToken {
         change: TokenChange,
     },
+    UseGroups,
     AutoCreate {
         names: Vec<String>,
     },
@@ -304,6 +305,7 @@ fn request_head(request: &ControllerRequest, out: &mut BytesMut) -> RequestHead 
             return RequestHead::AlterPasswords { changes: changes.clone() };
         }
         ControllerRequest::AlterToken(change) => return RequestHead::AlterToken { change: change.clone() },
+        ControllerRequest::UseGroups => return RequestHead::UseGroups,
         ControllerRequest::AutoCreate(names) => return RequestHead::AutoCreate { names: names.clone() },
         ControllerRequest::ProducerIds(node) => return RequestHead::ProducerIds { node: *node },
         ControllerRequest::Register(node, broker) => {
@@ -326,6 +328,7 @@ fn request_of(head: RequestHead, message: &mut Bytes) -> Result<ControllerReques
         RequestHead::Kafka { key, api_version } => (key, api_version),
         RequestHead::AlterPasswords { changes } => return Ok(ControllerRequest::AlterPasswords(changes)),
         RequestHead::AlterToken { change } => return Ok(ControllerRequest::AlterToken(change)),
+        RequestHead::UseGroups => return Ok(ControllerRequest::UseGroups),
         RequestHead::AutoCreate { names } => return Ok(ControllerRequest::AutoCreate(names)),
         RequestHead::ProducerIds { node } => return Ok(ControllerRequest::ProducerIds(node)),
         RequestHead::Register { node, broker } => return Ok(ControllerRequest::Register(node, broker)),

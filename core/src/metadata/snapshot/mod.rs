@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use super::chunk_map::ChunkMap;
 use super::command::Replica;
+use super::groups::GroupRules;
 use super::names::is_internal;
 use super::security::SecurityState;
 use super::state::{Broker, Departed};
@@ -163,6 +164,10 @@ pub struct Snapshot {
     pub has_transactions: bool,
     /// There may be users and access control lists: the same.
     pub has_security: bool,
+    /// There may be consumer, share or streams groups: the same.
+    pub has_groups: bool,
+    /// What these obey.
+    pub groups: Arc<GroupRules>,
     /// Who the clients are, and what they may do.
     pub security: Arc<SecurityState>,
     /// What clients are told of features.
@@ -174,6 +179,8 @@ pub struct Snapshot {
 pub struct FinalizedFeatures {
     /// The level of `transaction.version`; 0 for none.
     pub transaction_version: i16,
+    /// `group.version`, `share.version` and `streams.version`.
+    pub group_versions: [i16; 3],
     /// Grows with each change.
     pub epoch: i16,
 }

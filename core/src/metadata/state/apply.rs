@@ -93,6 +93,7 @@ impl MetadataState {
             },
             ConfigScope::Broker(node) => Arc::make_mut(&mut self.broker_configs).entry(*node).or_default(),
             ConfigScope::Cluster => &mut self.cluster_configs,
+            ConfigScope::Group(id) => Arc::make_mut(&mut self.group_configs).entry(id.clone()).or_default(),
         };
         let configs = Arc::make_mut(configs);
         for (name, value) in changes {
@@ -100,6 +101,11 @@ impl MetadataState {
                 Some(value) => configs.insert(name.clone(), value.clone()),
                 None => configs.remove(name),
             };
+        }
+        if let ConfigScope::Group(id) = scope
+            && configs.is_empty()
+        {
+            Arc::make_mut(&mut self.group_configs).remove(id);
         }
         Ok(Change::ConfigsChanged(scope.clone()))
     }

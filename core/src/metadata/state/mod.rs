@@ -17,6 +17,7 @@ use super::command::{
     COMPACTION, COMPACTION_USED, Command, ConfigScope, LARGE_BATCHES, Replica, RequestId, SECURITY,
     SECURITY_USED, TRANSACTIONS, TRANSACTIONS_USED, uuid_text,
 };
+use super::groups::GroupConfigs;
 use super::names::{collision_key, is_internal};
 use super::security::SecurityState;
 use crate::config::endpoint::Endpoint;
@@ -181,6 +182,7 @@ pub struct MetadataState {
     pub(super) collisions: ChunkMap<String, Arc<str>>,
     pub(super) cluster_configs: Arc<ConfigMap>,
     pub(super) broker_configs: Arc<BTreeMap<NodeId, Arc<ConfigMap>>>,
+    pub(super) group_configs: Arc<GroupConfigs>,
     pub(super) features: Arc<BTreeMap<String, i16>>,
     pub(super) security: Arc<SecurityState>,
     /// The highest ids used so far.

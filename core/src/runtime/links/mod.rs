@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
 use chronik_net::acceptor::Accepted;
-use chronik_net::peer::handshake::{COMPACTION_FROM, SECURITY_FROM, TRANSACTIONS_FROM};
+use chronik_net::peer::handshake::{COMPACTION_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM};
 use chronik_net::peer::security::{LinkSecurity, LinkTls};
 use chronik_net::peer::{
     ClusterId, DownReason, Frame, FrameSink, Identity, IncomingLinks, Link, LinkEvent, NotSentReason,
@@ -228,6 +228,7 @@ impl Peers {
                 && before.has_compacted == snapshot.has_compacted
                 && before.has_transactions == snapshot.has_transactions
                 && before.has_security == snapshot.has_security
+                && before.has_groups == snapshot.has_groups
         });
         let same_cluster = before.as_ref().is_some_and(|before| before.cluster_id == snapshot.cluster_id);
         if same_nodes && same_cluster {
@@ -242,7 +243,9 @@ impl Peers {
             let _ = self.notices.send(Notice::Cluster(id.clone()));
         }
         let Some(network) = &self.network else { return };
-        if snapshot.has_security {
+        if snapshot.has_groups {
+            network.registry.refuse_below(GROUPS_FROM);
+        } else if snapshot.has_security {
             network.registry.refuse_below(SECURITY_FROM);
         } else if snapshot.has_transactions {
             network.registry.refuse_below(TRANSACTIONS_FROM);
@@ -296,7 +299,10 @@ impl Peers {
             if is_expulsion(&event) && peers.shard == ShardId(0) {
                 peers.router.send(peers.shard, Message::Event(Event::Expelled { by: node }));
             }
-            let is_older = matches!(&event, LinkEvent::Up(peer) if peer.is_older());
+            let older = match &event {
+                LinkEvent::Up(peer) if peer.is_older() => Some(peer.version),
+                _ => None,
+            };
             let now = match event {
                 LinkEvent::Up(_) => Told::Up,
                 LinkEvent::Down { reason: DownReason::ConnectionRefused, .. } => Told::Gone,
@@ -308,8 +314,8 @@ impl Peers {
             if before == now {
                 return;
             }
-            if is_older {
-                peers.router.send(peers.shard, Message::Event(Event::OlderNode(node)));
+            if let Some(version) = older {
+                peers.router.send(peers.shard, Message::Event(Event::OlderNode(node, version)));
             }
             let event = match now {
                 Told::Up => Event::NodeUp(node),

@@ -5,7 +5,6 @@
 //! (core/docs/safety.md, rule 13).
 
 use chronik_net::codec::ErrorCode;
-use chronik_wal::entry::EntryKind;
 use chronik_wal::partition::{FileDone, FilesError};
 use chronik_wal::records::find_timestamp;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
@@ -157,7 +156,8 @@ impl ClientRequests {
         end: KafkaOffset,
     ) -> Lookup {
         let in_files = partition.files.max_timestamp();
-        let newest = committed_batches(context, group, partition, end)
+        let newest = partition
+            .batches_in_memory(context.driver.tail(group), end)
             .max_by_key(|(info, _)| (info.max_timestamp, -info.base_offset.0));
         let in_memory = newest.map_or(-1, |(info, _)| info.max_timestamp);
         let otherwise = match newest {
@@ -179,9 +179,7 @@ impl ClientRequests {
         timestamp: i64,
         end: KafkaOffset,
     ) -> Lookup {
-        let record = committed_batches(context, group, partition, end)
-            .filter(|(info, _)| info.max_timestamp >= timestamp)
-            .find_map(|(_, data)| find_in(data, timestamp, partition.log_start));
+        let record = partition.find_time_in_memory(context.driver.tail(group), timestamp, end);
         let otherwise = found(record, partition);
         if partition.files.max_timestamp() >= timestamp {
             Lookup::InFiles(timestamp, otherwise)
@@ -331,25 +329,6 @@ fn end_of(partition: &Partition, isolation: Isolation) -> KafkaOffset {
     }
 }
 
-/// The batches in memory that are committed, not in the files, not below the log start, and below `end`.
-fn committed_batches<'a>(
-    context: &'a ShardContext,
-    group: RaftGroupId,
-    partition: &'a Partition,
-    end: KafkaOffset,
-) -> impl Iterator<Item = (chronik_wal::batch::BatchInfo, &'a [u8])> {
-    let written = partition.files.written().index;
-    let applied = partition.applied;
-    let tail = context.driver.tail(group);
-    tail.into_iter()
-        .flat_map(|tail| tail.entries(tail.first_index(), tail.last_index().next(), u64::MAX))
-        .filter(move |entry| entry.index > written && entry.index <= applied)
-        .filter(|entry| entry.kind == EntryKind::Batch)
-        .filter_map(|entry| chronik_wal::batch::peek(&entry.data).ok().map(|info| (info, &entry.data[..])))
-        .filter(move |(info, _)| info.next_offset() > partition.log_start && info.base_offset < end)
-}
-
-/// What a search by time finds in a batch; one that cannot be read holds nothing.
 fn find_in(batch: &[u8], timestamp: i64, from: KafkaOffset) -> Option<(KafkaOffset, i64)> {
     find_timestamp(batch, timestamp, from).ok().flatten()
 }

@@ -12,6 +12,7 @@
 //! outstanding is bounded; each ends by its deadline.
 
 use super::ControllerHost;
+use chronik_net::peer::handshake::{GROUPS_FROM, SECURITY_FROM};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -185,10 +186,16 @@ impl ControllerHost {
         }
         let reachable = leader.filter(|leader| context.nodes_up.contains(leader));
         let Some(to) = reachable.filter(|_| !leads) else { return self.run_tasks_within(context, RETRY_MS) };
-        if forward.request.is_of_security() && !self.state.has_security() && context.older_nodes.contains(&to)
+        if forward.request.is_of_security()
+            && !self.state.has_security()
+            && context.is_older_than(to, SECURITY_FROM)
         {
             let refusal = ControllerReply::Refused(ResponseError::UnsupportedVersion, NOT_YET.to_owned());
             return self.end_forward(context, sequence, Some(refusal));
+        }
+        if matches!(*forward.request, ControllerRequest::UseGroups) && context.is_older_than(to, GROUPS_FROM)
+        {
+            return self.end_forward(context, sequence, None);
         }
         forward.stage = Stage::Sent { to, at_ms: now_ms };
         let body = encode_ask(&Ask::Request { id, timeout_ms, request: (*forward.request).clone() });

@@ -69,18 +69,19 @@ impl ControllerHost {
     fn allow_features(&mut self, context: &mut ShardContext) {
         let Some(controller) = &mut self.controller else { return };
         let (up, older) = (&context.nodes_up, &context.older_nodes);
-        let is_newer = |node: &NodeId| *node == context.node || (up.contains(node) && !older.contains(node));
+        let is_newer =
+            |node: &NodeId| *node == context.node || (up.contains(node) && !older.contains_key(node));
         let brokers = controller.planned().brokers();
         let all_newer = !brokers.is_empty() && brokers.keys().all(is_newer);
-        let any_older = brokers.keys().any(|node| older.contains(node));
-        if !(all_newer || any_older) || !self.unproposed.is_empty() {
+        let oldest = brokers.keys().filter_map(|node| older.get(node)).min();
+        if !(all_newer || oldest.is_some()) || !self.unproposed.is_empty() {
             return;
         }
         let policy = self.builder.current().layers.effective("log.cleanup.policy").unwrap_or_default();
         let compacts_all = is_compacting(&policy);
-        let plan = match all_newer {
-            true => controller.plan_features(compacts_all),
-            false => controller.plan_fewer_features(),
+        let plan = match oldest {
+            None => controller.plan_features(compacts_all),
+            Some(version) => controller.plan_fewer_features(*version),
         };
         let plan = plan.map(|()| ControllerReply::Done);
         if !plan.commands.is_empty() {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use chronik_net::peer::handshake::SECURITY_FROM;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 
 use super::ControllerHost;
@@ -57,7 +58,7 @@ impl ControllerHost {
         let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
         for node in members.filter(|node| *node != context.node && context.nodes_up.contains(node)) {
             // One that runs an older chronik does not understand.
-            if !context.older_nodes.contains(&node) && survey.is_to_ask(node) {
+            if !context.is_older_than(node, SECURITY_FROM) && survey.is_to_ask(node) {
                 let message = PeerMessage::Ask { id: survey.number(), body: encode_ask(&Ask::LogEnd) };
                 context.out.peer.push(PeerOut { node, message });
             }

@@ -116,6 +116,7 @@ impl ControllerHost {
                     Err(refusal) => ControllerReply::Refused(refusal.code, refusal.message),
                 })
             }
+            ControllerRequest::UseGroups => controller.plan_use_of_groups().map(|()| ControllerReply::Done),
             // Neither is planned here, and no limited one holds another.
             ControllerRequest::DescribeQuorum(_) | ControllerRequest::Limited(..) => return None,
             ControllerRequest::AutoCreate(names) => {

@@ -1,11 +1,11 @@
-//! Both kinds of coordinators of a shard, for what concerns either: each passes over partitions that are the
-//! other's.
+//! All kinds of coordinators of a shard, for what concerns any: each passes over partitions that are another's.
 
 use chronik_wal::partition::FileDone;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 use uuid::Uuid;
 
 use super::{Coordinators, MetadataWait};
+use crate::coordinator::share::ShareCoordinator;
 use crate::coordinator::{GroupCoordinator, TransactionCoordinator};
 use crate::shard::context::ShardContext;
 
@@ -16,25 +16,28 @@ pub(in crate::shard) struct AllCoordinators {
     pub(in crate::shard) groups: Coordinators<GroupCoordinator>,
     /// Of transactions.
     pub(in crate::shard) transactions: Coordinators<TransactionCoordinator>,
+    /// Of the states of share groups.
+    pub(in crate::shard) shares: Coordinators<ShareCoordinator>,
 }
 
 impl AllCoordinators {
     #[cfg(test)]
     pub(in crate::shard) fn waiting_count(&self) -> usize {
-        self.groups.waiting_count() + self.transactions.waiting_count()
+        self.groups.waiting_count() + self.transactions.waiting_count() + self.shares.waiting_count()
     }
 
     pub(in crate::shard) fn has_work(&self) -> bool {
-        self.groups.has_work() || self.transactions.has_work()
+        self.groups.has_work() || self.transactions.has_work() || self.shares.has_work()
     }
 
     pub(in crate::shard) fn loading_count(&self) -> usize {
-        self.groups.loading_count() + self.transactions.loading_count()
+        self.groups.loading_count() + self.transactions.loading_count() + self.shares.loading_count()
     }
 
     pub(in crate::shard) fn retry_appends(&mut self) {
         self.groups.retry_appends();
         self.transactions.retry_appends();
+        self.shares.retry_appends();
     }
 
     /// Gives those that have something to do their turn. What is given back waits for newer metadata, which
@@ -42,34 +45,40 @@ impl AllCoordinators {
     pub(in crate::shard) fn run(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let mut waits = self.groups.run_busy(context);
         waits.extend(self.transactions.run_busy(context));
+        waits.extend(self.shares.run_busy(context));
         waits
     }
 
     pub(in crate::shard) fn begin(&mut self, context: &ShardContext, group: RaftGroupId) {
         self.groups.begin(context, group);
         self.transactions.begin(context, group);
+        self.shares.begin(context, group);
     }
 
     pub(in crate::shard) fn end(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         self.groups.end(context, group);
         self.transactions.end(context, group);
+        self.shares.end(context, group);
     }
 
     pub(in crate::shard) fn remove(&mut self, group: RaftGroupId) {
         self.groups.remove(group);
         self.transactions.remove(group);
+        self.shares.remove(group);
     }
 
     /// As [`Coordinators::end_those_done`].
     pub(in crate::shard) fn end_those_done(&mut self, context: &mut ShardContext) -> bool {
-        // Both are to be asked.
-        let groups = self.groups.end_those_done(context);
-        self.transactions.end_those_done(context) || groups
+        // All are to be asked.
+        self.groups.end_those_done(context)
+            | self.transactions.end_those_done(context)
+            | self.shares.end_those_done(context)
     }
 
     pub(in crate::shard) fn timer_due(&mut self, context: &ShardContext, group: RaftGroupId) {
         self.groups.timer_due(context, group);
         self.transactions.timer_due(context, group);
+        self.shares.timer_due(context, group);
     }
 
     pub(in crate::shard) fn batch_decided(
@@ -81,6 +90,7 @@ impl AllCoordinators {
     ) {
         self.groups.batch_decided(context, group, number, is_applied);
         self.transactions.batch_decided(context, group, number, is_applied);
+        self.shares.batch_decided(context, group, number, is_applied);
     }
 
     pub(in crate::shard) fn log_read(
@@ -92,6 +102,7 @@ impl AllCoordinators {
     ) {
         match self.groups.hosts(group) {
             true => self.groups.log_read(context, group, from, done),
+            false if self.shares.hosts(group) => self.shares.log_read(context, group, from, done),
             false => self.transactions.log_read(context, group, from, done),
         }
     }
@@ -104,6 +115,7 @@ impl AllCoordinators {
     ) {
         self.groups.metadata_known(context, wait, is_known);
         self.transactions.metadata_known(context, wait, is_known);
+        self.shares.metadata_known(context, wait, is_known);
     }
 
     pub(in crate::shard) fn configure(&mut self, context: &ShardContext) {
@@ -114,17 +126,20 @@ impl AllCoordinators {
     pub(in crate::shard) fn set_topics(&mut self, context: &ShardContext) {
         self.groups.set_topics(context);
         self.transactions.set_topics(context);
+        self.shares.set_topics(context);
     }
 
     pub(in crate::shard) fn topic_deleted(&mut self, context: &ShardContext, topic: &str, id: Uuid) {
         self.groups.topic_deleted(context, topic, id);
         self.transactions.topic_deleted(context, topic, id);
+        self.shares.topic_deleted(context, topic, id);
     }
 
     /// Begins the wait of those anew that have waited for metadata for long.
     pub(in crate::shard) fn wait_again(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let mut waits = self.groups.wait_again(context);
         waits.extend(self.transactions.wait_again(context));
+        waits.extend(self.shares.wait_again(context));
         waits
     }
 }

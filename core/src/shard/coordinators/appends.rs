@@ -19,8 +19,12 @@ use crate::coordinator::{AppendError, AppendToken};
 use crate::shard::context::ShardContext;
 use crate::shard::partition::{Waiter, Waiting};
 
-/// Bytes of records in one batch that a coordinator appends.
-const BATCH_BYTES_MAX: usize = 512 << 10;
+/// Bytes of records in one batch of the live state.
+const LIVE_BATCH_BYTES_MAX: usize = 512 << 10;
+/// The same of an append, which is to count whole or not at all: the targets of some 100,000 members fit.
+const APPEND_BATCH_BYTES_MAX: usize = 16 << 20;
+/// Who waits for the live state.
+const NOT_AWAITED: Waiting = Waiting::Coordinator { token: 0 };
 
 /// An append that waits for room.
 pub(super) struct Wanted {
@@ -38,6 +42,10 @@ pub(super) struct Append {
 }
 
 impl<C: Coordinator> Host<C> {
+    pub(super) fn has_given_up(&self) -> bool {
+        matches!(self.phase, Phase::Active) && self.coordinator.has_given_up()
+    }
+
     fn is_log_long(&self, at_least_bytes: u64) -> bool {
         let active = matches!(self.phase, Phase::Active);
         active && self.appended_bytes >= at_least_bytes.max(4 * self.live_bytes)
@@ -53,12 +61,12 @@ impl<C: Coordinator> Coordinators<C> {
             let Some(host) = self.hosts.get_mut(&group) else { return };
             // What is on its way ends within a turn or two; then the live state is written, then this goes
             // on.
-            if host.is_log_long(at_least_bytes) && host.in_flight > 0 {
+            if host.has_given_up() || (host.is_log_long(at_least_bytes) && host.in_flight > 0) {
                 return;
             }
             let Some(next) = host.waiting.front() else { return };
             let bytes: usize = next.records.iter().map(record_bytes).sum();
-            if !context.has_room(bytes as u64) || context.takes_no_proposals(group, bytes) {
+            if !has_room(context, bytes as u64) || context.takes_no_proposals(group, bytes) {
                 self.without_room.insert(group);
                 return;
             }
@@ -110,6 +118,8 @@ impl<C: Coordinator> Coordinators<C> {
         producer: Option<ProducerEpoch>,
         who: Waiting,
     ) -> Result<usize, usize> {
+        let is_live_state = matches!(who, Waiting::Coordinator { token: 0 });
+        let bytes_max = if is_live_state { LIVE_BATCH_BYTES_MAX } else { APPEND_BATCH_BYTES_MAX };
         let mut batches = 0;
         let mut rest = records;
         while !rest.is_empty() {
@@ -124,7 +134,7 @@ impl<C: Coordinator> Coordinators<C> {
             let fits = rest.iter().take_while(|record| {
                 let first = bytes == 0;
                 bytes += record_bytes(record);
-                first || bytes <= BATCH_BYTES_MAX
+                first || bytes <= bytes_max
             });
             let count = fits.count();
             for record in &rest[..count] {
@@ -202,22 +212,26 @@ impl<C: Coordinator> Coordinators<C> {
         let open = host.coordinator.open_records();
         let all = live.iter().chain(open.iter().flat_map(|(_, records)| records));
         let live_bytes = all.map(|record| record_bytes(record) as u64).sum();
-        if !context.has_room(live_bytes) {
+        if !has_room(context, live_bytes) {
             self.without_room.insert(group);
             return;
         }
         host.live_bytes = live_bytes;
         host.appended_bytes = 0;
         let start = context.driver.log_end_offset(group).unwrap_or_default();
-        let not_awaited = Waiting::Coordinator { token: 0 };
-        let mut is_whole = self.propose_records(context, group, &live, None, not_awaited).is_ok();
+        let mut is_whole = self.propose_records(context, group, &live, None, NOT_AWAITED).is_ok();
         for (producer, records) in open {
-            is_whole &= self.propose_records(context, group, &records, Some(producer), not_awaited).is_ok();
+            is_whole &= self.propose_records(context, group, &records, Some(producer), NOT_AWAITED).is_ok();
         }
         if is_whole {
-            context.propose_log_start(group, start, not_awaited);
+            context.propose_log_start(group, start, NOT_AWAITED);
         }
     }
+}
+
+/// What fits no common segment of the WAL has one made for it.
+fn has_room(context: &mut ShardContext, bytes: u64) -> bool {
+    context.has_room(bytes) || (context.wal.is_ready_for(bytes as usize) && context.has_room(bytes))
 }
 
 fn record_bytes(record: &Record) -> usize {

@@ -13,6 +13,7 @@ use super::{Coordinator, Coordinators};
 use crate::config::broker::BrokerConfig;
 use crate::coordinator::records::{Record, RecordError};
 use crate::coordinator::report::GroupReport;
+use crate::coordinator::share::ShareMessage;
 use crate::coordinator::transaction::ProducerEpoch;
 use crate::coordinator::{
     Action, AppendError, AppendToken, CallId, GroupConfig, GroupCoordinator, GroupRequest, GroupResponse,
@@ -46,6 +47,10 @@ impl Coordinator for GroupCoordinator {
 
     fn deactivate(&mut self) {
         self.deactivate();
+    }
+
+    fn has_given_up(&self) -> bool {
+        !self.is_active()
     }
 
     fn handle(&mut self, call: CallId, request: GroupRequest, now: Now) {
@@ -125,6 +130,18 @@ impl Coordinators<GroupCoordinator> {
         let ids = Box::new(move || (u128::from(random.next_u64()) << 64) | u128::from(random.next_u64()));
         let coordinator = GroupCoordinator::new(config, partition, ids, context.snapshot.clone());
         self.add(context, group, coordinator);
+    }
+
+    /// A question of the coordinator of this partition about a share group's state is answered.
+    pub(crate) fn share_answered(
+        &mut self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        answer: &ShareMessage,
+    ) {
+        let Some(host) = self.hosts.get_mut(&group) else { return };
+        host.coordinator.share_answered(answer, context.now.mono_ms, context.now.wall_ms);
+        self.busy.insert(group);
     }
 
     /// The broker's configs have changed.

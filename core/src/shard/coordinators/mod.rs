@@ -6,8 +6,8 @@
 //! any batch and reported back when that very entry is applied (`appends.rs`; core/docs/safety.md, rules 11
 //! and 12). Requests that name unknown topics wait for newer metadata (`topics.rs`).
 //!
-//! There are two kinds: consumer groups (`groups.rs`) and transactions (`transactions.rs`). Each implements
-//! [`Coordinator`] and has its [`Coordinators`]; [`AllCoordinators`] has both. A partition belongs to one of
+//! There are three kinds: `groups.rs`, `transactions.rs`, and `shares.rs` for share groups. Each implements
+//! [`Coordinator`] and has its [`Coordinators`]; [`AllCoordinators`] has all. A partition belongs to one of
 //! them at most, and the others pass over what is said of it.
 //!
 //! Invariant: an answer leaves only after what it rests on is committed.
@@ -16,6 +16,7 @@ mod all;
 mod appends;
 mod groups;
 mod loading;
+mod shares;
 mod topics;
 mod transactions;
 
@@ -62,6 +63,10 @@ pub(super) trait Coordinator {
     fn transaction_ended(&mut self, _producer_id: i64, _commits: bool) {}
     /// The partition does not lead any more: refuses what waits and forgets everything.
     fn deactivate(&mut self);
+    /// Whether it has done that by itself, since an append has failed: its log is to be read again.
+    fn has_given_up(&self) -> bool {
+        false
+    }
     /// Takes a request. The answer is an [`Action`], now or later.
     fn handle(&mut self, call: CallId, request: Self::Request, now: Now);
     /// An append is committed, or will never be.
@@ -96,6 +101,8 @@ pub(super) trait Coordinator {
     fn reply(response: Self::Response) -> Reply;
     /// The answer to a request to all coordinators of the shard.
     fn reply_of_all(responses: Vec<Self::Response>) -> Reply;
+    /// Sends the answer to another node.
+    fn tell_node(_context: &mut ShardContext, _node: NodeId, _response: Self::Response) {}
     /// The answer to the leader of a partition.
     fn word(_response: &Self::Response) -> ErrorCode {
         ErrorCode::UnknownServerError
@@ -146,6 +153,8 @@ pub(super) enum Asker {
     One(Call),
     /// To the leader of a partition, which has a producer waiting.
     Leader { node: NodeId, group: RaftGroupId, producer_id: i64, number: u64 },
+    /// To a node, which may be this one.
+    Node(NodeId),
     /// To a request to all coordinators of the shard.
     All(u64),
 }
@@ -340,6 +349,12 @@ impl<C: Coordinator> Coordinators<C> {
 
     /// Gives a coordinator its turn.
     fn run(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if self.hosts.get(&group).is_some_and(|host| host.has_given_up() && host.in_flight == 0) {
+            self.end(context, group);
+            if context.led(group).is_ok() {
+                self.begin(context, group);
+            }
+        }
         self.shorten_log(context, group);
         self.carry_out(context, group);
         self.reset_timer(context, group);
@@ -379,6 +394,7 @@ impl<C: Coordinator> Coordinators<C> {
                     }
                 }
                 Action::Mark(order) => order_marker(context, group, &order),
+                Action::Share(message) => context.ask_share(group, message),
             }
         }
         self.append_waiting(context, group);
@@ -397,6 +413,7 @@ impl<C: Coordinator> Coordinators<C> {
                 let message = TransactionMessage::Begin { producer_id, number, error: C::word(&response) };
                 context.tell(node, PeerMessage::Transaction { group, message });
             }
+            Asker::Node(node) => C::tell_node(context, node, response),
             Asker::All(number) => {
                 let Some(to_all) = self.to_all.get_mut(&number) else { return };
                 to_all.answers.push(response);

@@ -11,13 +11,16 @@
 //! The same holds for a request that names such a topic: its client may have made it a moment ago, through
 //! another node.
 
+use std::sync::Arc;
+
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{RaftGroupId, ShardId};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 use super::{Asker, Coordinator, Coordinators, Phase};
-use crate::coordinator::{KnownTopic, Topics};
+use crate::coordinator::modern::Settings;
+use crate::coordinator::{KnownTopic, Name, Topics};
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::shard::context::ShardContext;
 
@@ -37,6 +40,14 @@ pub struct MetadataWait {
 }
 
 impl Topics for Snapshot {
+    fn names(&self) -> Vec<&Name> {
+        self.topics.iter().map(|(name, _)| name).collect()
+    }
+
+    fn settings(&self, group: &str) -> Arc<Settings> {
+        self.groups.settings(group).clone()
+    }
+
     fn topic(&self, name: &str) -> Option<KnownTopic> {
         self.topics.get(name).map(|view| known_topic(view))
     }

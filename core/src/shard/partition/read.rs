@@ -6,7 +6,10 @@
 
 use bytes::Bytes;
 use chronik_net::codec::ErrorCode;
+use chronik_wal::batch::{BatchInfo, peek};
+use chronik_wal::entry::EntryKind;
 use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::records::find_timestamp;
 use chronik_wal::tail::{Tail, TailRead};
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, Term};
 
@@ -135,6 +138,34 @@ impl Partition {
         }
         let first_open = self.producers.first_open().unwrap_or(self.high_watermark);
         first_open.max(self.log_start).min(self.high_watermark)
+    }
+
+    /// The batches in its tail that are committed, not in the files, not below the log start, and below `end`.
+    pub fn batches_in_memory<'a>(
+        &'a self,
+        tail: Option<&'a Tail>,
+        end: KafkaOffset,
+    ) -> impl Iterator<Item = (BatchInfo, &'a [u8])> {
+        let written = self.files.written().index;
+        tail.into_iter()
+            .flat_map(|tail| tail.entries(tail.first_index(), tail.last_index().next(), u64::MAX))
+            .filter(move |entry| entry.index > written && entry.index <= self.applied)
+            .filter(|entry| entry.kind == EntryKind::Batch)
+            .filter_map(|entry| peek(&entry.data).ok().map(|info| (info, &entry.data[..])))
+            .filter(move |(info, _)| info.next_offset() > self.log_start && info.base_offset < end)
+    }
+
+    /// Among these, the first record at or after a time, and its own time.
+    #[must_use]
+    pub fn find_time_in_memory(
+        &self,
+        tail: Option<&Tail>,
+        timestamp: i64,
+        end: KafkaOffset,
+    ) -> Option<(KafkaOffset, i64)> {
+        self.batches_in_memory(tail, end)
+            .filter(|(info, _)| info.max_timestamp >= timestamp)
+            .find_map(|(_, data)| find_timestamp(data, timestamp, self.log_start).ok().flatten())
     }
 
     /// Whether the client's log left this one: it has records of an epoch that ended before its fetch offset.

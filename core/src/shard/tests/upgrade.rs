@@ -45,7 +45,7 @@ fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     const INVALID_TOPIC: i16 = 17;
     let mut cluster = Cluster::start(&Setup::default());
     for (node, older) in [(1, 3), (2, 3), (3, 1)] {
-        cluster[node].handle(Event::OlderNode(NodeId(older)));
+        cluster[node].handle(Event::OlderNode(NodeId(older), 1));
     }
     cluster.advance(1_000);
     assert_eq!(try_large(&mut cluster, "early"), INVALID_CONFIG);
@@ -67,7 +67,7 @@ fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     // It goes back to the older version: what has not been used is not allowed any more, until it is newer
     // again.
     for node in [1, 2] {
-        cluster[node].handle(Event::OlderNode(NodeId(3)));
+        cluster[node].handle(Event::OlderNode(NodeId(3), 1));
     }
     cluster.advance(1_000);
     assert_eq!(try_topic(&mut cluster, "early", &COMPACT), INVALID_CONFIG);
@@ -90,4 +90,26 @@ fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     cluster.kill(3, true);
     cluster.advance(1_000);
     assert_eq!(try_large(&mut cluster, "later"), 0, "once let in they stay so");
+}
+
+#[test]
+fn a_node_of_the_version_before_groups_holds_up_these_and_nothing_else() {
+    let mut cluster = Cluster::start(&Setup::default());
+    cluster.advance(1_000);
+    let use_groups = |cluster: &mut Cluster| {
+        cluster.advance(1_000);
+        let (node, request) = (cluster.leader(RaftGroupId::METADATA), Box::new(ControllerRequest::UseGroups));
+        cluster.answer(node, Request::Controller { request, timeout_ms: 10_000 });
+        let snapshot = &cluster[node].shard.context.snapshot;
+        (snapshot.has_groups, snapshot.features.group_versions, snapshot.features.transaction_version)
+    };
+    let leader = cluster.leader(RaftGroupId::METADATA);
+    let older = leader % 3 + 1;
+    cluster[leader].handle(Event::OlderNode(NodeId(older), chronik_net::peer::handshake::SECURITY_FROM));
+    assert_eq!(use_groups(&mut cluster), (false, [0; 3], 2));
+    assert_eq!(try_security(&mut cluster, leader), ResponseError::DelegationTokenNotFound);
+    assert_ne!(try_topic(&mut cluster, "__share_group_state", &[]), 0);
+    cluster.kill(older, true);
+    cluster.restart(older);
+    assert_eq!(use_groups(&mut cluster), (true, [1; 3], 2));
 }

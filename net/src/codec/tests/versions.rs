@@ -90,23 +90,12 @@ const DIFFERENT: &[(&str, i16, i16)] = &[
 
 /// What a default node of Kafka offers and chronik does not, because it has no such thing.
 const ABSENT: &[&str] = &[
-    // Groups whose assignment the broker makes, share groups, groups of Streams.
-    "ConsumerGroupHeartbeat",
-    "ConsumerGroupDescribe",
-    "ShareGroupHeartbeat",
-    "ShareGroupDescribe",
-    "ShareFetch",
-    "ShareAcknowledge",
+    // Between brokers: nodes say these things over their own links.
     "InitializeShareGroupState",
     "ReadShareGroupState",
     "WriteShareGroupState",
     "DeleteShareGroupState",
     "ReadShareGroupStateSummary",
-    "StreamsGroupHeartbeat",
-    "StreamsGroupDescribe",
-    "DescribeShareGroupOffsets",
-    "AlterShareGroupOffsets",
-    "DeleteShareGroupOffsets",
 ];
 
 #[test]

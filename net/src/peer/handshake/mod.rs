@@ -30,13 +30,15 @@ use crate::rt::executor::SHARDS_MAX;
 pub const VERSION_MIN: u16 = 1;
 /// Newest protocol between nodes that this build speaks. Version 2 has longer frames, in pieces
 /// ([`PIECES_FROM`]).
-pub const VERSION_MAX: u16 = SECURITY_FROM;
+pub const VERSION_MAX: u16 = GROUPS_FROM;
 /// Nodes of this version read the logs of compacted topics.
 pub const COMPACTION_FROM: u16 = 3;
 /// Nodes of this version read the logs of transactions.
 pub const TRANSACTIONS_FROM: u16 = 4;
 /// Nodes of this version know users, access control lists and quotas.
 pub const SECURITY_FROM: u16 = 5;
+/// Nodes of this version know consumer, share and streams groups.
+pub const GROUPS_FROM: u16 = 6;
 /// Longest cluster id; Kafka's have 22 characters.
 pub const CLUSTER_ID_BYTES_MAX: usize = 32;
 /// Longest `host:port`: a host name has 253 characters at most.

@@ -77,6 +77,7 @@ impl Bench {
             for action in actions {
                 match action {
                     Action::Reply { call, response } => self.answers.push((call, response)),
+                    Action::Share(message) => panic!("only groups have errands: {message:?}"),
                     Action::Mark(order) => self.orders.push(order),
                     Action::Append { token, records, .. } => self.held.push((token, records)),
                 }

@@ -152,7 +152,18 @@ fn about_the_cluster() -> Vec<Rule> {
 }
 
 /// APIs that are not refused here: for everybody, judged by their handlers, or filtered afterwards.
-pub(super) const OTHERS: [Api; 14] = [
+pub(super) const OTHERS: [Api; 25] = [
+    Api::ConsumerGroupHeartbeat,
+    Api::ConsumerGroupDescribe,
+    Api::ShareGroupHeartbeat,
+    Api::ShareGroupDescribe,
+    Api::ShareFetch,
+    Api::ShareAcknowledge,
+    Api::StreamsGroupHeartbeat,
+    Api::StreamsGroupDescribe,
+    Api::DescribeShareGroupOffsets,
+    Api::AlterShareGroupOffsets,
+    Api::DeleteShareGroupOffsets,
     Api::CreateDelegationToken,
     Api::RenewDelegationToken,
     Api::ExpireDelegationToken,

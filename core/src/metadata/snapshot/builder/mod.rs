@@ -18,8 +18,12 @@ use crate::config::broker::BrokerConfig;
 use crate::config::endpoint::Endpoint;
 use crate::config::layers::{BrokerLayers, ConfigMap};
 use crate::config::topic::{MESSAGE_BYTES_MAX_FIRST, TopicConfig};
+use crate::coordinator::modern::Kind;
 use crate::metadata::chunk_map::ChunkMap;
-use crate::metadata::command::{ConfigScope, FEATURES_EPOCH, Replica, TRANSACTION_VERSION};
+use crate::metadata::command::{
+    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, Replica, TRANSACTION_VERSION,
+};
+use crate::metadata::groups::GroupRules;
 use crate::metadata::state::{Change, MetadataState, Partition, Topic};
 
 /// Fresh nodes that are remembered: more do not come at once.
@@ -60,6 +64,8 @@ impl SnapshotBuilder {
             has_compacted: false,
             has_transactions: false,
             has_security: false,
+            has_groups: false,
+            groups: Arc::default(),
             security: Arc::default(),
             features: FinalizedFeatures::default(),
         };
@@ -149,6 +155,13 @@ impl SnapshotBuilder {
                 }
             }
             Change::ConfigsChanged(ConfigScope::Broker(node)) if *node != self.working.node => {}
+            Change::ConfigsChanged(ConfigScope::Group(_)) => {
+                if !Arc::ptr_eq(&self.working.groups.configs, &state.group_configs) {
+                    self.working.groups = Arc::new(
+                        self.working.groups.with_configs(&state.group_configs, &self.working.layers),
+                    );
+                }
+            }
             Change::ConfigsChanged(_) | Change::FeatureChanged(_) => {
                 self.read_layers(state);
                 self.resolve_all_topics();
@@ -256,8 +269,11 @@ impl SnapshotBuilder {
         self.working.has_compacted = state.has_compacted();
         self.working.has_transactions = state.has_used_transactions();
         self.working.has_security = state.has_used_security();
+        self.working.has_groups = state.feature_level(GROUPS) >= GROUPS_USED;
+        self.working.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
         self.working.features = FinalizedFeatures {
             transaction_version: state.feature_level(TRANSACTION_VERSION),
+            group_versions: Kind::ALL.map(|kind| state.feature_level(kind.feature())),
             epoch: state.feature_level(FEATURES_EPOCH),
         };
         self.working.config = Arc::new(BrokerConfig::resolve(&layers));

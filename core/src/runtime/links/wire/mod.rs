@@ -9,12 +9,14 @@
 //! kind 5  Answer      the same
 //! kind 6  Compacted   group = the group; one part: peer u64, offset i64                    (all little-endian)
 //! kind 7  Transaction group = the group that it is for; one part, see `transactions`
+//! kind 8  Share       the same; one part: version i16 0, then a `ShareMessage` in Kafka's flexible encoding
 //! ```
 //!
 //! Invariant: nothing from the network is trusted: a frame that does not have exactly this form is
 //! [`Malformed`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use chronik_net::codec::{Reader, Wire};
 use chronik_net::peer::{Frame, KnownSum};
 use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::frames::{self, Encoded, FrameFault};
@@ -34,6 +36,7 @@ const KIND_ASK: u8 = 4;
 const KIND_ANSWER: u8 = 5;
 const KIND_COMPACTED: u8 = 6;
 const KIND_TRANSACTION: u8 = 7;
+const KIND_SHARE: u8 = 8;
 
 /// For a shorter batch, computing the checksum again costs no more than using the one that it has.
 const SUMMED_BYTES_MIN: usize = 8 << 10;
@@ -94,6 +97,10 @@ pub fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame
             let target = shard_of(group, shard_count).0;
             take(Frame { parts, ..Frame::new(KIND_TRANSACTION, target, group.0) });
         }
+        PeerMessage::Share { group, message } => {
+            let parts = message.to_versioned(0).into_iter().collect();
+            take(Frame { parts, ..Frame::new(KIND_SHARE, shard_of(group, shard_count).0, group.0) });
+        }
         PeerMessage::Ask { id, body } => take(Frame { parts: vec![body], ..Frame::new(KIND_ASK, 0, id) }),
         PeerMessage::Answer { id, body } => {
             take(Frame { parts: vec![body], ..Frame::new(KIND_ANSWER, 0, id) });
@@ -134,6 +141,15 @@ pub fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
             let message = transactions::decode(sole_part(frame)?);
             let message = message.ok_or(Malformed::Other("no message about a transaction"))?;
             Ok(PeerMessage::Transaction { group, message })
+        }
+        KIND_SHARE => {
+            let (group, part) = (RaftGroupId(frame.group), sole_part(frame)?);
+            let message =
+                part.strip_prefix(&[0, 0]).and_then(|body| Wire::read(&mut Reader::new(body, true), 0).ok());
+            Ok(PeerMessage::Share {
+                group,
+                message: message.ok_or(Malformed::Other("no message about a share group"))?,
+            })
         }
         _ => Err(Malformed::Other("a frame of a kind that this version does not know")),
     }

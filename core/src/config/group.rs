@@ -1,0 +1,108 @@
+//! The configs of single groups (`group_configs.tsv`): which values they take, and which one counts.
+//!
+//! Most have a default among the broker's configs, `group.KIND.WHAT`, and bounds there, `group.KIND.min.WHAT` and
+//! `group.KIND.max.WHAT`. A value outside them is refused when it is set, and brought within them when it is used:
+//! the bounds may have changed since. Pure.
+
+use super::definition::{ConfigDefinition, ConfigError};
+use super::layers::{BrokerLayers, ConfigMap, topic_value};
+use super::tables::{group_config, group_configs};
+
+/// What a start by age begins with.
+const BY_DURATION: &str = "by_duration:";
+
+/// Checks one value and brings it into the form it is kept in.
+///
+/// # Errors
+/// Unknown name, or bad value.
+pub fn check_group_config(name: &str, value: &str, layers: &BrokerLayers) -> Result<String, ConfigError> {
+    let definition = group_config(name)?;
+    let value = definition.check(value)?;
+    if name == "share.auto.offset.reset"
+        && !matches!(&*value, "latest" | "earliest")
+        && age_ms(&value).is_none()
+    {
+        let reason = "must be latest, earliest, or a duration such as by_duration:PT1H".to_owned();
+        return Err(ConfigError::BadValue { name: definition.name, value, reason });
+    }
+    check_bounds(definition, definition.name, &value, layers).map(|()| value)
+}
+
+/// Checks that a group's values fit together.
+///
+/// # Errors
+/// The first contradiction.
+pub fn check_together(own: &ConfigMap, layers: &BrokerLayers) -> Result<(), ConfigError> {
+    for kind in ["consumer", "share", "streams"] {
+        let [interval, session] =
+            ["heartbeat.interval.ms", "session.timeout.ms"].map(|what| format!("{kind}.{what}"));
+        if number(&interval, own, layers) >= number(&session, own, layers) {
+            return Err(ConfigError::Contradiction(format!("{interval} of groups must be below {session}")));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the broker's defaults are within its own bounds.
+///
+/// # Errors
+/// The first that is not.
+pub fn check_defaults(layers: &BrokerLayers) -> Result<(), ConfigError> {
+    for definition in group_configs() {
+        let Some(name) = definition.server_default else { continue };
+        check_bounds(definition, name, &layers.effective(name).unwrap_or_default(), layers)?;
+    }
+    check_together(&ConfigMap::new(), layers)
+}
+
+/// The value that counts for a group.
+#[must_use]
+pub fn text(name: &str, own: &ConfigMap, layers: &BrokerLayers) -> String {
+    group_config(name).map(|definition| topic_value(definition, own, layers)).unwrap_or_default()
+}
+
+/// The same of a number, within its bounds.
+#[must_use]
+pub fn number(name: &str, own: &ConfigMap, layers: &BrokerLayers) -> u64 {
+    let value: u64 = text(name, own, layers).parse().unwrap_or(0);
+    let value = bound(name, "min", layers).map_or(value, |(_, least)| value.max(least));
+    bound(name, "max", layers).map_or(value, |(_, most)| value.min(most))
+}
+
+/// The milliseconds of `by_duration:PnDTnHnMnS`.
+#[must_use]
+pub fn age_ms(value: &str) -> Option<i64> {
+    let span = jiff::fmt::temporal::SpanParser::new().parse_span(value.strip_prefix(BY_DURATION)?).ok()?;
+    let duration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()?;
+    i64::try_from(duration.as_millis()).ok().filter(|age_ms| *age_ms >= 0)
+}
+
+fn check_bounds(
+    definition: &ConfigDefinition,
+    name: &'static str,
+    value: &str,
+    layers: &BrokerLayers,
+) -> Result<(), ConfigError> {
+    let Ok(number) = value.parse::<u64>() else { return Ok(()) };
+    let below = bound(definition.name, "min", layers)
+        .filter(|(_, least)| number < *least)
+        .map(|bound| ("least", bound));
+    let above =
+        bound(definition.name, "max", layers).filter(|(_, most)| number > *most).map(|bound| ("most", bound));
+    below.or(above).map_or(Ok(()), |(side, (config, limit))| {
+        Err(ConfigError::BadValue {
+            name,
+            value: value.to_owned(),
+            reason: format!("must be at {side} {config}, which is {limit}"),
+        })
+    })
+}
+
+/// The broker config that bounds a group's on one side, and its value.
+fn bound(name: &str, side: &str, layers: &BrokerLayers) -> Option<(&'static str, u64)> {
+    let (kind, what) = name.split_once('.')?;
+    let wanted = format!("group.{kind}.{side}.{}", what.trim_start_matches("num."));
+    let all = super::tables::broker_configs();
+    let name = all[all.binary_search_by_key(&&*wanted, |definition| definition.name).ok()?].name;
+    Some((name, layers.effective(name)?.parse().ok()?))
+}

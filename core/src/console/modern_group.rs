@@ -1,0 +1,212 @@
+//! Consumer, share and streams groups for `group`: asked by their own APIs, and given the form of a classic group.
+
+use bytes::{BufMut, BytesMut};
+use chronik_net::codec::modern::{
+    AlterShareOffsets, AlteredStart, AskedStarts, Assignment, ChangedOffsets, ConsumerMember, DescribeGroups,
+    DescribeShareOffsets, Described, DescribedGroup as ModernGroup, DescribedStreamsGroup, GroupStarts, Name,
+    NewStart, NewStarts, ShareMember, TopicPartitions, TopicRows,
+};
+use chronik_net::codec::{ApiKey, Fault, Reader, Wire};
+use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition as Assigned;
+use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
+use kafka_protocol::messages::{ConsumerProtocolAssignment, ListGroupsRequest, ListGroupsResponse};
+use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
+use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes, VersionRange};
+
+use super::brokers::Brokers;
+use super::coordinator::{Coordinator, TopicPartition};
+use crate::cluster_command::Failure;
+use crate::cluster_command::change::{said, topic_name};
+
+/// The protocol type of a share group.
+pub(super) const SHARE: &str = "share";
+
+/// A message of ours in one version, as connections take those of the general codec.
+struct Versioned<T, const VERSION: i16>(T);
+
+impl<T, const VERSION: i16> Message for Versioned<T, VERSION> {
+    const VERSIONS: VersionRange = VersionRange { min: VERSION, max: VERSION };
+    const DEPRECATED_VERSIONS: Option<VersionRange> = None;
+}
+
+impl<T: Wire, const VERSION: i16> Encodable for Versioned<T, VERSION> {
+    fn encode<B: ByteBufMut>(&self, buffer: &mut B, version: i16) -> anyhow::Result<()> {
+        buffer.put_slice(&self.0.to_versioned(version)?[size_of::<i16>()..]);
+        Ok(())
+    }
+
+    fn compute_size(&self, version: i16) -> anyhow::Result<usize> {
+        Ok(self.0.to_versioned(version)?.len() - size_of::<i16>())
+    }
+}
+
+impl<T: Wire, const VERSION: i16> Decodable for Versioned<T, VERSION> {
+    fn decode<B: ByteBuf>(buffer: &mut B, version: i16) -> anyhow::Result<Self> {
+        Ok(Self(T::read(&mut Reader::of_record(&buffer.copy_to_bytes(buffer.remaining())), version)?))
+    }
+}
+
+impl Coordinator {
+    /// The group, if it is of one of these kinds.
+    pub(super) fn modern_group(&mut self, brokers: &mut Brokers) -> Result<Option<DescribedGroup>, Failure> {
+        let all = self.ask(
+            brokers,
+            ApiKey::ListGroups,
+            &ListGroupsRequest::default(),
+            |all: &ListGroupsResponse| all.error_code,
+        )?;
+        let Some(listed) = all.groups.into_iter().find(|one| one.group_id == self.group) else {
+            return Ok(None);
+        };
+        let request = DescribeGroups { group_ids: vec![self.group.as_str().into()], ..Default::default() };
+        let members = match listed.group_type.as_str() {
+            "consumer" => {
+                let group: ModernGroup<ConsumerMember> = self.sole(
+                    brokers,
+                    ApiKey::ConsumerGroupDescribe,
+                    &Versioned::<_, 0>(request),
+                    |one: &ModernGroup<_>| &one.fault,
+                )?;
+                let row = |one: ConsumerMember| {
+                    member([one.member_id, one.client_id, one.client_host], one.assignment)
+                        .with_group_instance_id(one.instance_id.map(text))
+                };
+                group.members.into_iter().map(row).collect()
+            }
+            SHARE => {
+                let group: ModernGroup<ShareMember> = self.sole(
+                    brokers,
+                    ApiKey::ShareGroupDescribe,
+                    &Versioned::<_, 1>(request),
+                    |one: &ModernGroup<_>| &one.fault,
+                )?;
+                group
+                    .members
+                    .into_iter()
+                    .map(|one| member([one.member_id, one.client_id, one.client_host], one.assignment))
+                    .collect()
+            }
+            "streams" => threads(self.sole(
+                brokers,
+                ApiKey::StreamsGroupDescribe,
+                &Versioned::<_, 0>(request),
+                |one: &DescribedStreamsGroup| &one.fault,
+            )?),
+            _ => return Ok(None),
+        };
+        Ok(Some(
+            DescribedGroup::default()
+                .with_group_state(listed.group_state)
+                .with_protocol_type(listed.group_type)
+                .with_members(members),
+        ))
+    }
+
+    /// The offsets below which a share group has done everything.
+    pub(super) fn starts(&mut self, brokers: &mut Brokers) -> Result<Vec<(TopicPartition, i64)>, Failure> {
+        let request = DescribeShareOffsets {
+            groups: vec![AskedStarts { group_id: self.group.as_str().into(), topics: None }],
+        };
+        let group = self.sole(
+            brokers,
+            ApiKey::DescribeShareGroupOffsets,
+            &Versioned::<_, 0>(request),
+            |one: &GroupStarts| &one.fault,
+        )?;
+        let rows = group.topics.iter().flat_map(|topic| {
+            topic
+                .partitions
+                .iter()
+                .map(|row| ((topic.topic_name.to_string(), row.partition), row.start_offset))
+        });
+        Ok(rows.filter(|(_, offset)| *offset >= 0).collect())
+    }
+
+    /// Sets them.
+    pub(super) fn set_starts(
+        &mut self,
+        brokers: &mut Brokers,
+        offsets: &[(TopicPartition, i64)],
+    ) -> Result<(), Failure> {
+        let topics = offsets.chunk_by(|one, next| one.0.0 == next.0.0).map(|rows| NewStarts {
+            topic_name: rows[0].0.0.as_str().into(),
+            partitions: rows
+                .iter()
+                .map(|&((_, partition), start_offset)| NewStart { partition, start_offset })
+                .collect(),
+        });
+        let request = Versioned::<_, 0>(AlterShareOffsets {
+            group_id: self.group.as_str().into(),
+            topics: topics.collect(),
+        });
+        let code = |answer: &Versioned<ChangedOffsets<TopicRows<AlteredStart>>, 0>| answer.0.fault.code;
+        let Versioned(answer) = self.ask(brokers, ApiKey::AlterShareGroupOffsets, &request, code)?;
+        self.check(&answer.fault)?;
+        answer.topics.iter().flat_map(|topic| &topic.partitions).try_for_each(|row| self.check(&row.fault))
+    }
+
+    /// The one group of an answer.
+    fn sole<G: Wire + Default, const VERSION: i16>(
+        &mut self,
+        brokers: &mut Brokers,
+        api: ApiKey,
+        request: &Versioned<impl Wire, VERSION>,
+        fault: fn(&G) -> &Fault,
+    ) -> Result<G, Failure> {
+        let code =
+            |all: &Versioned<Described<G>, VERSION>| all.0.groups.last().map_or(0, |one| fault(one).code);
+        let group = self.ask(brokers, api, request, code)?.0.groups.pop().unwrap_or_default();
+        self.check(fault(&group)).map(|()| group)
+    }
+
+    fn check(&self, fault: &Fault) -> Result<(), Failure> {
+        let why = || said(fault.code, fault.message.clone().map(text).as_ref());
+        if fault.is_none() {
+            Ok(())
+        } else {
+            Err(Failure::Refused(format!("group '{}': {}", self.group.as_str(), why())))
+        }
+    }
+}
+
+/// The members of a streams group, with the partitions that their active tasks read.
+fn threads(group: DescribedStreamsGroup) -> Vec<DescribedGroupMember> {
+    let parts = group.topology.and_then(|topology| topology.subtopologies).unwrap_or_default();
+    let rows = group.members.into_iter().map(|one| {
+        let mut topics = Vec::new();
+        for tasks in &one.assignment.active {
+            let own = parts.iter().filter(|part| part.id == tasks.of);
+            let inputs = own.flat_map(|part| {
+                part.sources.iter().chain(part.repartition_sources.iter().map(|topic| &topic.name))
+            });
+            topics.extend(inputs.map(|name| TopicPartitions {
+                topic_name: name.clone(),
+                partitions: tasks.partitions.clone(),
+                ..Default::default()
+            }));
+        }
+        member([one.member_id, one.client_id, one.client_host], Assignment { topics })
+    });
+    rows.collect()
+}
+
+fn member(names: [Name; 3], assignment: Assignment<TopicPartitions>) -> DescribedGroupMember {
+    let rows = assignment.topics.into_iter().map(|row| {
+        Assigned::default().with_topic(topic_name(&row.topic_name)).with_partitions(row.partitions)
+    });
+    let mut bytes = BytesMut::new();
+    bytes.put_i16(0);
+    // What cannot be written cannot be read either: then its partitions are shown without a reader.
+    let _ =
+        ConsumerProtocolAssignment::default().with_assigned_partitions(rows.collect()).encode(&mut bytes, 0);
+    let [id, client, host] = names.map(text);
+    DescribedGroupMember::default()
+        .with_member_id(id)
+        .with_client_id(client)
+        .with_client_host(host)
+        .with_member_assignment(bytes.freeze())
+}
+
+fn text(name: Name) -> StrBytes {
+    StrBytes::from_string(name.to_string())
+}

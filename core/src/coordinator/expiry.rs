@@ -1,0 +1,110 @@
+//! Offsets that nobody has needed for long are deleted, and so are empty groups without any.
+
+use std::ops::Bound;
+
+use super::Name;
+use super::appends::Completion;
+use super::group::{Group, State};
+use super::offsets::offset_tombstone;
+use super::records::OffsetAndMetadata;
+use super::service::GroupCoordinator;
+use super::store::Change;
+use super::timers::TimerKey;
+
+/// Groups that one tick searches for expired offsets: about a millisecond of work when each has a few dozen.
+pub(super) const EXPIRY_GROUPS_PER_TICK: usize = 500;
+
+/// What has expired in one group.
+pub(super) struct Expired {
+    pub(super) tombstones: Vec<Change>,
+    /// Nothing is left (or nothing was there).
+    pub(super) is_all: bool,
+}
+
+impl GroupCoordinator {
+    pub(super) fn schedule_expiry(&mut self) {
+        let interval_ms = u64::try_from(self.config.offsets_retention_check_interval_ms).unwrap_or(0).max(1);
+        let deadline_ms = self.deadline_in(interval_ms);
+        self.timers.schedule(TimerKey::Expiry, deadline_ms);
+    }
+
+    /// Deletes the offsets that no consumer has needed for `offsets.retention.minutes`, and empty groups left
+    /// without any.
+    ///
+    /// Looks at some groups at a time, so that the shard is never held up by the whole of them.
+    pub(super) fn expire_offsets(&mut self) {
+        let from = self.expiry_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut changes = Vec::new();
+        let mut ended = Vec::new();
+        let mut looked_at_count = 0;
+        for group in self.groups.range::<Name, _>((from, Bound::Unbounded)).map(|(_, group)| group) {
+            let expired =
+                self.expired_offsets(&group.id, |topic, value| self.is_expired(group, topic, value));
+            let is_ending = expired.is_all && group.state == State::Empty && group.pending_members.is_empty();
+            changes.extend(expired.tombstones);
+            if is_ending {
+                changes.push(Change::Group { group: group.id.clone(), value: None });
+                ended.push(group.id.clone());
+            }
+            looked_at_count += 1;
+            if looked_at_count == EXPIRY_GROUPS_PER_TICK {
+                self.expiry_cursor = Some(group.id.clone());
+                break;
+            }
+        }
+        self.bury(&ended);
+        self.append(changes, Completion::GroupsDeleted { reply: None, groups: ended });
+        if self.expiry_cursor.is_some() {
+            let next_ms = self.deadline_in(1);
+            self.timers.schedule(TimerKey::Expiry, next_ms);
+        } else {
+            self.expire_modern();
+            self.schedule_expiry();
+        }
+    }
+
+    pub(super) fn expired_offsets(
+        &self,
+        group: &Name,
+        is_old: impl Fn(&str, &OffsetAndMetadata) -> bool,
+    ) -> Expired {
+        let is_all = self.store.open.of_group(group).next().is_none();
+        let mut expired = Expired { tombstones: Vec::new(), is_all };
+        for (topic, slots) in self.store.offsets_of(group).into_iter().flatten() {
+            for (index, slot) in slots {
+                let is_expired = !slot.is_pending()
+                    && !self.store.open.has(group, topic, *index)
+                    && slot.committed().is_some_and(|value| is_old(topic, value));
+                if is_expired {
+                    expired.tombstones.push(offset_tombstone(group, topic, *index));
+                } else {
+                    expired.is_all = false;
+                }
+            }
+        }
+        expired
+    }
+
+    /// Kafka's rule (KIP-211): a simple group counts from the commit, an empty group from when it became
+    /// empty, a stable group of consumers from the commit and only for topics that no member subscribes to
+    /// any more. Any other group keeps all.
+    fn is_expired(&self, group: &Group, topic: &str, value: &OffsetAndMetadata) -> bool {
+        let since_ms = match (&group.protocol_type, group.state) {
+            (None, _) => value.commit_timestamp_ms,
+            (Some(_), State::Empty) => group.state_timestamp_ms.unwrap_or(value.commit_timestamp_ms),
+            (Some(_), State::Stable) if group.uses_consumer_protocol() && group.knows_subscriptions() => {
+                value.commit_timestamp_ms
+            }
+            _ => return false,
+        };
+        !group.is_subscribed(topic) && self.is_over(value, since_ms)
+    }
+
+    /// Whether an offset that is counted from then has been kept for long enough.
+    pub(super) fn is_over(&self, value: &OffsetAndMetadata, since_ms: i64) -> bool {
+        match value.expire_timestamp_ms {
+            Some(expire_timestamp_ms) => self.clock.wall_ms >= expire_timestamp_ms,
+            None => self.clock.wall_ms.saturating_sub(since_ms) >= self.config.offsets_retention_ms,
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Who is to read which partition. Pure functions of numbers: topics and members are places in lists.
+//!
+//! `range` gives what Kafka's gives. Kafka's others break ties by the order of hash maps, so these give equal shares
+//! and move no more, but may name other members. `tasks` has the assignor of streams groups.
+
+mod tasks;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+
+pub use self::tasks::{Worker, sticky};
+
+/// Rounds in which members of different subscriptions hand partitions on; each brings them nearer.
+const LEVELLING_ROUNDS_MAX: usize = 16;
+
+/// A topic or subtopology by its place, and the number of a partition or task.
+pub type Slot = (usize, usize);
+
+/// A member as assignors see it.
+#[derive(Clone, Debug)]
+pub struct Subscriber {
+    /// Its topics, in rising order.
+    pub topics: Rc<[usize]>,
+    /// Its last target.
+    pub had: Vec<Slot>,
+}
+
+/// A way to share partitions out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Assignor {
+    /// Equally many for each, and as few as possible move.
+    Uniform,
+    /// Each topic in runs, so that equal numbers of equal topics meet in one member.
+    Range,
+    /// For share groups: as uniform, and a partition goes to several members where else some had none.
+    Simple,
+}
+
+impl Assignor {
+    /// Kafka's name.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Uniform => "uniform",
+            Self::Range => "range",
+            Self::Simple => "simple",
+        }
+    }
+
+    /// The partitions of each member, of topics that have so many each.
+    #[must_use]
+    pub fn assign(self, counts: &[usize], members: &[Subscriber]) -> Vec<Vec<Slot>> {
+        let mut sharing = Sharing {
+            counts,
+            members,
+            holders: counts.iter().map(|count| vec![0; *count]).collect(),
+            given: vec![Vec::new(); members.len()],
+        };
+        let Some(first) = members.first() else { return Vec::new() };
+        let is_shared = self == Self::Simple;
+        if self != Self::Range && members.iter().all(|member| member.topics == first.topics) {
+            sharing.spread(&first.topics, &(0..members.len()).collect::<Vec<_>>(), is_shared);
+            return sharing.given;
+        }
+        let mut readers = vec![Vec::new(); counts.len()];
+        for (place, member) in members.iter().enumerate() {
+            member.topics.iter().for_each(|topic| readers[*topic].push(place));
+        }
+        let read = readers.into_iter().enumerate().filter(|(_, readers)| !readers.is_empty());
+        match self {
+            Self::Range => read.for_each(|(topic, readers)| sharing.in_runs(topic, &readers)),
+            Self::Simple => read.for_each(|(topic, readers)| sharing.spread(&[topic], &readers, true)),
+            Self::Uniform => sharing.level(read.collect()),
+        }
+        sharing.given
+    }
+}
+
+/// An assignment in the making.
+struct Sharing<'a> {
+    counts: &'a [usize],
+    members: &'a [Subscriber],
+    /// To how many members each partition has gone.
+    holders: Vec<Vec<usize>>,
+    given: Vec<Vec<Slot>>,
+}
+
+impl Sharing<'_> {
+    fn in_runs(&mut self, topic: usize, readers: &[usize]) {
+        let count = self.counts[topic];
+        let mut slots = (0..count).map(|number| (topic, number));
+        for (place, member) in readers.iter().enumerate() {
+            self.given[*member].extend(slots.by_ref().take(share(count, readers.len(), place)));
+        }
+    }
+
+    /// What a member had of these topics, as far as it is still there.
+    fn had_of(&self, member: usize, topics: &[usize]) -> Vec<Slot> {
+        let had = self.members[member].had.iter().copied();
+        had.filter(|(topic, number)| topics.binary_search(topic).is_ok() && *number < self.counts[*topic])
+            .collect()
+    }
+
+    /// Shares topics out among members that all read them.
+    fn spread(&mut self, topics: &[usize], readers: &[usize], is_shared: bool) {
+        let total: usize = topics.iter().map(|topic| self.counts[*topic]).sum();
+        let copies = if is_shared { readers.len().div_ceil(total.max(1)) } else { 1 };
+        let quota = |place| share(total * copies, readers.len(), place);
+        // The larger shares are for those that had most.
+        let mut hands: Vec<(usize, Vec<Slot>)> =
+            readers.iter().map(|one| (*one, self.had_of(*one, topics))).collect();
+        hands.sort_by_key(|(_, had)| std::cmp::Reverse(had.len()));
+        for (place, (_, hand)) in hands.iter_mut().enumerate() {
+            hand.retain(|(topic, number)| self.holders[*topic][*number] < copies);
+            hand.truncate(quota(place));
+            hand.iter().for_each(|(topic, number)| self.holders[*topic][*number] += 1);
+        }
+        let mut free = VecDeque::new();
+        for copy in 0..copies {
+            let all = topics.iter().flat_map(|topic| (0..self.counts[*topic]).map(|number| (*topic, number)));
+            free.extend(all.filter(|(topic, number)| self.holders[*topic][*number] <= copy));
+        }
+        for (place, (_, hand)) in hands.iter_mut().enumerate() {
+            while hand.len() < quota(place)
+                && let Some(at) = free.iter().position(|slot| copies == 1 || !hand.contains(slot))
+            {
+                hand.extend(free.remove(at));
+            }
+        }
+        // Those with room had these already.
+        for slot in free {
+            let without = hands.iter_mut().map(|(_, hand)| hand).filter(|hand| !hand.contains(&slot));
+            if let Some(hand) = without.min_by_key(|hand| hand.len()) {
+                hand.push(slot);
+            }
+        }
+        hands.into_iter().for_each(|(member, hand)| self.given[member].extend(hand));
+    }
+
+    /// For different subscriptions: all keep what they had, the rest goes to the readers with fewest, and then
+    /// partitions move from readers with more to readers with fewer.
+    fn level(&mut self, mut topics: Vec<(usize, Vec<usize>)>) {
+        let mut owners: Vec<Vec<Option<usize>>> =
+            self.counts.iter().map(|count| vec![None; *count]).collect();
+        let mut loads = vec![0; self.members.len()];
+        for (member, subscriber) in self.members.iter().enumerate() {
+            for (topic, number) in self.had_of(member, &subscriber.topics) {
+                loads[member] += usize::from(*owners[topic][number].get_or_insert(member) == member);
+            }
+        }
+        // First the topics that weigh most on each of their readers: the others can make up for that.
+        topics.sort_by(|(one, of_one), (other, of_other)| {
+            let weight = (self.counts[*other] * of_one.len()).cmp(&(self.counts[*one] * of_other.len()));
+            weight.then(of_one.len().cmp(&of_other.len()))
+        });
+        for (topic, readers) in &topics {
+            let mut by_load: BTreeSet<(usize, usize)> =
+                readers.iter().map(|one| (loads[*one], *one)).collect();
+            for owner in owners[*topic].iter_mut().filter(|owner| owner.is_none()) {
+                let Some((load, member)) = by_load.pop_first() else { break };
+                (*owner, loads[member]) = (Some(member), load + 1);
+                by_load.insert((load + 1, member));
+            }
+        }
+        for _ in 0..LEVELLING_ROUNDS_MAX {
+            let moves =
+                topics.iter().map(|(topic, readers)| level_topic(&mut owners[*topic], readers, &mut loads));
+            if moves.sum::<usize>() == 0 {
+                break;
+            }
+        }
+        for (topic, owners) in owners.iter().enumerate() {
+            let owned = owners.iter().enumerate().filter_map(|(number, owner)| Some((number, (*owner)?)));
+            owned.for_each(|(number, owner)| self.given[owner].push((topic, number)));
+        }
+    }
+}
+
+/// Moves partitions of one topic from the fullest of their owners to the emptiest reader; gives how many.
+fn level_topic(owners: &mut [Option<usize>], readers: &[usize], loads: &mut [usize]) -> usize {
+    let mut held: BTreeSet<(usize, usize)> =
+        owners.iter().zip(0..).filter_map(|(owner, number)| Some(((*owner)?, number))).collect();
+    let mut givers: BTreeSet<(usize, usize)> = held.iter().map(|(one, _)| (loads[*one], *one)).collect();
+    let mut takers: BTreeSet<(usize, usize)> = readers.iter().map(|one| (loads[*one], *one)).collect();
+    let mut moved = 0;
+    while let (Some((_, giver)), Some(&(least, taker))) = (givers.pop_last(), takers.first())
+        && loads[giver] > least + 1
+    {
+        let Some(&(_, number)) = held.range((giver, 0)..(giver + 1, 0)).next_back() else { continue };
+        held.remove(&(giver, number));
+        owners[number] = Some(taker);
+        for (member, load) in [(giver, loads[giver] - 1), (taker, least + 1)] {
+            takers.remove(&(std::mem::replace(&mut loads[member], load), member));
+            takers.insert((load, member));
+        }
+        givers.insert((loads[giver], giver));
+        moved += 1;
+    }
+    moved
+}
+
+/// How many of `total` the member at `place` gets; the first ones get what does not go even.
+fn share(total: usize, member_count: usize, place: usize) -> usize {
+    total / member_count + usize::from(place < total % member_count)
+}

@@ -1,0 +1,124 @@
+//! The assignor `sticky` of streams groups: a task stays where its state is, as far as shares stay equal. Pure.
+//!
+//! Invariant: no process has a task twice, in whatever roles.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Slot;
+
+/// A member of a streams group, with its tasks.
+#[derive(Clone, Debug, Default)]
+pub struct Worker {
+    /// The instance of the application that it is a thread of, numbered from 0.
+    pub process: usize,
+    /// What it runs.
+    pub active: Vec<Slot>,
+    /// Whose state it keeps a copy of.
+    pub standby: Vec<Slot>,
+}
+
+/// The workers with their new tasks. Each subtopology has so many tasks, and state or not.
+#[must_use]
+pub fn sticky(subtopologies: &[(usize, bool)], standby_count: usize, before: &[Worker]) -> Vec<Worker> {
+    if before.is_empty() {
+        return Vec::new();
+    }
+    let all = subtopologies
+        .iter()
+        .enumerate()
+        .flat_map(|(part, (count, _))| (0..*count).map(move |number| (part, number)));
+    let tasks: Vec<Slot> = all.collect();
+    let holders = |role: fn(&Worker) -> &Vec<Slot>| {
+        let mut holders: BTreeMap<Slot, Vec<usize>> = BTreeMap::new();
+        for (place, worker) in before.iter().enumerate() {
+            role(worker).iter().for_each(|task| holders.entry(*task).or_default().push(place));
+        }
+        holders
+    };
+    let formers = [holders(|worker| &worker.active), holders(|worker| &worker.standby)];
+    let mut floor = Floor::new(before);
+    let copies = standby_count.min(floor.processes.len() - 1);
+    let with_state = tasks.iter().filter(|(part, _)| subtopologies[*part].1);
+    let standbys = with_state.flat_map(|task| std::iter::repeat_n(*task, copies)).collect();
+    floor.hand_out(tasks, &formers, |worker| &mut worker.active);
+    floor.hand_out(standbys, &formers, |worker| &mut worker.standby);
+    floor.workers
+}
+
+/// Its workers by their loads, and its tasks.
+type Process = (BTreeSet<(usize, usize)>, BTreeSet<Slot>);
+type Role = fn(&mut Worker) -> &mut Vec<Slot>;
+
+/// An assignment in the making.
+struct Floor {
+    workers: Vec<Worker>,
+
+    processes: Vec<Process>,
+    /// Processes by the load of their emptiest worker, then by tasks for each worker.
+    by_load: BTreeSet<(usize, usize, usize)>,
+}
+
+impl Floor {
+    fn new(before: &[Worker]) -> Self {
+        let workers = before.iter().map(|one| Worker { process: one.process, ..Worker::default() }).collect();
+        let count = before.iter().map(|one| one.process + 1).max().unwrap_or(0);
+        let mut floor =
+            Self { workers, processes: vec![Default::default(); count], by_load: BTreeSet::new() };
+        for (place, worker) in before.iter().enumerate() {
+            floor.processes[worker.process].0.insert((0, place));
+            floor.by_load.insert((0, 0, worker.process));
+        }
+        floor
+    }
+
+    /// Gives tasks to those that had them, while these have less than their share; the rest to who has least.
+    fn hand_out(&mut self, mut tasks: Vec<Slot>, formers: &[BTreeMap<Slot, Vec<usize>>], role: Role) {
+        let everybody = 0..self.workers.len();
+        let total = tasks.len() + everybody.clone().map(|one| self.load(one)).sum::<usize>();
+        let share = total / everybody.len();
+        let mut larger_shares =
+            (total % everybody.len()).saturating_sub(everybody.filter(|one| self.load(*one) > share).count());
+        // By number: who has too many keeps some of each subtopology.
+        tasks.sort_by_key(|(part, number)| (*number, *part));
+        for holders in formers {
+            tasks.retain(|task| {
+                let has_room = |one: &usize| self.load(*one) < share + larger_shares.min(1);
+                let is_apart = |one: &usize| !self.processes[self.workers[*one].process].1.contains(task);
+                let fit = holders.get(task).into_iter().flatten().copied().filter(has_room).filter(is_apart);
+                let Some(worker) = fit.min_by_key(|one| self.load(*one)) else { return true };
+                larger_shares -= usize::from(self.load(worker) == share);
+                self.give(worker, *task, role);
+                false
+            });
+        }
+        // By subtopology: each is dealt round.
+        tasks.sort_unstable();
+        for task in tasks {
+            let mut processes = self.by_load.iter().map(|(_, _, process)| &self.processes[*process]);
+            let without = processes.find(|(_, tasks)| !tasks.contains(&task));
+            if let Some(&(_, worker)) = without.and_then(|(workers, _)| workers.first()) {
+                self.give(worker, task, role);
+            }
+        }
+    }
+
+    fn load(&self, worker: usize) -> usize {
+        self.workers[worker].active.len() + self.workers[worker].standby.len()
+    }
+
+    fn rank(&self, process: usize) -> (usize, usize, usize) {
+        let (workers, tasks) = &self.processes[process];
+        (workers.first().map_or(0, |(load, _)| *load), (tasks.len() << 16) / workers.len(), process)
+    }
+
+    fn give(&mut self, worker: usize, task: Slot, role: Role) {
+        let (process, load) = (self.workers[worker].process, self.load(worker));
+        self.by_load.remove(&self.rank(process));
+        role(&mut self.workers[worker]).push(task);
+        let (workers, tasks) = &mut self.processes[process];
+        workers.remove(&(load, worker));
+        workers.insert((load + 1, worker));
+        tasks.insert(task);
+        self.by_load.insert(self.rank(process));
+    }
+}

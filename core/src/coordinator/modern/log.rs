@@ -1,0 +1,135 @@
+//! Modern groups and their log: what an event has changed becomes one append, answers wait for it, and a new
+//! coordinator builds the groups from the last value of each key.
+//!
+//! Invariant: `stored` is what the committed log says. It is what takes the place of a long log, so that a log
+//! which ends in the midst of that copy says the same.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use chronik_wal::planted::{Bug, is_planted};
+use kafka_protocol::ResponseError;
+
+use super::group::ModernGroup;
+use super::records::{Key, Part};
+use super::{Kind, ModernGroups};
+use crate::coordinator::appends::Completion;
+use crate::coordinator::member::Waiter;
+use crate::coordinator::records::{Record, RecordError};
+use crate::coordinator::store::Change;
+use crate::coordinator::timers::TimerKey;
+use crate::coordinator::{GroupCoordinator, GroupResponse, Name};
+
+impl ModernGroups {
+    /// Takes a committed record from the log; none where it is no modern group's.
+    pub(in crate::coordinator) fn load(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Option<Result<(), RecordError>> {
+        let checked = Key::decode(key).transpose()?.and_then(|Key { group, kind, part }| {
+            value.map_or(Ok(()), |value| ModernGroup::new(group, kind).restore(&part, value))
+        });
+        Some(checked.map(|()| self.store(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice))))
+    }
+
+    pub(in crate::coordinator) fn store(&mut self, key: Bytes, value: Option<Bytes>) {
+        match value {
+            Some(value) => self.stored.insert(key, value),
+            None => self.stored.remove(&key),
+        };
+    }
+
+    pub(in crate::coordinator) fn live_records(&self, timestamp_ms: i64) -> impl Iterator<Item = Record> {
+        self.stored.iter().map(move |(key, value)| Record {
+            key: key.clone(),
+            value: Some(value.clone()),
+            timestamp_ms,
+        })
+    }
+}
+
+impl GroupCoordinator {
+    /// All records are loaded: builds the groups.
+    pub(in crate::coordinator) fn activate_modern(&mut self) {
+        let mut groups: BTreeMap<(Name, Kind), Box<ModernGroup>> = BTreeMap::new();
+        for (key, value) in &self.modern.stored {
+            // Both were read when they were loaded.
+            let Ok(Some(Key { group, kind, part })) = Key::decode(key) else { continue };
+            let group = groups.entry((group.clone(), kind)).or_insert_with(|| ModernGroup::new(group, kind));
+            let _ = group.restore(&part, value);
+        }
+        for mut group in groups.into_values() {
+            for (id, member) in std::mem::take(&mut group.members) {
+                group.insert(&id, member);
+            }
+            group.changed.clear();
+            group.settings = self.topics.settings(&group.id);
+            group.application.resume(&*self.topics, self.clock.wall_ms);
+            self.renew_all(&mut group);
+            self.resume_sharing(&mut group);
+            self.put_back(group);
+        }
+    }
+
+    /// Ends the work on a group: appends what has changed.
+    pub(super) fn put_back(&mut self, mut group: Box<ModernGroup>) {
+        let may_downgrade = group.settings.may_downgrade && group.members.len() <= self.size_max();
+        if may_downgrade && group.can_be_classic() {
+            return self.downgrade(&mut group);
+        }
+        let changed = group.take_changed().into_iter().map(|part| (group.value(&part), part)).collect();
+        let replaces = std::mem::take(&mut group.replaces_classic);
+        let tombstone = replaces.then(|| Change::Group { group: group.id.clone(), value: None });
+        self.write(&group, changed, tombstone);
+        self.modern.groups.insert(group.id.clone(), group);
+    }
+
+    /// Deletes all records of a group that is not put back; `successor` is the classic group in its place.
+    pub(super) fn erase(&mut self, group: &mut ModernGroup, successor: Option<Change>) {
+        for id in group.members.keys().cloned().collect::<Vec<_>>() {
+            self.expel(group, &id);
+        }
+        let mut parts = group.take_changed();
+        parts.extend([Part::Group, Part::TargetEpoch]);
+        parts.extend((group.kind != Kind::Consumer).then_some(Part::Topics));
+        self.write(group, parts.into_iter().map(|part| (None, part)).collect(), successor);
+    }
+
+    /// ORDER: Kafka's own coordinator reads records one by one, and wants what depends on another deleted before it
+    /// and written after it.
+    fn write(&mut self, group: &ModernGroup, mut parts: Vec<(Option<Bytes>, Part)>, classic: Option<Change>) {
+        if parts.is_empty() {
+            return;
+        }
+        parts.sort_by_key(|(value, part)| if value.is_some() { u8::MAX } else { part.deletion_rank() });
+        let timestamp_ms = self.clock.wall_ms;
+        let record = |(value, part)| Record {
+            key: Key { group: group.id.clone(), kind: group.kind, part }.encode(),
+            value,
+            timestamp_ms,
+        };
+        let own: Vec<Record> = parts.into_iter().map(record).collect();
+        let mut records = own.clone();
+        if let Some(record) = classic.as_ref().map(|change| change.record(timestamp_ms)) {
+            records.insert(if record.value.is_none() { 0 } else { own.len() }, record);
+        }
+        let token = self.append_mark();
+        self.next_token += 1;
+        self.store.stage(token, classic.into_iter().collect());
+        self.send_append(token, records, None, Completion::Nothing).modern = own;
+        self.modern.last_append = Some(token);
+    }
+
+    /// Answers once all that modern groups have decided so far is committed.
+    pub(in crate::coordinator) fn reply_when_committed(&mut self, waiter: Waiter, response: GroupResponse) {
+        let token = self.modern.last_append.filter(|_| !is_planted(Bug::HeartbeatAnsweredEarly));
+        match token.and_then(|token| Some((token, self.in_flight.get_mut(&token)?))) {
+            None => self.reply(waiter, response),
+            Some((token, append)) if self.timers.is_scheduled(&TimerKey::Append(token)) => {
+                append.held.push((waiter, response))
+            }
+            Some(_) => self.reply(waiter, response.failed(ResponseError::CoordinatorNotAvailable)),
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! A group changes its kind: an empty one freely, a consumer group also while its members read. Offsets stay.
+//!
+//! Invariant: the records that end the old group and those that begin the new one are one batch, and every member
+//! has afterwards what it had before.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use chronik_net::codec::{ErrorCode, Fault};
+use kafka_protocol::ResponseError;
+
+use super::Kind;
+use super::group::ModernGroup;
+use super::member::{Current, Member, Profile, Source, Units, listed};
+use super::records::Classic;
+use crate::coordinator::group::{CONSUMER_PROTOCOL_TYPE, Group, State};
+use crate::coordinator::member::Member as ClassicMember;
+use crate::coordinator::records::{GroupValue, RecordError};
+use crate::coordinator::store::Change;
+use crate::coordinator::wire::{Reader, put_string};
+use crate::coordinator::{GroupCoordinator, Name, Topics};
+
+/// The newest version of the classic consumers' subscriptions and assignments.
+const EMBEDDED_VERSION_MAX: i16 = 3;
+
+impl GroupCoordinator {
+    /// A modern group in the place of a classic one.
+    pub(super) fn take_over_classic(&mut self, kind: Kind, id: &Name) -> Result<Box<ModernGroup>, Fault> {
+        let (classic, mut group) = (&self.groups[id], ModernGroup::new(id.clone(), kind));
+        group.settings = self.topics.settings(id);
+        match kind {
+            _ if classic.state == State::Dead => return Err(ErrorCode::CoordinatorNotAvailable.into()),
+            Kind::Consumer | Kind::Streams if classic.members.is_empty() => {}
+            Kind::Consumer => self.upgrade(classic, &mut group).map_err(|why| {
+                Fault::new(
+                    ErrorCode::GroupIdNotFound,
+                    format!("Cannot upgrade classic group {id} to consumer group: {why}."),
+                )
+            })?,
+            Kind::Share | Kind::Streams => return Err(self.not_found(kind, id)),
+        }
+        if let Some(classic) = self.take(id) {
+            self.cancel_timers(&classic);
+            classic
+                .members
+                .into_values()
+                .for_each(|member| self.dismiss(member, ResponseError::RebalanceInProgress));
+        }
+        group.replaces_classic = true;
+        self.renew_all(&mut group);
+        Ok(group)
+    }
+
+    fn upgrade(&self, classic: &Group, group: &mut ModernGroup) -> Result<(), &'static str> {
+        if !group.settings.may_upgrade {
+            return Err("group.consumer.migration.policy does not allow it");
+        }
+        if !classic.uses_consumer_protocol() {
+            return Err("its members are no consumers");
+        }
+        if classic.members.len() > group.limits().members_max {
+            return Err("it has more members than group.consumer.max.size");
+        }
+        let epoch = classic.generation;
+        (group.epoch, group.target_epoch) = (epoch.max(1), epoch.max(1));
+        let mut claims = Vec::new();
+        for (id, member) in &classic.members {
+            let (profile, mut target, claimed) = self.converted(member)?;
+            target.retain(|unit| !group.is_taken(id, unit));
+            let assigned = target.iter().map(|unit| (unit.clone(), epoch)).collect();
+            let current = Current { epoch, previous_epoch: epoch, assigned, ..Current::default() };
+            group.insert(id, Member { profile, target, current, ..Member::default() });
+            claims.push((id, claimed));
+        }
+        // A cooperative member goes on reading in a rebalance: what it has claimed is free once it has joined without it.
+        for (id, claimed) in claims {
+            let mut current = group.members[id].current.clone();
+            current.assigned.extend(
+                claimed.into_iter().filter(|unit| !group.is_taken(id, unit)).map(|unit| (unit, epoch)),
+            );
+            group.set_current(id, current);
+        }
+        if !group.fits_one_batch() {
+            return Err("the subscriptions of its members take more than 4 MiB; stop them first");
+        }
+        group.raise_epoch();
+        Ok(())
+    }
+
+    /// What a classic member says of itself, what it was assigned, and what it had when it joined.
+    fn converted(&self, member: &ClassicMember) -> Result<(Profile, Units, Units), &'static str> {
+        const UNREADABLE: &str = "a member's subscription or assignment cannot be read";
+        let (_, metadata) = member.protocols.first().ok_or(UNREADABLE)?;
+        let subscription = Subscription::decode(metadata, &*self.topics).map_err(|_| UNREADABLE)?;
+        let mut owned = Units::new();
+        if !member.assignment.is_empty() {
+            let mut reader = Reader::new(&member.assignment);
+            owned =
+                reader.i16().and_then(|_| partitions(&mut reader, &*self.topics)).map_err(|_| UNREADABLE)?;
+            if reader.i32().is_ok_and(|user_data_bytes| user_data_bytes > 0) {
+                return Err("its assignor sends data of its own; change to one of Kafka's assignors first");
+            }
+        }
+        let mut profile = Profile {
+            instance_id: member.group_instance_id.clone(),
+            rack_id: subscription.rack_id,
+            client_id: member.client_id.clone(),
+            client_host: member.client_host.clone(),
+            rebalance_timeout_ms: member.rebalance_timeout_ms,
+            classic: Some(Classic::new(member.session_timeout_ms, &member.protocols)),
+            ..Profile::default()
+        };
+        profile.subscribe(&subscription.topic_names);
+        Ok((profile, owned, subscription.owned))
+    }
+
+    /// The members that are left all speak the classic protocol: they become a classic group, and rebalance.
+    pub(super) fn downgrade(&mut self, group: &mut ModernGroup) {
+        let mut classic = Group::new(group.id.clone(), self.clock.wall_ms);
+        for (id, member) in &group.members {
+            let Profile {
+                instance_id, client_id, client_host, rebalance_timeout_ms, classic: Some(own), ..
+            } = member.profile.clone()
+            else {
+                continue;
+            };
+            // The epoch that they know, so that they can commit before they join.
+            classic.generation = member.current.epoch;
+            classic.insert(ClassicMember {
+                id: id.clone(),
+                group_instance_id: instance_id,
+                client_id,
+                client_host,
+                rebalance_timeout_ms,
+                session_timeout_ms: own.session_timeout_ms,
+                protocols: own.protocols.into_iter().map(|one| (one.name, one.metadata)).collect(),
+                assignment: encode_assignment(member, &*self.topics),
+                awaiting_join: None,
+                awaiting_sync: None,
+                is_new: false,
+            });
+            self.restart_session(&classic, id);
+        }
+        (classic.protocol_type, classic.protocol) = (Some(CONSUMER_PROTOCOL_TYPE.into()), classic.vote());
+        (classic.state, classic.is_committed) = (State::Stable, true);
+        // Without a leader: should another coordinator load this, it knows that the rebalance is still to come.
+        let value = GroupValue { leader: None, ..classic.to_record(&classic.assignments()) };
+        self.erase(group, Some(Change::Group { group: classic.id.clone(), value: Some(value) }));
+        self.prepare_rebalance(&mut classic);
+        self.put(classic);
+    }
+
+    /// An empty modern group becomes what its offsets alone would be: an empty classic group.
+    pub(super) fn make_simple(&mut self, id: &Name) {
+        let Some(mut group) = self.modern.groups.remove(id) else { return };
+        self.erase(&mut group, None);
+        let mut simple = Group::new(id.clone(), self.clock.wall_ms);
+        simple.is_committed = true;
+        self.put(simple);
+    }
+}
+
+impl ModernGroup {
+    /// Whether it can be a classic group, which has one generation and does not know what a member is giving up.
+    pub fn can_be_classic(&self) -> bool {
+        let mut all = self.members.values().map(|member| &member.current);
+        let epoch = all.clone().next().map(|first| first.epoch);
+        self.is_all_classic()
+            && all.all(|one| Some(one.epoch) == epoch && one.revoking.is_empty())
+            && self.fits_one_batch()
+    }
+
+    /// The records of a change of kind take up to four times what classic members have said.
+    fn fits_one_batch(&self) -> bool {
+        let protocols = self
+            .members
+            .values()
+            .flat_map(|member| &member.profile.classic)
+            .flat_map(|classic| &classic.protocols);
+        protocols.map(|protocol| protocol.metadata.len()).sum::<usize>() <= 4 << 20
+    }
+}
+
+/// What a classic consumer says when it joins.
+pub(super) struct Subscription {
+    pub topic_names: Vec<Name>,
+    pub owned: Units,
+    pub rack_id: Option<Name>,
+}
+
+impl Subscription {
+    pub fn decode(metadata: &[u8], topics: &dyn Topics) -> Result<Self, RecordError> {
+        let mut reader = Reader::new(metadata);
+        let version = reader.i16()?;
+        let topic_names =
+            (0..reader.array_count(false, 2)?).map(|_| reader.string(false)).collect::<Result<_, _>>()?;
+        let user_data_bytes = reader.i32()?;
+        reader.take(usize::try_from(user_data_bytes).unwrap_or(0))?;
+        // Some clients name version 1 and end here.
+        let owned = if version >= 1 && reader.remaining() > 0 {
+            partitions(&mut reader, topics)?
+        } else {
+            Units::new()
+        };
+        let rack_id = if version >= 3 {
+            reader.i32().and_then(|_generation| reader.nullable_string(false))?
+        } else {
+            None
+        };
+        Ok(Self { topic_names, owned, rack_id: rack_id.filter(|rack| !rack.is_empty()) })
+    }
+}
+
+/// Partitions by the names of their topics, as far as they exist.
+fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, RecordError> {
+    let mut units = Units::new();
+    for _ in 0..reader.array_count(false, 6)? {
+        let topic = topics.topic(&reader.string(false)?);
+        for _ in 0..reader.array_count(false, 4)? {
+            let number = reader.i32()?;
+            units.extend(
+                topic
+                    .iter()
+                    .filter(|topic| topic.has_partition(number))
+                    .map(|topic| (Source::Topic(topic.id), number)),
+            );
+        }
+    }
+    Ok(units)
+}
+
+/// What a classic member has, in the version of its subscription.
+pub(super) fn encode_assignment(member: &Member, topics: &dyn Topics) -> Bytes {
+    let first = member.profile.classic.iter().flat_map(|classic| &classic.protocols).next();
+    let version = first.and_then(|first| Reader::new(&first.metadata).i16().ok()).unwrap_or(0);
+    let rows = listed(member.current.assigned.keys(), Source::topic).into_iter();
+    let rows: Vec<_> =
+        rows.filter_map(|row| Some((topics.topic_by_id(&row.of)?.name, row.partitions))).collect();
+    let mut bytes = BytesMut::new();
+    bytes.put_i16(version.clamp(0, EMBEDDED_VERSION_MAX));
+    bytes.put_i32(rows.len() as i32);
+    for (name, numbers) in rows {
+        put_string(&mut bytes, &name);
+        bytes.put_i32(numbers.len() as i32);
+        numbers.into_iter().for_each(|number| bytes.put_i32(number));
+    }
+    // No data of an assignor's.
+    bytes.put_i32(-1);
+    bytes.freeze()
+}

@@ -1,0 +1,127 @@
+//! Subscriptions by regular expression: RE2's syntax, and the whole name must match.
+//!
+//! The group keeps what each expression matches; each member keeps which of these topics it may not know of, by its
+//! rights at its latest heartbeat. Invariant: no member is told of a partition of a topic that is hidden from it.
+
+use std::collections::BTreeSet;
+
+use chronik_net::codec::{ErrorCode, Fault};
+use regex::bytes::{Regex, RegexBuilder};
+
+use super::TopicSight;
+use super::group::ModernGroup;
+use super::records::Part;
+use crate::coordinator::{GroupCoordinator, Name};
+
+/// Bounds the time and memory of compiling, which happens on the shard. Some hundred names as alternatives fit.
+const PROGRAM_BYTES_MAX: usize = 1 << 20;
+/// Names of topics are ASCII, and Unicode's classes take milliseconds each to compile: these stand for the usual ones.
+const ASCII_CLASSES: [(&str, &str); 7] = [
+    ("L", "alpha"),
+    ("{L}", "alpha"),
+    ("{Ll}", "lower"),
+    ("{Lu}", "upper"),
+    ("N", "digit"),
+    ("{N}", "digit"),
+    ("{Nd}", "digit"),
+];
+/// An expression is matched again after a change of the metadata, but rests a millisecond for each topic, up to this.
+const REST_MS_MAX: u64 = 10_000;
+
+/// A regular expression that members subscribe by.
+#[derive(Default)]
+pub(super) struct Pattern {
+    pub member_count: usize,
+    pub topics: BTreeSet<Name>,
+    /// When they last changed, in Unix milliseconds.
+    pub wall_ms: i64,
+    compiled: Option<Regex>,
+    topics_seen: Option<u64>,
+    rests_until_ms: u64,
+}
+
+pub(super) fn compile(text: &str) -> Result<Regex, Fault> {
+    let build = |text: &str| {
+        RegexBuilder::new(text)
+            .size_limit(PROGRAM_BYTES_MAX)
+            .dfa_size_limit(PROGRAM_BYTES_MAX)
+            .unicode(false)
+            .build()
+    };
+    let invalid = |why: &str| {
+        Fault::new(
+            ErrorCode::InvalidRegularExpression,
+            format!("`{text}` is not a valid regular expression: {why}"),
+        )
+    };
+    let plain = ASCII_CLASSES.iter().fold(unquoted(text), |plain, (name, class)| {
+        plain.replace(&format!("\\p{name}"), &format!("[[:{class}:]]"))
+    });
+    if plain
+        .split("(?")
+        .skip(1)
+        .any(|rest| rest.chars().take_while(char::is_ascii_alphabetic).any(|flag| flag == 'u'))
+    {
+        return Err(invalid("there is no flag u"));
+    }
+    // By itself first: within the brackets `a)(b` would pass.
+    build(&plain)
+        .and_then(|_| build(&format!("^(?:{plain})$")))
+        .map_err(|error| invalid(error.to_string().lines().last().unwrap_or_default()))
+}
+
+/// Spells out `\Q…\E`, which RE2 has and Java's `Pattern.quote` writes.
+fn unquoted(mut text: &str) -> String {
+    let mut plain = String::new();
+    while let Some((before, rest)) = text.split_once("\\Q") {
+        let (quoted, after) = rest.split_once("\\E").unwrap_or((rest, ""));
+        plain = plain + before + &regex::escape(quoted);
+        text = after;
+    }
+    plain + text
+}
+
+impl GroupCoordinator {
+    /// Brings what a member's expression stands for up to the metadata, and to its rights.
+    pub(super) fn match_topics(&self, group: &mut ModernGroup, id: &Name, sight: Option<&dyn TopicSight>) {
+        let Some(text) = group.members[id].profile.topic_regex.clone() else { return };
+        if group.patterns.get_mut(&text).is_some_and(|pattern| self.renew_pattern(&text, pattern)) {
+            group.changed.insert(Part::Regex(text.clone()));
+            group.topics_seen = None;
+            group.raise_epoch();
+        }
+        let matched = &group.patterns[&text].topics;
+        let unseen = sight.into_iter().flat_map(|sight| matched.iter().filter(|name| !sight.sees(name)));
+        let hidden: BTreeSet<Name> = unseen.cloned().collect();
+        let Some(member) = group.members.get_mut(id).filter(|member| member.hidden != hidden) else { return };
+        // What is hidden is not stored. A new coordinator finds it again, and that alone changes nothing.
+        let units = member.target.iter().chain(member.current.assigned.keys());
+        let mut has = units.filter_map(|(source, _)| self.topics.topic_by_id(source.topic()?));
+        let matters = !member.hidden.is_subset(&hidden) || has.any(|topic| hidden.contains(&topic.name));
+        member.hidden = hidden;
+        if matters {
+            group.changed.insert(Part::Member(id.clone()));
+            group.raise_epoch();
+        }
+    }
+
+    /// Gives whether it matches other topics than before.
+    fn renew_pattern(&self, text: &str, pattern: &mut Pattern) -> bool {
+        let version = Some(self.modern.topics_version);
+        if pattern.topics_seen == version || self.clock.now_ms < pattern.rests_until_ms {
+            return false;
+        }
+        pattern.compiled = pattern.compiled.take().or_else(|| compile(text).ok());
+        let names = self.topics.names();
+        pattern.topics_seen = version;
+        pattern.rests_until_ms = self.deadline_in((names.len() as u64).min(REST_MS_MAX));
+        let matches =
+            |name: &&Name| pattern.compiled.as_ref().is_some_and(|regex| regex.is_match(name.as_bytes()));
+        let topics: BTreeSet<Name> = names.into_iter().filter(matches).cloned().collect();
+        let is_news = topics != pattern.topics;
+        if is_news {
+            (pattern.topics, pattern.wall_ms) = (topics, self.clock.wall_ms);
+        }
+        is_news
+    }
+}

@@ -1,0 +1,86 @@
+//! One member's next step towards its target. Pure.
+//!
+//! ```text
+//! has something that is not in its target ─▶ Unrevoked, same epoch ─says that it is rid of it─┐
+//! else ─▶ the target's epoch, with all of it that is free: Stable, or Unreleased until the rest is ◀─┘
+//! ```
+
+use std::collections::BTreeSet;
+
+use chronik_wal::planted::{Bug, is_planted};
+
+use super::Kind;
+use super::group::ModernGroup;
+use super::member::{Current, Held, Member, Progress, Source, Unit, Units};
+use super::records::Part;
+use crate::coordinator::{Name, Topics};
+
+impl ModernGroup {
+    /// What a member is to have next; none where nothing changes. `owned` is what it says that it has: where it
+    /// says nothing, it may have all that it was ever given.
+    pub fn next_step(&self, id: &Name, owned: Option<&Units>, topics: &dyn Topics) -> Option<Current> {
+        let member = self.members.get(id)?;
+        let now = &member.current;
+        let may_own = |units: &Held| {
+            self.kind != Kind::Share
+                && units.keys().any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
+        };
+        // Topics that it does not subscribe to any more go at once, before there is a new target.
+        let has_new_profile = || self.changed.contains(&Part::Member(id.clone()));
+        match now.progress {
+            Progress::Stable if now.epoch == self.target_epoch && !has_new_profile() => return None,
+            Progress::Unrevoked if may_own(&now.revoking) => return None,
+            _ => {}
+        }
+        let target = self.wanted_target(member, topics);
+        let (mut assigned, revoking): (Held, Held) =
+            now.assigned.clone().into_iter().partition(|(unit, _)| target.contains(unit));
+        let previous_epoch = now.epoch;
+        if may_own(&revoking) {
+            return Some(Current {
+                epoch: now.epoch,
+                previous_epoch,
+                progress: Progress::Unrevoked,
+                assigned,
+                revoking,
+            });
+        }
+        let (epoch, mut progress) = (self.target_epoch, Progress::Stable);
+        for unit in target.into_iter().filter(|unit| !now.assigned.contains_key(unit)) {
+            if self.is_taken(id, unit) {
+                progress = Progress::Unreleased;
+            } else {
+                assigned.insert(unit.clone(), epoch);
+            }
+        }
+        let is_news = (epoch, progress, &assigned) != (now.epoch, now.progress, &now.assigned);
+        is_news.then(|| Current { epoch, previous_epoch, progress, assigned, revoking: Held::new() })
+    }
+
+    /// Its target, as far as it still subscribes to that.
+    fn wanted_target<'a>(&self, member: &'a Member, topics: &dyn Topics) -> BTreeSet<&'a Unit> {
+        let ids: BTreeSet<_> =
+            self.subscription(member).filter_map(|name| Some(topics.topic(name)?.id)).collect();
+        member.target.iter().filter(|(source, _)| source.topic().is_none_or(|id| ids.contains(id))).collect()
+    }
+
+    /// Whether another member stands in the way of this one's having a unit. The members of a process share one
+    /// directory for a task's state, so only one of them may have it in any role.
+    pub fn is_taken(&self, id: &Name, unit: &Unit) -> bool {
+        if is_planted(Bug::AssignedWhileOwned) {
+            return false;
+        }
+        let process = |id: &Name| self.members.get(id).map(|member| &member.profile.process_id);
+        let is_in_process = |source: Source| {
+            self.owners_of(&(source, unit.1)).any(|other| other != id && process(other) == process(id))
+        };
+        let is_owned = || self.owners_of(unit).any(|other| other != id);
+        match &unit.0 {
+            Source::Topic(_) => is_owned(),
+            Source::Active(part) => is_owned() || is_in_process(Source::Standby(part.clone())),
+            Source::Standby(part) => {
+                is_in_process(Source::Active(part.clone())) || is_in_process(unit.0.clone())
+            }
+        }
+    }
+}

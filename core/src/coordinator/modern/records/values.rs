@@ -1,0 +1,161 @@
+//! The forms of the records' values, by the schemas of Kafka's group coordinator. Targets and topologies have the
+//! forms that requests give them.
+
+use bytes::Bytes;
+use chronik_net::codec::modern::{KeyValue, Partitions, TaskIds, TopicPartitions, UserEndpoint};
+use chronik_net::codec::{Reader, Wire, WireError, Writer};
+use chronik_net::flexible;
+use uuid::Uuid;
+
+use crate::coordinator::Name;
+
+flexible! {
+    /// Type 3, with the hash of the topics; types 6, 12 and 20, with the time.
+    struct Epoch {
+        epoch: i32,
+        0 => beside: i64,
+    }
+
+    /// Types 11 and 17; the latter has the tagged fields.
+    struct HashedEpoch {
+        epoch: i32,
+        hash: i64,
+        0 => validated_topology_epoch: i32,
+        1 => configs: Option<Vec<KeyValue>>,
+    }
+
+    /// Type 5.
+    struct ConsumerProfile {
+        instance_id: Option<Name>,
+        rack_id: Option<Name>,
+        client_id: Name,
+        client_host: Name,
+        topic_names: Vec<Name>,
+        topic_regex: Option<Name>,
+        rebalance_timeout_ms: i32,
+        assignor: Option<Name>,
+        0 => classic: MaybeClassic,
+    }
+
+    /// What only a member of the classic protocol has.
+    struct Classic {
+        session_timeout_ms: i32,
+        /// At least one, the best first.
+        protocols: Vec<Protocol>,
+    }
+
+    /// An assignor of its own, with its subscription.
+    struct Protocol {
+        name: Name,
+        metadata: Bytes,
+    }
+
+    /// Type 8.
+    struct ConsumerCurrent {
+        epoch: i32,
+        previous_epoch: i32,
+        state: i8,
+        assigned: Vec<Partitions<Uuid>>,
+        revoking: Vec<Partitions<Uuid>>,
+    }
+
+    /// Type 10.
+    struct ShareProfile {
+        rack_id: Option<Name>,
+        client_id: Name,
+        client_host: Name,
+        topic_names: Vec<Name>,
+    }
+
+    /// Type 14.
+    struct ShareCurrent {
+        epoch: i32,
+        previous_epoch: i32,
+        state: i8,
+        assigned: Vec<Partitions<Uuid>>,
+    }
+
+    /// Type 15.
+    struct SharedTopics {
+        coming: Vec<TopicPartitions>,
+        ready: Vec<TopicPartitions>,
+        going: Vec<GoingTopic>,
+    }
+
+    /// A topic whose states are being deleted.
+    struct GoingTopic {
+        id: Uuid,
+        name: Name,
+    }
+
+    /// Type 16.
+    struct Matches {
+        topics: Vec<Name>,
+        version: i64,
+        wall_ms: i64,
+    }
+
+    /// Type 19.
+    struct StreamsProfile {
+        instance_id: Option<Name>,
+        rack_id: Option<Name>,
+        client_id: Name,
+        client_host: Name,
+        rebalance_timeout_ms: i32,
+        topology_epoch: i32,
+        process_id: Name,
+        endpoint: Option<UserEndpoint>,
+        client_tags: Vec<KeyValue>,
+    }
+
+    /// Type 22.
+    struct StreamsCurrent {
+        epoch: i32,
+        previous_epoch: i32,
+        state: i8,
+        active: TaskIds,
+        standby: TaskIds,
+        warmup: TaskIds,
+        revoking_active: TaskIds,
+        revoking_standby: TaskIds,
+        revoking_warmup: TaskIds,
+    }
+}
+
+impl Epoch {
+    pub fn new(epoch: i32, beside: i64) -> Self {
+        Self { epoch, beside: Some(beside).filter(|number| *number != 0) }
+    }
+
+    pub fn parts(&self) -> (i32, i64) {
+        (self.epoch, self.beside.unwrap_or(0))
+    }
+}
+
+impl Classic {
+    pub fn new(session_timeout_ms: i32, protocols: &[(Name, Bytes)]) -> Self {
+        Self {
+            session_timeout_ms,
+            protocols: protocols
+                .iter()
+                .cloned()
+                .map(|(name, metadata)| Protocol { name, metadata })
+                .collect(),
+        }
+    }
+}
+
+/// In a tagged field null is 0, not −1. It is always written: Kafka takes a member without the field for a classic one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MaybeClassic(pub Option<Classic>);
+
+impl Wire for MaybeClassic {
+    fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+        Wire::read(reader, version).map(Self)
+    }
+
+    fn write(&self, writer: &mut Writer, version: i16) {
+        writer.bool(self.0.is_some());
+        self.0.iter().for_each(|classic| classic.write(writer, version));
+    }
+}

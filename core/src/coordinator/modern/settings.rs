@@ -1,0 +1,136 @@
+//! The kinds of modern groups, and the settings that one of them obeys: its own configs, else the broker's.
+
+use super::assignors::Assignor;
+
+/// What a group's members do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// Each partition is read by one of them.
+    #[default]
+    Consumer,
+    /// They read partitions together, record by record.
+    Share,
+    /// They run the tasks of a Kafka Streams application.
+    Streams,
+}
+
+impl Kind {
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::Consumer, Self::Share, Self::Streams];
+
+    /// As ListGroups and the names of configs have it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Consumer => "consumer",
+            Self::Share => "share",
+            Self::Streams => "streams",
+        }
+    }
+
+    /// Kafka's feature that turns it on.
+    #[must_use]
+    pub fn feature(self) -> &'static str {
+        match self {
+            Self::Consumer => "group.version",
+            Self::Share => "share.version",
+            Self::Streams => "streams.version",
+        }
+    }
+}
+
+/// The settings of a group, whatever its kind turns out to be.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Settings {
+    /// By kind, in the order of [`Kind::ALL`].
+    pub limits: [Limits; 3],
+    /// `group.consumer.assignors`; the first is the default.
+    pub assignors: Vec<Assignor>,
+    /// `group.consumer.migration.policy` lets a classic group with members become a consumer group.
+    pub may_upgrade: bool,
+    /// And the reverse.
+    pub may_downgrade: bool,
+    /// `streams.num.standby.replicas`
+    pub standby_count: usize,
+    /// `streams.initial.rebalance.delay.ms`
+    pub initial_delay_ms: u64,
+    /// What the leaders of a share group's partitions obey.
+    pub share: ShareSettings,
+}
+
+/// What every kind has.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Limits {
+    /// `….session.timeout.ms`
+    pub session_timeout_ms: u64,
+    /// `….heartbeat.interval.ms`
+    pub heartbeat_interval_ms: u64,
+    /// `….assignment.interval.ms`
+    pub assignment_interval_ms: u64,
+    /// `group.….max.size`
+    pub members_max: usize,
+}
+
+/// How records are handed out in a share group.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ShareSettings {
+    /// `share.record.lock.duration.ms`
+    pub lock_ms: u64,
+    /// `share.delivery.count.limit`
+    pub deliveries_max: i16,
+    /// `share.partition.max.record.locks`
+    pub locks_max: i64,
+    /// `share.auto.offset.reset`
+    pub start_at: StartAt,
+    /// `share.isolation.level` is `read_committed`.
+    pub reads_committed: bool,
+    /// `share.renew.acknowledge.enable`
+    pub may_renew: bool,
+}
+
+/// Where a share group begins to read a partition.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum StartAt {
+    /// At its end.
+    Latest,
+    /// At its start.
+    Earliest,
+    /// At the first record that is at most so many milliseconds old.
+    Age(i64),
+}
+
+impl Settings {
+    /// Those of one kind.
+    #[must_use]
+    pub fn of(&self, kind: Kind) -> Limits {
+        self.limits[kind as usize]
+    }
+}
+
+/// Kafka's defaults.
+impl Default for Settings {
+    fn default() -> Self {
+        let limits = |members_max| Limits {
+            session_timeout_ms: 45_000,
+            heartbeat_interval_ms: 5_000,
+            assignment_interval_ms: 1_000,
+            members_max,
+        };
+        Self {
+            limits: [i32::MAX as usize, 200, i32::MAX as usize].map(limits),
+            assignors: vec![Assignor::Uniform, Assignor::Range],
+            may_upgrade: true,
+            may_downgrade: true,
+            standby_count: 0,
+            initial_delay_ms: 3_000,
+            share: ShareSettings {
+                lock_ms: 30_000,
+                deliveries_max: 5,
+                locks_max: 2_000,
+                start_at: StartAt::Latest,
+                reads_committed: false,
+                may_renew: true,
+            },
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The offsets of consumer groups.
+
+use super::*;
+
+fn commit(bench: &mut Bench, version: i16, member: &str, epoch: i32, partition: i32) -> i16 {
+    let mut request =
+        commit_body("g", 7).with_member_id(text(member)).with_generation_id_or_member_epoch(epoch);
+    request.topics[0].topic_id = Uuid::from_u128(u128::from(version >= 10));
+    request.topics[0].partitions[0].partition_index = partition;
+    commit_code(Some(bench.ask(version, RequestKind::OffsetCommit(request))))
+}
+
+#[test]
+fn an_older_epoch_commits_what_the_member_has_had_since() {
+    let mut bench = Bench::modern();
+    let (old, _) = bench.say(beat("a", 0, &[])).unwrap();
+    bench.set_topic("t", 1, 7);
+    let (new, _) = bench.say(beat("a", old, &ALL)).unwrap();
+    bench.fail_over_rewritten();
+    for (version, member, epoch, partition, code) in [
+        (9, "a", old, 0, 0),
+        (9, "a", old, 6, 113),
+        (10, "a", new, 6, 0),
+        (9, "a", new + 1, 0, 113),
+        (8, "a", new, 0, 35),
+        (9, "b", new, 0, 25),
+        (9, "", -1, 0, 25),
+    ] {
+        assert_eq!(
+            commit(&mut bench, version, member, epoch, partition),
+            code,
+            "{member} at {epoch}, partition {partition}"
+        );
+    }
+    for (member, epoch, code) in [("a", new, 0), ("a", old, 0), ("a", new + 1, 113), ("b", new, 25)] {
+        let group = OffsetFetchRequestGroup::default()
+            .with_group_id(GroupId(text("g")))
+            .with_member_id(Some(text(member)))
+            .with_member_epoch(epoch);
+        let answer =
+            bench.ask(9, RequestKind::OffsetFetch(OffsetFetchRequest::default().with_groups(vec![group])));
+        assert!(
+            matches!(&answer, GroupResponse::OffsetFetch(told) if told.groups[0].error_code == code),
+            "{answer:?}"
+        );
+    }
+    bench.set_topic("t", 9, 7);
+    assert_eq!(bench.fetched("g"), -1, "another topic of the same name");
+}
+
+#[test]
+fn offsets_expire_once_nobody_reads_their_topic_and_the_group_with_them() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut bench = Bench::modern();
+    bench.configure(|settings| settings.limits[0].session_timeout_ms = 9 * DAY_MS);
+    let (epoch, _) = bench.say(beat("a", 0, &[])).unwrap();
+    assert_eq!(commit(&mut bench, 9, "a", epoch, 0), 0);
+    bench.advance(8 * DAY_MS);
+    assert_eq!(bench.fetched("g"), 7);
+    bench.advance(2 * DAY_MS);
+    assert_eq!(
+        (bench.fetched("g"), bench.group().fault.code, bench.coordinator.live_records().count()),
+        (-1, 69, 0)
+    );
+}

@@ -1,0 +1,64 @@
+//! Share groups at their group coordinator.
+
+use chronik_net::codec::ErrorCode;
+
+use super::*;
+use crate::coordinator::share::Operation;
+
+fn join(bench: &mut Bench, member: &str) -> Result<Vec<i32>, i16> {
+    let beat = ShareHeartbeat {
+        group_id: "g".into(),
+        member_id: member.into(),
+        topic_names: Some(vec!["t".into()]),
+        ..Default::default()
+    };
+    told(ask!(bench, ShareGroupHeartbeat, beat)).map(|(_, given)| given)
+}
+
+/// Answers the changes that share coordinators are asked for within a moment.
+fn serve(bench: &mut Bench, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
+    bench.errands.clear();
+    bench.advance(200);
+    let errands: Vec<_> =
+        bench.errands.drain(..).filter(|errand| errand.operation != Operation::Summary).collect();
+    errands
+        .iter()
+        .for_each(|errand| bench.coordinator.share_answered(&errand.answer(error), bench.now_ms, EPOCH_MS));
+    bench.drain();
+    errands.iter().map(|errand| (errand.operation, errand.key.partition, errand.state.start_offset)).collect()
+}
+
+#[test]
+fn partitions_are_assigned_once_they_have_states_and_these_go_before_the_group() {
+    let mut bench = Bench::modern();
+    bench.set_topic("t", 1, 1);
+    for error in [ErrorCode::NotCoordinator, ErrorCode::None] {
+        assert_eq!(join(&mut bench, "a"), Ok(Vec::new()));
+        assert_eq!(serve(&mut bench, error), [(Operation::Ensure, 0, -1)]);
+        bench.fail_over_rewritten();
+    }
+    assert_eq!(["a", "b", "c"].map(|member| join(&mut bench, member).unwrap()), [[0]; 3]);
+    bench.set_topic("t", 1, 2);
+    assert_eq!(join(&mut bench, "a"), Ok(vec![0]));
+    assert_eq!(serve(&mut bench, ErrorCode::None), [(Operation::Ensure, 1, 0)]);
+    assert_eq!(["a", "b", "c"].map(|member| join(&mut bench, member).unwrap().len()), [2, 1, 1]);
+    bench.survives_damage();
+    assert_eq!(
+        (bench.say(beat("a", 0, &[])), commit_code(Some(bench.ask(9, commit_request("g", 1))))),
+        (Err(69), 69)
+    );
+    assert_eq!(
+        ask!(bench, AlterShareGroupOffsets, AlterShareOffsets { group_id: "g".into(), topics: Vec::new() })
+            .fault
+            .code,
+        68
+    );
+
+    bench.advance(45_001);
+    let request =
+        kafka_protocol::messages::DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text("g"))]);
+    let call = bench.send(2, RequestKind::DeleteGroups(request));
+    assert!(bench.answer(call).is_none());
+    assert_eq!(serve(&mut bench, ErrorCode::None), [(Operation::Delete, 0, -1), (Operation::Delete, 1, -1)]);
+    assert!(bench.answer(call).is_some() && bench.coordinator.live_records().count() == 0);
+}

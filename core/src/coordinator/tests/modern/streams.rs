@@ -1,0 +1,149 @@
+//! Streams groups. Subtopology 0 joins `t` and `u` and writes to `moved`; subtopology 1 reads that and has a state.
+
+use super::*;
+
+/// A member joins; the first letter of its id is its process.
+fn joining(member: &str) -> StreamsHeartbeat {
+    let internal = |name: &str| vec![InternalTopic { name: name.into(), ..Default::default() }];
+    let copartitions = vec![Copartition { sources: vec![0, 1], ..Default::default() }];
+    let subtopologies = vec![
+        Subtopology {
+            id: "0".into(),
+            sources: vec!["t".into(), "u".into()],
+            repartition_sinks: vec!["moved".into()],
+            copartitions,
+            ..Default::default()
+        },
+        Subtopology {
+            id: "1".into(),
+            repartition_sources: internal("moved"),
+            changelogs: internal("state"),
+            ..Default::default()
+        },
+    ];
+    StreamsHeartbeat {
+        group_id: "g".into(),
+        member_id: member.into(),
+        rebalance_timeout_ms: 20_000,
+        topology: Some(Topology { epoch: 0, subtopologies }),
+        active: Some(Vec::new()),
+        standby: Some(Vec::new()),
+        warmup: Some(Vec::new()),
+        process_id: Some(member[..1].into()),
+        endpoint: Some(UserEndpoint { host: member[..1].into(), port: 1 }),
+        ..Default::default()
+    }
+}
+
+fn statuses(answer: &StreamsAnswer) -> Vec<i8> {
+    answer.status.iter().flatten().map(|status| status.code).collect()
+}
+
+fn tasks_of(list: &Option<TaskIds>) -> Vec<(Arc<str>, i32)> {
+    list.iter()
+        .flatten()
+        .flat_map(|row| row.partitions.iter().map(|number| (row.of.clone(), *number)))
+        .collect()
+}
+
+fn ready() -> Bench {
+    let mut bench = Bench::modern();
+    ["u", "moved", "state"].into_iter().zip(3..).for_each(|(name, id)| bench.set_topic(name, id, 6));
+    bench
+}
+
+#[test]
+fn members_are_told_what_stands_in_the_way_whoever_coordinates() {
+    let mut bench = Bench::modern();
+    let steps: [(&str, usize, &[i8], &[&str]); 6] = [
+        ("other", 1, &[1], &[]),
+        ("u", 4, &[2], &[]),
+        ("u", 6, &[3], &["moved", "state"]),
+        ("moved", 6, &[3], &["state"]),
+        ("state", 5, &[2], &[]),
+        ("state", 6, &[], &[]),
+    ];
+    for ((name, count, status, missing), id) in steps.into_iter().zip(3..) {
+        bench.set_topic(name, id, count);
+        let answer = ask!(bench, StreamsGroupHeartbeat, joining("a"));
+        assert_eq!(statuses(&answer), status, "{name}");
+        assert!(
+            answer
+                .missing_topics
+                .0
+                .iter()
+                .map(|topic| (&*topic.name, topic.partitions))
+                .eq(missing.iter().map(|name| (*name, 6)))
+        );
+        bench.fail_over_rewritten();
+        let group = ask!(bench, StreamsGroupDescribe, about_g()).groups.remove(0);
+        assert_eq!(
+            (tasks_of(&answer.active).len(), &*group.state),
+            if status.is_empty() { (12, "Stable") } else { (0, "NotReady") }
+        );
+        assert!(group.topology.is_some());
+    }
+    bench.survives_damage();
+}
+
+#[test]
+fn no_task_is_active_twice_nor_in_one_process_twice() {
+    let (mut bench, ids) = (ready(), ["a1", "a2", "b1", "c1"]);
+    let mut beats = ids.map(joining);
+    let mut endpoints = Vec::new();
+    for (member_count, standby_count, copies) in [(2, 1, 0), (3, 1, 6), (4, 1, 6), (4, 2, 12), (4, 0, 0)] {
+        bench.configure(|settings| settings.standby_count = standby_count);
+        for place in (0..member_count).cycle().take(20) {
+            let answer = ask!(bench, StreamsGroupHeartbeat, beats[place].clone());
+            let beat = &mut beats[place];
+            (beat.member_epoch, beat.topology, endpoints) =
+                (answer.member_epoch, None, answer.endpoints.unwrap());
+            (beat.active, beat.standby) =
+                (answer.active.or(beat.active.take()), answer.standby.or(beat.standby.take()));
+            let active: Vec<_> = beats.iter().flat_map(|beat| tasks_of(&beat.active)).collect();
+            let of_a: Vec<_> =
+                beats[..2].iter().flat_map(|beat| [&beat.active, &beat.standby]).flat_map(tasks_of).collect();
+            assert!(
+                [active, of_a]
+                    .iter()
+                    .all(|tasks| std::collections::BTreeSet::from_iter(tasks).len() == tasks.len())
+            );
+        }
+        assert!(beats[..member_count].iter().all(|beat| tasks_of(&beat.active).len() == 12 / member_count));
+        assert_eq!(beats.iter().flat_map(|beat| tasks_of(&beat.standby)).count(), copies);
+        assert_eq!(endpoints.len(), member_count - 1, "one for both threads");
+    }
+}
+
+#[test]
+fn the_first_assignment_waits_and_a_shutdown_lasts_until_all_have_gone() {
+    let mut bench = ready();
+    bench.configure(|settings| settings.initial_delay_ms = 3_000);
+    for _ in 0..2 {
+        assert_eq!(statuses(&ask!(bench, StreamsGroupHeartbeat, joining("a"))), [5]);
+        bench.advance(3_001);
+        ask!(bench, StreamsGroupHeartbeat, StreamsHeartbeat { shutdown_application: true, ..joining("b") });
+        assert_eq!(statuses(&ask!(bench, StreamsGroupHeartbeat, joining("a"))), [4]);
+        bench.advance(45_001);
+    }
+}
+
+#[test]
+fn wrong_topologies_and_classic_members_are_refused() {
+    let mut bench = ready();
+    let members = bench.stable_group("g", 1);
+    assert_eq!(ask!(bench, StreamsGroupHeartbeat, joining("a")).fault.code, 69);
+    bench.ask(5, leave_request("g", &[(&members[0], None)]));
+    let mut with = |change: fn(&mut Vec<Subtopology>)| {
+        let mut beat = joining("a");
+        change(&mut beat.topology.as_mut().unwrap().subtopologies);
+        ask!(bench, StreamsGroupHeartbeat, beat).fault.code
+    };
+    assert_eq!(with(|parts| parts[1].changelogs[0].partitions = 3), 130);
+    assert_eq!(with(|parts| parts[0].repartition_sinks.clear()), 130);
+    assert_eq!(with(|parts| parts[0].sources.push("t".into())), 130);
+    assert_eq!(with(|parts| parts[0].copartitions[0].sources.push(-1)), 130);
+    assert_eq!(with(|parts| parts[0].id = "0".repeat(256).into()), 42);
+    assert_eq!([with(|_| {}), with(|parts| parts.reverse()), with(|parts| parts.truncate(1))], [0, 0, 42]);
+    assert_eq!(joined(Some(bench.ask(9, join_request("g", "")))).error_code, 23);
+}

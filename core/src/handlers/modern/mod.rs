@@ -1,0 +1,203 @@
+//! The APIs of consumer, share and streams groups. Runs on the connection's shard.
+//!
+//! Here they go to the coordinators of their groups, one group at a time. `rights` says what each needs; `sessions`
+//! and `delivery` serve ShareFetch and ShareAcknowledge, which go to the leaders of partitions.
+//!
+//! Invariant: no such group is made before the metadata log says that there may be some. From then on no node is let
+//! in that would take it for a classic group (core/docs/safety.md, rule 25).
+
+pub(super) mod delivery;
+mod rights;
+pub mod sessions;
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use chronik_net::codec::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use chronik_net::codec::messages::{CreateTopicsRequest, TopicName};
+use chronik_net::codec::modern::{
+    DescribeGroups, DescribeShareOffsets, InternalTopic, ModernRequest, ModernResponse, Status, StreamsAnswer,
+};
+use chronik_net::codec::{ErrorCode, Fault, StrBytes, sentence};
+use chronik_security::acl::{Operation, ResourceType};
+
+use super::groups::{self, Caller};
+use super::metadata_changes::ask;
+use super::meter::Meter;
+use super::service::HandlerContext;
+use crate::coordinator::modern::{Kind, TopicSight};
+use crate::coordinator::{GroupResponse, RequestKind};
+use crate::metadata::names::SHARE_STATE;
+use crate::metadata::snapshot::Snapshot;
+use crate::security::access::Access;
+use crate::shard::controller::{ControllerReply, ControllerRequest};
+
+/// How long a heartbeat waits for the metadata leader; the next one tries again.
+const CHANGE_MS: u32 = 2_000;
+
+/// Answers a request for group coordinators.
+pub async fn answer(
+    context: &Rc<HandlerContext>,
+    caller: &Caller,
+    access: &Access,
+    meter: &Meter,
+    request: ModernRequest,
+) -> ModernResponse {
+    if let Err(fault) = check_turned_on(&context.router.snapshot(), kind_of(&request)) {
+        return request.refused(fault);
+    }
+    let Some((none, each)) = split(&request) else {
+        let mut response = one(context, caller, access, request).await;
+        if let ModernResponse::StreamsGroupHeartbeat(answer) = &mut response {
+            make_internal_topics(context, access, meter, answer).await;
+        }
+        return response;
+    };
+    let mut response = none.refused(ErrorCode::None);
+    for request in each {
+        response.extend(one(context, caller, access, request).await);
+    }
+    response
+}
+
+/// Of a request about several groups: the same about none, and about each of them once.
+fn split(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)> {
+    let (asked, wrap): (_, fn(DescribeGroups) -> ModernRequest) = match request {
+        ModernRequest::ConsumerGroupDescribe(asked) => (asked, ModernRequest::ConsumerGroupDescribe),
+        ModernRequest::ShareGroupDescribe(asked) => (asked, ModernRequest::ShareGroupDescribe),
+        ModernRequest::StreamsGroupDescribe(asked) => (asked, ModernRequest::StreamsGroupDescribe),
+        ModernRequest::DescribeShareGroupOffsets(asked) => {
+            let about = |groups| ModernRequest::DescribeShareGroupOffsets(DescribeShareOffsets { groups });
+            return Some((
+                about(Vec::new()),
+                BTreeSet::from_iter(&asked.groups)
+                    .into_iter()
+                    .map(|group| about(vec![group.clone()]))
+                    .collect(),
+            ));
+        }
+        _ => return None,
+    };
+    let (about, mut seen) = (|group_ids| wrap(DescribeGroups { group_ids, ..*asked }), BTreeSet::new());
+    Some((
+        about(Vec::new()),
+        asked.group_ids.iter().filter(|id| seen.insert(*id)).map(|id| about(vec![id.clone()])).collect(),
+    ))
+}
+
+async fn one(
+    context: &Rc<HandlerContext>,
+    caller: &Caller,
+    access: &Access,
+    mut request: ModernRequest,
+) -> ModernResponse {
+    let group = request.groups().pop().unwrap_or_default();
+    let rest = match rights::judge(access, &group, &mut request) {
+        Ok(rest) => rest,
+        Err(fault) => return request.refused(fault),
+    };
+    if !is_ready_for(context, &request).await {
+        return request.refused(ErrorCode::CoordinatorNotAvailable);
+    }
+    let sight = access.is_limited().then(|| Arc::new(access.clone()) as Arc<dyn TopicSight>);
+    let GroupResponse::Modern(response) =
+        groups::ask(context, caller, &group, RequestKind::Modern(Arc::new(request), sight)).await
+    else {
+        unreachable!("a request is answered by its own API")
+    };
+    rest.finish(access, response)
+}
+
+fn kind_of(request: &ModernRequest) -> Kind {
+    match request {
+        ModernRequest::ConsumerGroupHeartbeat(_) | ModernRequest::ConsumerGroupDescribe(_) => Kind::Consumer,
+        ModernRequest::StreamsGroupHeartbeat(_) | ModernRequest::StreamsGroupDescribe(_) => Kind::Streams,
+        _ => Kind::Share,
+    }
+}
+
+fn check_turned_on(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
+    let why = if snapshot.features.group_versions[kind as usize] == 0 {
+        format!(
+            "{} is 0: it was turned off, or not every node of the cluster has been upgraded and is up.",
+            kind.feature()
+        )
+    } else if snapshot.groups.turned_off.contains(&kind) {
+        format!("group.coordinator.rebalance.protocols does not name {}.", kind.name())
+    } else {
+        return Ok(());
+    };
+    Err(Fault::new(ErrorCode::UnsupportedVersion, why))
+}
+
+/// Has the metadata leader do what has to come before the first group of a kind.
+async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> bool {
+    let makes_group = match request {
+        ModernRequest::ConsumerGroupHeartbeat(beat) => beat.member_epoch == 0,
+        ModernRequest::ShareGroupHeartbeat(beat) => beat.member_epoch == 0,
+        ModernRequest::StreamsGroupHeartbeat(beat) => beat.member_epoch == 0,
+        other => matches!(other, ModernRequest::AlterShareGroupOffsets(_)),
+    };
+    if !makes_group {
+        return true;
+    }
+    // ORDER: an older metadata leader would make the topic as an ordinary one.
+    if !context.router.snapshot().has_groups {
+        ask(context, ControllerRequest::UseGroups, CHANGE_MS).await;
+    }
+    let lacks_topic =
+        || kind_of(request) == Kind::Share && context.router.snapshot().topic(SHARE_STATE).is_none();
+    let has_groups = context.router.snapshot().has_groups;
+    if has_groups && lacks_topic() {
+        ask(context, ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]), CHANGE_MS).await;
+    }
+    has_groups && !lacks_topic()
+}
+
+/// Makes the topics that an application lacks, by its member's rights and quota. Its status says why that fails.
+async fn make_internal_topics(
+    context: &Rc<HandlerContext>,
+    access: &Access,
+    meter: &Meter,
+    answer: &mut StreamsAnswer,
+) {
+    let topics = std::mem::take(&mut answer.missing_topics.0);
+    let Some(status) =
+        answer.status.iter_mut().flatten().find(|status| status.code == Status::MISSING_INTERNAL_TOPICS)
+    else {
+        return;
+    };
+    let names = topics.iter().map(|topic| &*topic.name);
+    let denied: Vec<&str> = names
+        .filter(|name| !access.may_here_or_everywhere(Operation::Create, ResourceType::Topic, name))
+        .collect();
+    if !denied.is_empty() {
+        status.detail =
+            sentence(&format!("Unauthorized to CREATE on topics {}. {}", denied.join(", "), status.detail));
+        return;
+    }
+    let request = CreateTopicsRequest::default().with_topics(topics.iter().map(creatable).collect());
+    let request = meter.limited(ControllerRequest::CreateTopics(request), true);
+    let ControllerReply::CreateTopics(made) = ask(context, request, CHANGE_MS).await else { return };
+    // Another member may have been first.
+    if let Some(row) =
+        made.topics.iter().find(|row| ![0, ErrorCode::TopicAlreadyExists.code()].contains(&row.error_code))
+    {
+        let why = row.error_message.as_deref().unwrap_or(ErrorCode::from_wire(row.error_code).name());
+        status.detail =
+            sentence(&format!("Creation of {} failed: {why} {}", row.name.as_str(), status.detail));
+    }
+}
+
+fn creatable(topic: &InternalTopic) -> CreatableTopic {
+    let text = |text: &str| StrBytes::from_string(text.to_owned());
+    let configs = topic.configs.iter().map(|config| {
+        CreatableTopicConfig::default().with_name(text(&config.key)).with_value(Some(text(&config.value)))
+    });
+    CreatableTopic::default()
+        .with_name(TopicName(text(&topic.name)))
+        .with_num_partitions(topic.partitions)
+        .with_replication_factor(if topic.replication_factor == 0 { -1 } else { topic.replication_factor })
+        .with_configs(configs.collect())
+}

@@ -1,0 +1,183 @@
+//! What a request about one consumer, share or streams group needs its sender to be allowed, and what it may see of
+//! the answer. Pure. The rules are Kafka's: first the group, then its topics, then whether they exist.
+
+use chronik_net::codec::modern::{
+    AlteredStart, DeletedStarts, ModernRequest, ModernResponse, Name, Start, TopicRows,
+};
+use chronik_net::codec::{ErrorCode, Fault};
+use chronik_security::acl::{Operation, ResourceType};
+
+use crate::coordinator::modern::TopicSight;
+use crate::metadata::names::{check_topic_name, is_internal};
+use crate::security::access::Access;
+
+/// What is left to do about rights once the coordinator has answered.
+#[derive(Default)]
+pub(super) struct Rest {
+    /// What the client may do to the group, where it has asked.
+    operations: Option<i32>,
+    /// The topics that were taken out of the request, with their partitions.
+    denied: Vec<(Name, Vec<i32>)>,
+}
+
+impl TopicSight for Access {
+    fn sees(&self, topic: &str) -> bool {
+        Access::sees(self, Operation::Describe, ResourceType::Topic, topic)
+    }
+}
+
+pub(super) fn check_group(access: &Access, operation: Operation, group: &str) -> Result<(), Fault> {
+    match access.may(operation, ResourceType::Group, group) {
+        true => Ok(()),
+        false => Err(Fault::new(ErrorCode::GroupAuthorizationFailed, "Group authorization failed.")),
+    }
+}
+
+fn topic_denied() -> Fault {
+    Fault::new(ErrorCode::TopicAuthorizationFailed, "Topic authorization failed.")
+}
+
+fn check_topics<'a>(access: &Access, mut names: impl Iterator<Item = &'a Name>) -> Result<(), Fault> {
+    let may_all =
+        !access.is_limited() || names.all(|name| access.may(Operation::Describe, ResourceType::Topic, name));
+    if may_all { Ok(()) } else { Err(topic_denied()) }
+}
+
+/// Refuses a request, or takes out of it what may not be done.
+pub(super) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -> Result<Rest, Fault> {
+    use ModernRequest as R;
+    let operation = match request {
+        R::ConsumerGroupDescribe(_)
+        | R::ShareGroupDescribe(_)
+        | R::StreamsGroupDescribe(_)
+        | R::DescribeShareGroupOffsets(_) => Operation::Describe,
+        R::DeleteShareGroupOffsets(_) => Operation::Delete,
+        _ => Operation::Read,
+    };
+    check_group(access, operation, group)?;
+    let is_denied = |operation, name: &str| !access.may(operation, ResourceType::Topic, name);
+    let mut rest = Rest::default();
+    match request {
+        R::ConsumerGroupHeartbeat(beat) => check_topics(access, beat.topic_names.iter().flatten())?,
+        R::ShareGroupHeartbeat(beat) => check_topics(access, beat.topic_names.iter().flatten())?,
+        R::StreamsGroupHeartbeat(beat) => {
+            let names = || beat.topology.iter().flat_map(|topology| topology.topics());
+            if let Some(name) = names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
+                return Err(Fault::new(
+                    ErrorCode::StreamsInvalidTopology,
+                    format!("No topology may have a topic named {name}."),
+                ));
+            }
+            check_topics(access, names())?;
+        }
+        R::ConsumerGroupDescribe(asked) | R::ShareGroupDescribe(asked) | R::StreamsGroupDescribe(asked) => {
+            rest.operations =
+                asked.include_authorized_operations.then(|| access.operations(ResourceType::Group, group));
+        }
+        R::DescribeShareGroupOffsets(asked) => {
+            for topics in asked.groups.iter_mut().flat_map(|group| &mut group.topics) {
+                rest.denied.extend(
+                    topics
+                        .extract_if(.., |row| is_denied(Operation::Describe, &row.of))
+                        .map(|row| (row.of, row.partitions)),
+                );
+            }
+        }
+        R::AlterShareGroupOffsets(asked) => {
+            let denied = asked.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
+            rest.denied = denied
+                .map(|row| (row.topic_name, row.partitions.iter().map(|one| one.partition).collect()))
+                .collect();
+        }
+        R::DeleteShareGroupOffsets(asked) => {
+            let denied = asked.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
+            rest.denied = denied.map(|row| (row.topic_name, Vec::new())).collect();
+        }
+        // `delivery` asks for each of their partitions.
+        R::ShareFetch(_) | R::ShareAcknowledge(_) => {}
+    }
+    Ok(rest)
+}
+
+impl Rest {
+    /// The answer as the client may see it: nothing of a group that has a topic which it may not describe.
+    pub(super) fn finish(self, access: &Access, mut response: ModernResponse) -> ModernResponse {
+        match self.complete(access, &mut response) {
+            Ok(()) => response,
+            Err(fault) => response.failed(fault),
+        }
+    }
+
+    fn complete(self, access: &Access, response: &mut ModernResponse) -> Result<(), Fault> {
+        let tell = |fault: &Fault, operations: &mut i32| {
+            *operations = self.operations.filter(|_| fault.is_none()).unwrap_or(*operations)
+        };
+        match response {
+            ModernResponse::ConsumerGroupDescribe(all) => {
+                for group in &mut all.groups {
+                    tell(&group.fault, &mut group.authorized_operations);
+                    let rows = group
+                        .members
+                        .iter()
+                        .flat_map(|member| member.assignment.topics.iter().chain(&member.target.topics));
+                    check_topics(access, rows.map(|row| &row.topic_name))?;
+                }
+            }
+            ModernResponse::ShareGroupDescribe(all) => {
+                for group in &mut all.groups {
+                    tell(&group.fault, &mut group.authorized_operations);
+                    check_topics(
+                        access,
+                        group
+                            .members
+                            .iter()
+                            .flat_map(|member| &member.assignment.topics)
+                            .map(|row| &row.topic_name),
+                    )?;
+                }
+            }
+            ModernResponse::StreamsGroupDescribe(all) => {
+                for group in &mut all.groups {
+                    tell(&group.fault, &mut group.authorized_operations);
+                    for part in group.topology.iter().flat_map(|topology| &topology.subtopologies).flatten() {
+                        let internal =
+                            part.changelogs.iter().chain(&part.repartition_sources).map(|topic| &topic.name);
+                        check_topics(access, internal.chain(&part.sources).chain(&part.repartition_sinks))?;
+                    }
+                }
+            }
+            ModernResponse::DescribeShareGroupOffsets(all) => {
+                for group in all.groups.iter_mut().filter(|group| group.fault.is_none()) {
+                    group.topics.retain(|row| TopicSight::sees(access, &row.topic_name));
+                    group.topics.extend(self.rows(|partition, fault| Start {
+                        partition,
+                        start_offset: -1,
+                        leader_epoch: -1,
+                        lag: -1,
+                        fault,
+                    }));
+                }
+            }
+            ModernResponse::AlterShareGroupOffsets(answer) if answer.fault.is_none() => {
+                answer.topics.extend(self.rows(|partition, fault| AlteredStart { partition, fault }));
+            }
+            ModernResponse::DeleteShareGroupOffsets(answer) if answer.fault.is_none() => {
+                let row = |(topic_name, _)| DeletedStarts {
+                    topic_name,
+                    fault: topic_denied(),
+                    ..Default::default()
+                };
+                answer.topics.extend(self.denied.into_iter().map(row));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn rows<P: Default>(&self, row: fn(i32, Fault) -> P) -> impl Iterator<Item = TopicRows<P>> {
+        self.denied.iter().map(move |(name, numbers)| {
+            let partitions = numbers.iter().map(|number| row(*number, topic_denied())).collect();
+            TopicRows { topic_name: name.clone(), partitions, ..Default::default() }
+        })
+    }
+}

@@ -1,0 +1,204 @@
+//! Share groups on the shard that leads their partitions: who has which records, and the requests that wait for some.
+//!
+//! A request changes the windows at once, and waits until the share coordinators have committed what it saw
+//! (core/docs/safety.md, rule 32). One write of a window is on its way at a time, and takes all that came before it:
+//! acknowledgements and the fetch that they ride on cost one. A write that fails is sent again, never undone.
+//!
+//! `message` is what connections ask, `requests` how that is served, `state` a window and its coordinator, `reading`
+//! the way from the log into an answer.
+
+mod message;
+mod reading;
+mod requests;
+mod state;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use chronik_net::codec::ErrorCode;
+use chronik_wal::partition::FileDone;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+pub use self::message::{Budget, ShareFigures, ShareItem, ShareRequest, ShareSlice, Wish};
+use self::requests::Pending;
+use self::state::SharedPartition;
+use super::context::ShardContext;
+use super::message::PeerMessage;
+use crate::coordinator::Name;
+use crate::coordinator::share::{Operation, ShareMessage};
+use crate::metadata::names::SHARE_STATE;
+
+/// Windows on one shard; some hundred bytes each while they rest.
+const WINDOWS_MAX: usize = 100_000;
+/// Windows that keep a piece of a partition's files for their next fetches.
+const PIECES_MAX: usize = 64;
+
+/// The share groups of one shard.
+#[derive(Default)]
+pub(super) struct ShareLeaders {
+    /// By a number that is never used again: timers, jobs and requests name them by it.
+    partitions: BTreeMap<u64, SharedPartition>,
+    numbers: BTreeMap<(RaftGroupId, Name), u64>,
+    pending: BTreeMap<u64, Pending>,
+    /// Partitions to which something has happened in this turn.
+    busy: BTreeSet<u64>,
+    /// Those that have read from files, the latest last.
+    with_piece: VecDeque<u64>,
+    figures: ShareFigures,
+}
+
+impl ShareLeaders {
+    /// The number of a group's window in a partition that is led here; its state is asked for if need be.
+    fn open(
+        &mut self,
+        context: &mut ShardContext,
+        partition: RaftGroupId,
+        group: &Name,
+    ) -> Result<u64, ErrorCode> {
+        let key = (partition, group.clone());
+        if let Some(number) = self.numbers.get(&key).copied() {
+            if self.partitions[&number].is_led(context) {
+                return Ok(number);
+            }
+            self.close(context, number, ErrorCode::NotLeaderOrFollower);
+        }
+        if !context.serves() || self.partitions.len() >= WINDOWS_MAX {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        let number = context.number();
+        self.partitions.insert(number, SharedPartition::open(context, number, partition, group)?);
+        self.numbers.insert(key, number);
+        Ok(number)
+    }
+
+    /// Forgets a window; who waits for it is told so.
+    fn close(&mut self, context: &mut ShardContext, number: u64, error: ErrorCode) {
+        let Some(shared) = self.partitions.remove(&number) else { return };
+        self.numbers.remove(&(shared.partition, shared.key.group.clone()));
+        shared.waiting.iter().for_each(|request| self.window_is_gone(context, *request, &shared, error));
+    }
+
+    /// A partition has more records, another start or another leader, or is gone.
+    pub(super) fn partition_touched(&mut self, partition: RaftGroupId) {
+        if !self.numbers.is_empty() {
+            let from = self.numbers.range((partition, Name::default())..);
+            self.busy.extend(from.take_while(|((of, _), _)| *of == partition).map(|(_, number)| *number));
+        }
+    }
+
+    /// The shard serves no more.
+    pub(super) fn stop(&mut self, context: &mut ShardContext) {
+        self.busy.extend(self.partitions.keys());
+        self.run(context);
+    }
+
+    /// The time of a window or of a request has come.
+    pub(super) fn timer_due(&mut self, context: &mut ShardContext, number: u64) {
+        self.busy.insert(number);
+        self.proceed(context, number, true);
+    }
+
+    /// Once a turn: serves who waits for what has happened, and has that stored.
+    pub(super) fn run(&mut self, context: &mut ShardContext) {
+        while let Some(number) = self.busy.pop_first() {
+            let Some(shared) = self.partitions.get_mut(&number) else { continue };
+            if !shared.is_led(context) || shared.is_idle(context) {
+                self.close(context, number, ErrorCode::NotLeaderOrFollower);
+                continue;
+            }
+            shared.catch_up(context);
+            for request in shared.waiting.clone() {
+                let has_records = self.partitions[&number].next_offset(context).is_some();
+                self.proceed(context, request, has_records);
+            }
+            let Some(shared) = self.partitions.get_mut(&number) else { continue };
+            self.figures.exhausted +=
+                shared.window.as_mut().map_or(0, |window| std::mem::take(&mut window.exhausted_count));
+            shared.store(context);
+        }
+    }
+
+    /// A share coordinator answers a read or a write.
+    pub(super) fn answered(
+        &mut self,
+        context: &mut ShardContext,
+        partition: RaftGroupId,
+        answer: ShareMessage,
+    ) {
+        let Some(number) = self.numbers.get(&(partition, answer.key.group.clone())).copied() else { return };
+        self.busy.insert(number);
+        if let Some(Err(error)) =
+            self.partitions.get_mut(&number).map(|shared| shared.answered(context, answer))
+        {
+            self.close(context, number, error);
+        }
+    }
+
+    /// A read from files, or a search in them, is back.
+    pub(super) fn job_done(&mut self, context: &mut ShardContext, number: u64, done: FileDone) {
+        let Some(shared) = self.partitions.get_mut(&number) else { return };
+        self.busy.insert(number);
+        if let Err(error) = shared.job_done(context, done) {
+            let waiting = shared.waiting.clone();
+            return waiting.into_iter().for_each(|request| self.cannot_read(request, number, error));
+        }
+        self.with_piece.retain(|other| *other != number);
+        self.with_piece.push_back(number);
+        if self.with_piece.len() > PIECES_MAX
+            && let Some(oldest) =
+                self.with_piece.pop_front().and_then(|oldest| self.partitions.get_mut(&oldest))
+        {
+            oldest.piece = None;
+        }
+    }
+
+    /// A group coordinator asks where a partition ends.
+    pub(super) fn tell_end(
+        context: &mut ShardContext,
+        to: NodeId,
+        partition: RaftGroupId,
+        asked: &ShareMessage,
+    ) {
+        let answer = match context.led(partition) {
+            Ok((partition, _)) => {
+                ShareMessage { end_offset: partition.high_watermark.0, ..asked.answer(ErrorCode::None) }
+            }
+            Err(error) => asked.answer(error),
+        };
+        context.answer_share(to, answer);
+    }
+
+    /// What the admin endpoint is told.
+    pub(super) fn figures(&self) -> ShareFigures {
+        let locks =
+            self.partitions.values().flat_map(|shared| &shared.window).flat_map(|window| window.locks());
+        ShareFigures {
+            windows: self.partitions.len() as u64,
+            locked: locks.map(|(count, _)| count.unsigned_abs()).sum(),
+            ..self.figures
+        }
+    }
+}
+
+impl ShardContext {
+    /// Sends a question about a share group's state to who can answer it, for the partition `asker`. Where nobody is
+    /// known to, the answer says so.
+    pub(super) fn ask_share(&mut self, asker: RaftGroupId, mut message: ShareMessage) {
+        message.asker = asker.0.cast_signed();
+        let key = &message.key;
+        let view = match message.operation {
+            Operation::End => self.snapshot.partition(&key.topic_id, key.partition),
+            _ => {
+                self.snapshot.coordinator_partition(SHARE_STATE, &key.coordinator_key()).map(|(_, view)| view)
+            }
+        };
+        let leader = view.and_then(|view| Some((view.group, view.leader?.node)));
+        match leader.filter(|(_, node)| *node == self.node || self.nodes_up.contains(node)) {
+            Some((group, node)) => self.tell(node, PeerMessage::Share { group, message }),
+            None => self.answer_share(self.node, message.answer(ErrorCode::CoordinatorNotAvailable)),
+        }
+    }
+
+    pub(super) fn answer_share(&mut self, to: NodeId, message: ShareMessage) {
+        self.tell(to, PeerMessage::Share { group: RaftGroupId(message.asker.cast_unsigned()), message });
+    }
+}

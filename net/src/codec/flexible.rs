@@ -1,0 +1,249 @@
+//! Structs in Kafka's flexible encoding, read and written from their declaration ([`crate::flexible!`]).
+//!
+//! For what the general codec lacks: the messages in `modern`, and the records of coordinators. Pure. Strings are
+//! copied out of the frame, since coordinators keep them; record batches are written without a copy.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::error::ErrorCode;
+use super::wire::{Reader, WireError};
+use super::writer::{EncodeError, Writer};
+
+/// What has a form in the flexible encoding.
+pub trait Wire: Sized {
+    /// Reads one, of a message of this version.
+    fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError>;
+
+    /// Writes it.
+    fn write(&self, writer: &mut Writer, version: i16);
+
+    /// Reads one that may be null. A struct has a byte before it that tells.
+    fn read_nullable(reader: &mut Reader<'_>, version: i16) -> Result<Option<Self>, WireError> {
+        (reader.i8()? > 0).then(|| Self::read(reader, version)).transpose()
+    }
+
+    /// Writes one that may be null.
+    fn write_nullable(value: Option<&Self>, writer: &mut Writer, version: i16) {
+        writer.i8(if value.is_some() { 1 } else { -1 });
+        if let Some(value) = value {
+            value.write(writer, version);
+        }
+    }
+
+    /// Its version, then itself: as the value of a record has it.
+    fn to_versioned(&self, version: i16) -> Result<Bytes, EncodeError> {
+        let mut writer = Writer::new(true, 64);
+        writer.i16(version);
+        self.write(&mut writer, version);
+        Ok(writer.finish()?.to_contiguous().slice(4..))
+    }
+}
+
+/// Declares structs and their encoding. `[since N]` follows a field that came with version N. Tagged fields stand
+/// last, with their tags; they are options, and left out when they are none.
+#[macro_export]
+macro_rules! flexible {
+    ($(
+        $(#[$about:meta])*
+        struct $name:ident $(<$key:ident>)? {
+            $($(#[$note:meta])* $field:ident: $kind:ty $([since $since:literal])?,)*
+            $($tag:literal => $tagged:ident: $tagged_kind:ty,)*
+        }
+    )*) => {$(
+        $(#[$about])*
+        #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+        #[allow(missing_docs)] // Fields are those of Kafka's schema, in its order.
+        pub struct $name $(<$key>)? {
+            $($(#[$note])* pub $field: $kind,)*
+            $(pub $tagged: Option<$tagged_kind>,)*
+        }
+
+        impl $(<$key: $crate::codec::Wire + Default>)? $crate::codec::Wire for $name $(<$key>)? {
+            fn read(reader: &mut $crate::codec::Reader<'_>, version: i16) -> Result<Self, $crate::codec::WireError> {
+                #[allow(unused_mut)]
+                let mut value = Self {
+                    $($field: match version {
+                        $(..$since => Default::default(),)?
+                        _ => $crate::codec::Wire::read(reader, version)?,
+                    },)*
+                    $($tagged: None,)*
+                };
+                reader.tagged_fields(|tag, _field| match tag {
+                    $($tag => {
+                        value.$tagged = Some($crate::codec::Wire::read(_field, version)?);
+                        Ok(true)
+                    })*
+                    _ => Ok(false),
+                })?;
+                Ok(value)
+            }
+
+            fn write(&self, writer: &mut $crate::codec::Writer, version: i16) {
+                $(match version {
+                    $(..$since => {})?
+                    _ => $crate::codec::Wire::write(&self.$field, writer, version),
+                })*
+                writer.unsigned_varint(0 $(+ u32::from(self.$tagged.is_some()))*);
+                $(if let Some(value) = &self.$tagged {
+                    writer.tagged_field($tag, |field| $crate::codec::Wire::write(value, field, version));
+                })*
+            }
+        }
+    )*};
+}
+
+macro_rules! fixed {
+    ($($kind:ty: $method:ident),*) => {$(
+        impl Wire for $kind {
+            fn read(reader: &mut Reader<'_>, _: i16) -> Result<Self, WireError> {
+                reader.$method()
+            }
+
+            fn write(&self, writer: &mut Writer, _: i16) {
+                writer.$method(*self);
+            }
+        }
+    )*};
+}
+
+fixed!(bool: bool, i8: i8, i16: i16, i32: i32, i64: i64, Uuid: uuid);
+
+impl<T: Wire> Wire for Option<T> {
+    fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+        T::read_nullable(reader, version)
+    }
+
+    fn write(&self, writer: &mut Writer, version: i16) {
+        T::write_nullable(self.as_ref(), writer, version);
+    }
+}
+
+impl Wire for Arc<str> {
+    fn read(reader: &mut Reader<'_>, _: i16) -> Result<Self, WireError> {
+        reader.string().map(Self::from)
+    }
+
+    fn write(&self, writer: &mut Writer, _: i16) {
+        writer.string(self);
+    }
+
+    fn read_nullable(reader: &mut Reader<'_>, _: i16) -> Result<Option<Self>, WireError> {
+        Ok(reader.nullable_string()?.map(Self::from))
+    }
+
+    fn write_nullable(value: Option<&Self>, writer: &mut Writer, _: i16) {
+        writer.nullable_string(value.map(|text| &**text));
+    }
+}
+
+impl<T: Wire> Wire for Vec<T> {
+    fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+        Self::read_nullable(reader, version)?.ok_or(WireError::UnexpectedNull)
+    }
+
+    fn write(&self, writer: &mut Writer, version: i16) {
+        writer.length(self.len());
+        self.iter().for_each(|element| element.write(writer, version));
+    }
+
+    /// It grows with the elements that are there, not by the number that is announced.
+    fn read_nullable(reader: &mut Reader<'_>, version: i16) -> Result<Option<Self>, WireError> {
+        let count = reader.nullable_array_length(1)?;
+        count.map(|count| (0..count).map(|_| T::read(reader, version)).collect()).transpose()
+    }
+
+    fn write_nullable(value: Option<&Self>, writer: &mut Writer, version: i16) {
+        match value {
+            Some(elements) => elements.write(writer, version),
+            None => writer.null_length(),
+        }
+    }
+}
+
+/// Null is read as empty.
+impl Wire for Bytes {
+    fn read(reader: &mut Reader<'_>, _: i16) -> Result<Self, WireError> {
+        let length = reader.bytes_length()?.unwrap_or(0);
+        reader.take(length).map(Self::copy_from_slice)
+    }
+
+    fn write(&self, writer: &mut Writer, _: i16) {
+        writer.length(self.len());
+        writer.own_buffer().extend_from_slice(self);
+    }
+}
+
+/// Record batches, which become slices of the frame as they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Batches(pub Vec<Bytes>);
+
+impl Wire for Batches {
+    fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+        Ok(Self(vec![Bytes::read(reader, version)?]))
+    }
+
+    fn write(&self, writer: &mut Writer, _: i16) {
+        writer.spliced_bytes(&self.0);
+    }
+}
+
+/// A field that goes along within a node, and not over the wire.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Unsent<T>(pub T);
+
+impl<T: Default> Wire for Unsent<T> {
+    fn read(_: &mut Reader<'_>, _: i16) -> Result<Self, WireError> {
+        Ok(Self::default())
+    }
+
+    fn write(&self, _: &mut Writer, _: i16) {}
+}
+
+/// An error code and the sentence that follows it. The default is no error.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fault {
+    /// Kafka's number.
+    pub code: i16,
+    /// What was wrong.
+    pub message: Option<Arc<str>>,
+}
+
+impl Fault {
+    /// An error with its reason.
+    #[must_use]
+    pub fn new(code: ErrorCode, message: impl AsRef<str>) -> Self {
+        Self { code: code.code(), message: Some(sentence(message.as_ref())) }
+    }
+
+    /// Whether all is well.
+    #[must_use]
+    pub fn is_none(&self) -> bool {
+        self.code == 0
+    }
+}
+
+/// A text for people, cut to what any string field holds: names from clients may be in it.
+#[must_use]
+pub fn sentence(text: &str) -> Arc<str> {
+    text.char_indices().nth(2_000).map_or(text, |(end, _)| &text[..end]).into()
+}
+
+impl From<ErrorCode> for Fault {
+    fn from(code: ErrorCode) -> Self {
+        Self { code: code.code(), message: None }
+    }
+}
+
+impl Wire for Fault {
+    fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+        Ok(Self { code: reader.i16()?, message: Wire::read(reader, version)? })
+    }
+
+    fn write(&self, writer: &mut Writer, version: i16) {
+        writer.i16(self.code);
+        self.message.write(writer, version);
+    }
+}

@@ -1,0 +1,90 @@
+//! ConsumerGroupHeartbeat and ConsumerGroupDescribe, and what the other kinds of groups have in common with them.
+
+use super::Name;
+use crate::codec::{Fault, Uuid};
+use crate::flexible;
+
+flexible! {
+    /// Partitions of a topic, or tasks of a subtopology. Records have the epoch at which each was assigned.
+    struct Partitions<K> {
+        of: K,
+        partitions: Vec<i32>,
+        0 => epochs: Option<Vec<i32>>,
+    }
+
+    /// ConsumerGroupHeartbeat. Null, and a timeout of −1, mean "as before".
+    struct ConsumerHeartbeat {
+        group_id: Name,
+        member_id: Name,
+        member_epoch: i32,
+        instance_id: Option<Name>,
+        rack_id: Option<Name>,
+        rebalance_timeout_ms: i32,
+        topic_names: Option<Vec<Name>>,
+        topic_regex: Option<Name> [since 1],
+        assignor: Option<Name>,
+        owned: Option<Vec<Partitions<Uuid>>>,
+    }
+
+    /// The answer to ConsumerGroupHeartbeat and to ShareGroupHeartbeat.
+    struct HeartbeatAnswer {
+        throttle_time_ms: i32,
+        fault: Fault,
+        member_id: Option<Name>,
+        member_epoch: i32,
+        heartbeat_interval_ms: i32,
+        assignment: Option<Assignment<Partitions<Uuid>>>,
+    }
+
+    /// What a member may read, by topic.
+    struct Assignment<T> {
+        topics: Vec<T>,
+    }
+
+    /// Partitions of a topic that is named both ways.
+    struct TopicPartitions {
+        topic_id: Uuid,
+        topic_name: Name,
+        partitions: Vec<i32>,
+    }
+
+    /// ConsumerGroupDescribe, ShareGroupDescribe and StreamsGroupDescribe.
+    struct DescribeGroups {
+        group_ids: Vec<Name>,
+        include_authorized_operations: bool,
+    }
+
+    /// An answer about several groups.
+    struct Described<G> {
+        throttle_time_ms: i32,
+        groups: Vec<G>,
+    }
+
+    /// A consumer group or a share group.
+    struct DescribedGroup<M> {
+        fault: Fault,
+        group_id: Name,
+        state: Name,
+        group_epoch: i32,
+        assignment_epoch: i32,
+        assignor: Name,
+        members: Vec<M>,
+        authorized_operations: i32,
+    }
+
+    /// A member of a consumer group.
+    struct ConsumerMember {
+        member_id: Name,
+        instance_id: Option<Name>,
+        rack_id: Option<Name>,
+        member_epoch: i32,
+        client_id: Name,
+        client_host: Name,
+        topic_names: Vec<Name>,
+        topic_regex: Option<Name>,
+        assignment: Assignment<TopicPartitions>,
+        target: Assignment<TopicPartitions>,
+        /// 0 where it speaks the classic protocol, else 1.
+        member_type: i8 [since 1],
+    }
+}

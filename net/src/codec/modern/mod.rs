@@ -1,0 +1,204 @@
+//! The messages of the groups whose work the broker assigns: consumer groups (KIP-848), share groups (KIP-932) and
+//! streams groups (KIP-1071). "Modern" is Kafka's word for them, beside "classic".
+//!
+//! The general codec has some of them, and not in all versions; here all are of one make. Pure.
+
+mod consumer;
+mod share;
+mod streams;
+
+pub use consumer::*;
+pub use share::*;
+pub use streams::*;
+
+use super::{ApiKey, Fault, OPERATIONS_NOT_ASKED, Reader, Wire, WireError, Writer};
+
+/// The name of a group, a member, a topic.
+pub type Name = std::sync::Arc<str>;
+
+macro_rules! messages {
+    ($($api:ident($request:ty, $response:ty),)*) => {
+        /// A request of one of these APIs.
+        #[derive(Clone, Debug, PartialEq)]
+        #[allow(missing_docs, clippy::large_enum_variant)] // It travels in a box.
+        pub enum ModernRequest {
+            $($api($request),)*
+        }
+
+        /// Its answer.
+        #[derive(Clone, Debug, PartialEq)]
+        #[allow(missing_docs)]
+        pub enum ModernResponse {
+            $($api($response),)*
+        }
+
+        messages!(@coded ModernRequest $($api)*);
+        messages!(@coded ModernResponse $($api)*);
+
+        impl ModernRequest {
+            fn empty_response(&self) -> ModernResponse {
+                match self {
+                    $(Self::$api(_) => ModernResponse::$api(Default::default()),)*
+                }
+            }
+        }
+
+        impl ModernResponse {
+            pub(super) fn set_throttle_ms(&mut self, throttle_ms: i32) {
+                match self {
+                    $(Self::$api(response) => response.throttle_time_ms = throttle_ms,)*
+                }
+            }
+        }
+
+        /// The pattern of these APIs.
+        macro_rules! modern_api {
+            () => { $(ApiKey::$api)|* };
+        }
+        pub(super) use modern_api;
+    };
+    (@coded $name:ident $($api:ident)*) => {
+        impl $name {
+            /// Its API.
+            #[must_use]
+            pub fn api(&self) -> ApiKey {
+                match self {
+                    $(Self::$api(_) => ApiKey::$api,)*
+                }
+            }
+
+            /// Reads a body.
+            ///
+            /// # Panics
+            /// When the API is none of these.
+            pub fn read(api: ApiKey, reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+                match api {
+                    $(ApiKey::$api => Wire::read(reader, version).map(Self::$api),)*
+                    _ => panic!("{} is no API of modern groups", api.name()),
+                }
+            }
+
+            /// Writes the body.
+            pub fn write(&self, writer: &mut Writer, version: i16) {
+                match self {
+                    $(Self::$api(body) => body.write(writer, version),)*
+                }
+            }
+        }
+    };
+}
+
+messages! {
+    ConsumerGroupHeartbeat(ConsumerHeartbeat, HeartbeatAnswer),
+    ConsumerGroupDescribe(DescribeGroups, Described<DescribedGroup<ConsumerMember>>),
+    ShareGroupHeartbeat(ShareHeartbeat, HeartbeatAnswer),
+    ShareGroupDescribe(DescribeGroups, Described<DescribedGroup<ShareMember>>),
+    ShareFetch(ShareFetch, ShareFetchAnswer),
+    ShareAcknowledge(ShareAcknowledge, ShareAcknowledgeAnswer),
+    StreamsGroupHeartbeat(StreamsHeartbeat, StreamsAnswer),
+    StreamsGroupDescribe(DescribeGroups, Described<DescribedStreamsGroup>),
+    DescribeShareGroupOffsets(DescribeShareOffsets, Described<GroupStarts>),
+    AlterShareGroupOffsets(AlterShareOffsets, ChangedOffsets<TopicRows<AlteredStart>>),
+    DeleteShareGroupOffsets(DeleteShareOffsets, ChangedOffsets<DeletedStarts>),
+}
+
+impl ModernRequest {
+    /// The groups that it is about.
+    #[must_use]
+    pub fn groups(&self) -> Vec<Name> {
+        match self {
+            Self::ConsumerGroupHeartbeat(ConsumerHeartbeat { group_id, .. })
+            | Self::ShareGroupHeartbeat(ShareHeartbeat { group_id, .. })
+            | Self::StreamsGroupHeartbeat(StreamsHeartbeat { group_id, .. })
+            | Self::AlterShareGroupOffsets(AlterShareOffsets { group_id, .. })
+            | Self::DeleteShareGroupOffsets(DeleteShareOffsets { group_id, .. }) => vec![group_id.clone()],
+            Self::ShareFetch(ShareFetch { group_id, .. })
+            | Self::ShareAcknowledge(ShareAcknowledge { group_id, .. }) => group_id.iter().cloned().collect(),
+            Self::ConsumerGroupDescribe(request)
+            | Self::ShareGroupDescribe(request)
+            | Self::StreamsGroupDescribe(request) => request.group_ids.clone(),
+            Self::DescribeShareGroupOffsets(request) => {
+                request.groups.iter().map(|group| group.group_id.clone()).collect()
+            }
+        }
+    }
+
+    /// The whole request refused.
+    #[must_use]
+    pub fn refused(&self, fault: impl Into<Fault>) -> ModernResponse {
+        self.empty_response().refusal(self.groups(), &fault.into())
+    }
+}
+
+impl ModernResponse {
+    /// The same answer as a failure: nothing is left of what it said.
+    #[must_use]
+    pub fn failed(&self, fault: impl Into<Fault>) -> Self {
+        let groups = match self {
+            Self::ConsumerGroupDescribe(all) => all.groups.iter().map(|one| one.group_id.clone()).collect(),
+            Self::ShareGroupDescribe(all) => all.groups.iter().map(|one| one.group_id.clone()).collect(),
+            Self::StreamsGroupDescribe(all) => all.groups.iter().map(|one| one.group_id.clone()).collect(),
+            Self::DescribeShareGroupOffsets(all) => {
+                all.groups.iter().map(|one| one.group_id.clone()).collect()
+            }
+            _ => Vec::new(),
+        };
+        self.refusal(groups, &fault.into())
+    }
+
+    /// Adds the groups of another answer to the same API.
+    pub fn extend(&mut self, more: Self) {
+        match (self, more) {
+            (Self::ConsumerGroupDescribe(all), Self::ConsumerGroupDescribe(more)) => {
+                all.groups.extend(more.groups)
+            }
+            (Self::ShareGroupDescribe(all), Self::ShareGroupDescribe(more)) => all.groups.extend(more.groups),
+            (Self::StreamsGroupDescribe(all), Self::StreamsGroupDescribe(more)) => {
+                all.groups.extend(more.groups)
+            }
+            (Self::DescribeShareGroupOffsets(all), Self::DescribeShareGroupOffsets(more)) => {
+                all.groups.extend(more.groups)
+            }
+            _ => {}
+        }
+    }
+
+    fn refusal(&self, groups: Vec<Name>, fault: &Fault) -> Self {
+        macro_rules! whole {
+            ($answer:ident $(, $field:ident)*) => {
+                $answer { fault: fault.clone(), $($field,)* ..Default::default() }
+            };
+        }
+        macro_rules! each {
+            ($row:ident $(, $field:ident)*) => {
+                Described::from_iter(groups.into_iter().map(|group_id| whole!($row, group_id $(, $field)*)))
+            };
+        }
+        let authorized_operations = OPERATIONS_NOT_ASKED;
+        match self {
+            Self::ConsumerGroupHeartbeat(_) => Self::ConsumerGroupHeartbeat(whole!(HeartbeatAnswer)),
+            Self::ShareGroupHeartbeat(_) => Self::ShareGroupHeartbeat(whole!(HeartbeatAnswer)),
+            Self::StreamsGroupHeartbeat(_) => Self::StreamsGroupHeartbeat(whole!(StreamsAnswer)),
+            Self::ShareFetch(_) => Self::ShareFetch(whole!(ShareFetchAnswer)),
+            Self::ShareAcknowledge(_) => Self::ShareAcknowledge(whole!(ShareAcknowledgeAnswer)),
+            Self::AlterShareGroupOffsets(_) => Self::AlterShareGroupOffsets(whole!(ChangedOffsets)),
+            Self::DeleteShareGroupOffsets(_) => Self::DeleteShareGroupOffsets(whole!(ChangedOffsets)),
+            Self::ConsumerGroupDescribe(_) => {
+                Self::ConsumerGroupDescribe(each!(DescribedGroup, authorized_operations))
+            }
+            Self::ShareGroupDescribe(_) => {
+                Self::ShareGroupDescribe(each!(DescribedGroup, authorized_operations))
+            }
+            Self::StreamsGroupDescribe(_) => {
+                Self::StreamsGroupDescribe(each!(DescribedStreamsGroup, authorized_operations))
+            }
+            Self::DescribeShareGroupOffsets(_) => Self::DescribeShareGroupOffsets(each!(GroupStarts)),
+        }
+    }
+}
+
+impl<G> FromIterator<G> for Described<G> {
+    fn from_iter<I: IntoIterator<Item = G>>(groups: I) -> Self {
+        Self { throttle_time_ms: 0, groups: groups.into_iter().collect() }
+    }
+}
