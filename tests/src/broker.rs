@@ -55,6 +55,12 @@ impl Default for Options {
 }
 
 impl Options {
+    /// With groups that change within a second.
+    #[must_use]
+    pub fn quick_groups(self) -> Self {
+        crate::groups::QUICK.iter().fold(self, |options, (name, value)| options.kafka(name, value))
+    }
+
     /// With `count` shards.
     #[must_use]
     pub fn shards(mut self, count: u16) -> Self {

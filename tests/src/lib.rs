@@ -25,6 +25,7 @@ pub mod documents;
 pub mod fuzz_bodies;
 pub mod fuzz_inputs;
 mod fuzz_security;
+pub mod groups;
 pub mod history;
 pub mod http;
 pub mod lock;

@@ -14,10 +14,10 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// Starts the broker to test, with defaults.
+    /// Starts the broker to test, with defaults but for the pace of groups.
     #[must_use]
     pub fn start(name: &str) -> Self {
-        let options = Options::default();
+        let options = Options::default().quick_groups();
         if std::env::var("CHRONIK_TEST_SUBJECT").is_ok_and(|subject| subject == "kafka") {
             let configs: Vec<(&str, &str)> =
                 options.kafka.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();

@@ -16,6 +16,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Kafka's number for the configs of a topic.
 const TOPIC_RESOURCE: i8 = 2;
+pub(crate) const GROUP_RESOURCE: i8 = 32;
 
 /// How long a broker may take for a topic.
 const CREATE_TIMEOUT_MS: i32 = 60_000;
@@ -102,14 +103,27 @@ pub fn text(value: &str) -> StrBytes {
 
 /// Sets configs of a topic.
 pub fn alter(connection: &mut Connection, topic: &str, configs: &[(&str, &str)]) {
+    alter_resource(connection, TOPIC_RESOURCE, topic, configs);
+}
+
+/// Sets configs of a group.
+pub fn alter_group(connection: &mut Connection, group: &str, configs: &[(&str, &str)]) {
+    alter_resource(connection, GROUP_RESOURCE, group, configs);
+}
+
+pub(crate) fn alteration(kind: i8, name: &str, configs: &[(&str, &str)]) -> IncrementalAlterConfigsRequest {
     let config = |(name, value): &(&str, &str)| {
         AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)))
     };
     let resource = AlterConfigsResource::default()
-        .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(topic))
+        .with_resource_type(kind)
+        .with_resource_name(text(name))
         .with_configs(configs.iter().map(config).collect());
-    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
+}
+
+fn alter_resource(connection: &mut Connection, kind: i8, name: &str, configs: &[(&str, &str)]) {
+    let request = alteration(kind, name, configs);
     let answer: IncrementalAlterConfigsResponse =
         connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("an answer");
     assert_eq!(answer.responses[0].error_code, 0, "{:?}", answer.responses[0]);

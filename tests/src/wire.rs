@@ -3,6 +3,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
+use chronik_net::codec::modern::{ModernRequest, ModernResponse};
 use chronik_net::codec::{
     ApiKey, ErrorCode, FetchPartition, FetchPartitionResponse, FetchRequest, FetchResponse, FetchTopic,
     FrameReader, MetadataRequest, MetadataRequestTopic, MetadataResponse, ProducePartition,
@@ -31,6 +32,7 @@ const METADATA_VERSION: i16 = 12;
 pub struct Connection {
     stream: TcpStream,
     next_correlation_id: i32,
+    client_id: &'static str,
     /// Where the client says that it is; empty where it does not.
     rack: StrBytes,
 }
@@ -54,7 +56,7 @@ impl Connection {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
-        Ok(Self { stream, next_correlation_id: 1, rack: StrBytes::default() })
+        Ok(Self { client_id: "chronik-tests", stream, next_correlation_id: 1, rack: StrBytes::default() })
     }
 
     /// With fetches that say where the client is, which replicas that follow serve as well.
@@ -68,10 +70,16 @@ impl Connection {
         &mut self.stream
     }
 
+    /// With another `client.id`.
+    #[must_use]
+    pub fn named(self, client_id: &'static str) -> Self {
+        Self { client_id, ..self }
+    }
+
     /// The header of a request yet to be sent.
     pub fn header(&mut self, api: ApiKey, api_version: i16) -> RequestHeader {
         self.next_correlation_id += 1;
-        let client_id = Some(StrBytes::from_static_str("chronik-tests"));
+        let client_id = Some(StrBytes::from_static_str(self.client_id));
         RequestHeader { api, api_version, correlation_id: self.next_correlation_id, client_id }
     }
 
@@ -130,6 +138,16 @@ impl Connection {
         self.send_frame(&encode(&header, request)?)?;
         let mut body = self.answer(&header)?.into_rest().freeze();
         B::decode(&mut body, version)
+    }
+
+    /// Sends a request of consumer, share or streams groups in its newest version, and gives its answer.
+    pub fn ask_modern(&mut self, request: &ModernRequest) -> ModernResponse {
+        let (api, version) = (request.api(), newest_version(request.api()));
+        let (header, mut writer) = (self.header(api, version), chronik_net::codec::Writer::new(false, 256));
+        header.encode(&mut writer);
+        request.write(&mut writer, version);
+        let mut body = self.call(&header, &writer.finish().expect("it can be written")).expect("an answer");
+        body.read(|reader| ModernResponse::read(api, reader, version)).expect("it can be read")
     }
 
     /// All topics and brokers.
@@ -289,4 +307,10 @@ pub fn encode<A: Encodable>(header: &RequestHeader, request: &A) -> Result<Bytes
     let mut frame = BytesMut::from(&head[4..]);
     request.encode(&mut frame, header.api_version)?;
     Ok(frame.freeze())
+}
+
+/// The newest version of an API that chronik offers.
+#[must_use]
+pub fn newest_version(api: ApiKey) -> i16 {
+    api.versions().max
 }

@@ -16,7 +16,7 @@ use chronik_tests::documents::{Page, files_below, pages, tables, words};
 use chronik_tests::paths;
 
 /// Rules of `core/docs/safety.md`.
-const RULES: usize = 30;
+const RULES: usize = 32;
 
 fn sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
@@ -151,6 +151,7 @@ fn the_variables_of_the_tests_are_those_of_the_code() {
 fn the_tables_are_those_of_the_code() {
     let mut configuration = Page::at("core/docs/configuration.md");
     configuration.holds("topics", &tables::topics());
+    configuration.holds("groups", &tables::groups());
     configuration.holds("brokers", &tables::brokers());
     configuration.holds("elsewhere", &tables::elsewhere());
     Page::at("core/docs/commands.md").holds("commands", &tables::commands());

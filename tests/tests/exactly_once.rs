@@ -1,11 +1,12 @@
 //! Kafka Streams with `exactly_once_v2` counts numbers while the brokers and the application are killed in
-//! turn: each number is counted once. What is checked is in `tests/clients/java/ExactlyOnce.java`.
+//! turn: each number is counted once, by either group protocol.
+//! What is checked is in `tests/clients/java/ExactlyOnce.java`.
 
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::process::Process;
 use chronik_tests::program::{java, run};
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::create_replicated;
+use chronik_tests::topics::{alter_group, create_replicated};
 use chronik_tests::{lock, report};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -37,8 +38,9 @@ fn streams_count_each_record_once_while_all_are_killed() {
         return;
     }
     let _machine = lock::alone();
-    let mut cluster = Cluster::start("exactly-once");
-    for topic in ["numbers", "counts"] {
+    let mut cluster = Cluster::start_with("exactly-once", Options::default().quick_groups());
+    alter_group(&mut cluster.connect(1), "exactly-once-streams", &[("streams.session.timeout.ms", "6000")]);
+    for topic in ["numbers", "classic", "streams"] {
         create_replicated(&mut cluster.connect(1), topic, 4, &[]);
         cluster.wait_in_sync(topic, FORM_TIMEOUT);
     }
@@ -73,7 +75,9 @@ fn streams_count_each_record_once_while_all_are_killed() {
     assert!(status.success(), "the producer left with {status}");
     let sent = sent.join().expect("the reader ends").expect("the producer says how many it sent");
     assert!(sent > 10_000, "only {sent} numbers were sent: this tested nothing");
-    run("counted", program(&cluster, "counted").arg(sent.to_string()));
+    for protocol in ["classic", "streams"] {
+        run(protocol, program(&cluster, "counted").args([&sent.to_string(), protocol]));
+    }
     streams.kill();
     let kills = ROUNDS * (cluster.ids().len() + 1);
     report(&format!("{sent} numbers, each counted once, over {kills} kills"));

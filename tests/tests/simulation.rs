@@ -77,6 +77,11 @@ fn rights(seed: u64) -> bool {
     (seed / 2).is_multiple_of(2)
 }
 
+/// And half of all these have consumer and share groups.
+fn groups(seed: u64) -> bool {
+    (seed / 4).is_multiple_of(2)
+}
+
 #[test]
 fn fresh_seeds() {
     fresh(FRESH, |seed| RunPlan {
@@ -84,6 +89,7 @@ fn fresh_seeds() {
         transacts: true,
         places: places(seed),
         rights: rights(seed),
+        groups: groups(seed),
         ..RunPlan::random(seed)
     });
 }
@@ -96,6 +102,7 @@ fn fresh_seeds_of_clusters() {
         transacts: true,
         places: places(seed),
         rights: rights(seed),
+        groups: groups(seed),
         ..RunPlan::cluster(seed, 3)
     });
 }
@@ -103,7 +110,7 @@ fn fresh_seeds_of_clusters() {
 /// The same seed gives the same run, step by step.
 #[test]
 fn a_seed_is_a_run() {
-    let with_rights = RunPlan { rights: true, ..RunPlan::cluster(6, 3) };
+    let with_rights = RunPlan { rights: true, groups: true, ..RunPlan::cluster(6, 3) };
     for plan in [RunPlan::random(1), RunPlan::random(17), RunPlan::cluster(5, 3), with_rights] {
         let first = run(&plan).unwrap();
         let second = run(&plan).unwrap();
@@ -275,6 +282,24 @@ fn planted_bugs_of_rights_are_found() {
         find_planted(Planted::Within(bug), first, |seed| RunPlan { rights: true, ..plan(seed) });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
+}
+
+/// Bugs of consumer and share groups.
+#[cfg(debug_assertions)]
+#[test]
+fn planted_bugs_of_groups_are_found() {
+    use chronik_tests::sim::{Bug, Planted};
+    // With each the seed to begin with: one that found it once, so that the suite is quick.
+    let bugs = [
+        (Bug::AssignedWhileOwned, 0),
+        (Bug::HeartbeatAnsweredEarly, 0),
+        (Bug::AnyMemberEpoch, 0),
+        (Bug::ShareAnsweredEarly, 0),
+        (Bug::AcquiredCountAsDone, 0),
+    ];
+    for (bug, first) in bugs {
+        find_planted(Planted::Within(bug), first, |seed| RunPlan { groups: true, ..RunPlan::random(seed) });
+    }
 }
 
 /// Finds a planted bug by one of the seeds from `first` on.

@@ -19,6 +19,7 @@ func main() {
 	scenarios := map[string]func(context.Context, string){
 		"roundtrip":           roundtrip,
 		"groups":              groups,
+		"members":             members,
 		"admin":               admin,
 		"compacted":           compacted,
 		"chaos":               chaos,

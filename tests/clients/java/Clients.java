@@ -28,6 +28,11 @@ public final class Clients {
         scenarios.put("rights", Rights::run);
         scenarios.put("provider", Tokens::provider);
         scenarios.put("tokens", Tokens::run);
+        scenarios.put("consumer-groups", ConsumerGroups::run);
+        scenarios.put("share-groups", ShareGroups::run);
+        scenarios.put("members", ShareGroups::members);
+        scenarios.put("streams-groups", StreamsGroups::run);
+        scenarios.put("assignors", Assignors::run);
         scenarios.put("count", ExactlyOnce::count);
         scenarios.put("counted", ExactlyOnce::counted);
         try {

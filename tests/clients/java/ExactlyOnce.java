@@ -19,43 +19,48 @@ import org.apache.kafka.streams.kstream.Produced;
 
 /**
  * Kafka Streams with {@code exactly_once_v2}: counts the numbers in the topic {@code numbers} by their last digit and writes each
- * count to the topic {@code counts}, while brokers and the application itself are killed.
+ * count to the topic of its group protocol's name, while brokers and the application itself are killed.
  */
 final class ExactlyOnce {
     private ExactlyOnce() {
     }
 
-    /** {@code count HOST:PORT STATE_DIRECTORY}: works until it is killed. */
+    /** {@code count HOST:PORT STATE_DIRECTORY}: an application of each group protocol works until it is killed. */
     static void count(String bootstrap, String[] arguments) throws Exception {
+        start(bootstrap, arguments[2], "classic", "session.timeout.ms", 6_000, "heartbeat.interval.ms", 1_000);
+        start(bootstrap, arguments[2], "streams", "num.stream.threads", 2);
+        Thread.sleep(Long.MAX_VALUE);
+    }
+
+    private static void start(String bootstrap, String directory, String protocol, Object... options) {
         StreamsBuilder builder = new StreamsBuilder();
         builder.<String, String>stream("numbers")
                 .groupBy((key, number) -> number.substring(number.length() - 1), Grouped.with(Serdes.String(), Serdes.String()))
                 .count(Materialized.as("store"))
                 .toStream()
-                .to("counts", Produced.with(Serdes.String(), Serdes.Long()));
+                .to(protocol, Produced.with(Serdes.String(), Serdes.Long()));
         Properties properties = new Properties();
         properties.putAll(Checks.configs(bootstrap,
-                StreamsConfig.APPLICATION_ID_CONFIG, "exactly-once",
-                StreamsConfig.STATE_DIR_CONFIG, arguments[2],
+                StreamsConfig.APPLICATION_ID_CONFIG, "exactly-once-" + protocol,
+                StreamsConfig.STATE_DIR_CONFIG, directory,
                 StreamsConfig.PROCESSING_GUARANTEE_CONFIG, StreamsConfig.EXACTLY_ONCE_V2,
                 StreamsConfig.REPLICATION_FACTOR_CONFIG, (int) Checks.REPLICAS,
                 // Every single count is written.
                 StreamsConfig.STATESTORE_CACHE_MAX_BYTES_CONFIG, 0,
                 StreamsConfig.DEFAULT_KEY_SERDE_CLASS_CONFIG, Serdes.StringSerde.class,
                 StreamsConfig.DEFAULT_VALUE_SERDE_CLASS_CONFIG, Serdes.StringSerde.class,
-                "session.timeout.ms", 6_000,
-                "heartbeat.interval.ms", 1_000,
+                "group.protocol", protocol,
                 "reconnect.backoff.max.ms", 200));
+        properties.putAll(Checks.configs(bootstrap, options));
         KafkaStreams streams = new KafkaStreams(builder.build(), properties);
         streams.setUncaughtExceptionHandler(error -> {
             System.out.println("a thread is replaced: " + error);
             return StreamThreadExceptionResponse.REPLACE_THREAD;
         });
         streams.start();
-        Thread.sleep(Long.MAX_VALUE);
     }
 
-    /** {@code counted HOST:PORT TOTAL}: of so many numbers each was counted once: the committed counts of a digit are 1, 2, 3… */
+    /** {@code counted HOST:PORT TOTAL TOPIC}: of so many numbers each was counted once: the committed counts of a digit are 1, 2, 3… */
     static void counted(String bootstrap, String[] arguments) throws Exception {
         long total = Long.parseLong(arguments[2]);
         Map<String, Long> last = new HashMap<>();
@@ -63,7 +68,7 @@ final class ExactlyOnce {
         var configs = Checks.configs(bootstrap, "isolation.level", "read_committed");
         try (var consumer = new KafkaConsumer<>(configs, new StringDeserializer(), new LongDeserializer())) {
             List<TopicPartition> partitions = new ArrayList<>();
-            consumer.partitionsFor("counts").forEach(found -> partitions.add(new TopicPartition("counts", found.partition())));
+            consumer.partitionsFor(arguments[3]).forEach(found -> partitions.add(new TopicPartition(arguments[3], found.partition())));
             consumer.assign(partitions);
             consumer.seekToBeginning(partitions);
             long deadline = System.nanoTime() + Duration.ofSeconds(120).toNanos();

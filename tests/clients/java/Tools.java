@@ -188,9 +188,9 @@ final class Tools {
     private void features() throws Exception {
         contains(ok("FeatureCommand", "describe"), "Feature: transaction.version");
         refused("Can't downgrade", "FeatureCommand", "upgrade", "--feature", "transaction.version=1");
-        refused("does not support this feature", "FeatureCommand", "upgrade", "--feature", "group.version=1");
+        refused("does not support this feature", "FeatureCommand", "upgrade", "--feature", "eligible.leader.replicas.version=1");
         ok("FeatureCommand", "downgrade", "--feature", "transaction.version=1");
-        Checks.eventually("the lower level is told", () -> ok("FeatureCommand", "describe").contains("FinalizedVersionLevel: 1"));
+        Checks.eventually("the lower level is told", () -> !ok("FeatureCommand", "describe").contains("FinalizedVersionLevel: 2"));
         ok("FeatureCommand", "upgrade", "--feature", "transaction.version=2");
         Checks.eventually("the higher level is told", () -> ok("FeatureCommand", "describe").contains("FinalizedVersionLevel: 2"));
         Checks.step("kafka-features");

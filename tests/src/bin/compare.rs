@@ -20,7 +20,8 @@ struct Arguments {
     /// Seconds that each load lasts.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Only this group of scenarios (one node: loads, transactions, tls, steady, partitions, start,
+    /// Only this group of scenarios (one node: loads, transactions, tls, rebalance, heartbeats, queue,
+    /// steady, partitions, start,
     /// topics, restart, compaction; three: loads, transactions, large, faults, topics).
     #[arg(long)]
     only: Option<String>,

@@ -70,6 +70,12 @@ impl Default for Options {
 }
 
 impl Options {
+    /// With groups that change within a second.
+    #[must_use]
+    pub fn quick_groups(self) -> Self {
+        crate::groups::QUICK.iter().fold(self, |options, (name, value)| options.kafka(name, value))
+    }
+
     /// With a proxy between the nodes.
     #[must_use]
     pub fn cuts(mut self) -> Self {

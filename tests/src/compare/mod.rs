@@ -10,6 +10,7 @@
 
 mod compaction;
 mod disk;
+mod groups;
 pub mod loads;
 pub mod one;
 pub mod secured;

@@ -5,7 +5,7 @@ use std::fs;
 
 use chronik_core::cli::Cli;
 use chronik_core::config::definition::{ConfigDefinition, Support, UpdateMode};
-use chronik_core::config::tables::{broker_configs, topic_configs};
+use chronik_core::config::tables::{broker_configs, group_configs, topic_configs};
 use chronik_net::codec::SUPPORTED;
 use clap::{Arg, Command, CommandFactory as _};
 
@@ -55,6 +55,15 @@ pub fn topics() -> String {
     let rows =
         taken.map(|config| [format!("`{}`", config.name), default(config), config.documentation.to_owned()]);
     table(["topic config", "default", "meaning"], rows)
+}
+
+/// The configs of groups.
+#[must_use]
+pub fn groups() -> String {
+    let rows = group_configs()
+        .iter()
+        .map(|config| [format!("`{}`", config.name), default(config), config.documentation.to_owned()]);
+    table(["group config", "default", "meaning"], rows)
 }
 
 /// The broker configs that have an effect.

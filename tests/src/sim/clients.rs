@@ -16,6 +16,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::admin::AdminAsk;
+use super::consumers::ConsumerAsk;
 use super::groups::MemberAsk;
 use super::model::Bounds;
 use super::movers::MoverAsk;
@@ -23,6 +24,7 @@ use super::node::Node;
 use super::records::{Place, Sent};
 use super::rights::Fact;
 use super::setup::{RunPlan, node_number};
+use super::sharers::SharerAsk;
 use super::world::{Happening, Phase, World};
 
 /// How much later than its timeout a request may be answered: deliveries, turns and slow jobs take their
@@ -116,6 +118,10 @@ pub enum Asked {
     Committed(String, Place, Option<i64>),
     /// What a member asks of its coordinator.
     Member(MemberAsk),
+    /// A member of the consumer group of the new protocol.
+    Consumer(ConsumerAsk),
+    /// A member of the share group.
+    Sharer(SharerAsk),
     /// A transactional producer.
     Mover(MoverAsk),
     /// A fetch of committed records, with the last stable offset that was known.
@@ -222,6 +228,14 @@ impl World {
             self.phase = Phase::Settle;
             self.faults_end();
             return;
+        }
+        if self.plan.groups {
+            self.consumers.troubled_us = self.now_us();
+            match self.rng.random_range(0..3) {
+                0 => self.consumer_step(),
+                1 => self.sharer_step(),
+                _ => {}
+            }
         }
         if self.plan.rights && self.rng.random_bool(0.06) {
             return self.change_rights();
@@ -425,6 +439,8 @@ impl World {
                 self.clients.committing.remove(&(group, place));
             }
             Asked::Member(ask) => self.member_not_decided(ask),
+            Asked::Consumer(ask) => self.consumer_not_decided(ask),
+            Asked::Sharer(ask) => self.sharer_not_decided(&ask),
             Asked::Mover(ask) => self.mover_not_decided(&ask),
             Asked::Moved(partition, _) => self.moved_not_decided(partition),
             Asked::MovedOffset(mover) => self.moved_offset_told(mover, None),

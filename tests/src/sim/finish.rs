@@ -110,6 +110,12 @@ impl World {
     fn settle(&mut self) -> Result<(), String> {
         let mut waiting = !self.pending.is_empty() || self.unsettled().is_some();
         waiting |= !self.movers_are_done();
+        if self.plan.groups {
+            if self.unsettled().is_some() {
+                self.consumers.troubled_us = self.now_us();
+            }
+            waiting |= !(self.consumers_rest()? && self.sharers_are_done());
+        }
         for (place, target) in self.places() {
             for number in 0..self.clients.producers.len() {
                 let lane = self.clients.producers[number].lanes.get(&place);

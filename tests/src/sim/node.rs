@@ -121,6 +121,7 @@ pub struct Node {
     founders: usize,
     /// Its clients are judged.
     judges: bool,
+    has_groups: bool,
     /// What its process judges them by.
     pub door: Option<Door>,
     identity: Option<Identity>,
@@ -152,6 +153,7 @@ impl Node {
             hosts: Vec::new(),
             founders: plan.founders(),
             judges: plan.rights,
+            has_groups: plan.groups,
             door: None,
             identity: None,
             arrivals: BTreeMap::new(),
@@ -208,7 +210,8 @@ impl Node {
         let recency = Arc::new(Recency::new(self.judges));
         self.door = Some(Door::new(recency.clone()));
         let setup = data_setup(self.number, nodes, &self.wal, &self.limits, shards, rng.next_u64(), wall_ms);
-        let setup = DataSetup { recency, ..setup };
+        let mut setup = DataSetup { recency, ..setup };
+        setup.configs.extend(super::sharers::configs().filter(|_| self.has_groups));
         let identity = fit_shards(&disk, &setup, identity).map_err(|error| text(&error))?;
         let own = registration(&identity, self.starts);
         let starts = open_shards(&disk, &setup, &identity, own).map_err(|error| text(&error))?;
@@ -260,6 +263,7 @@ impl Node {
         match message {
             PeerMessage::Raft { group, .. }
             | PeerMessage::Compacted { group, .. }
+            | PeerMessage::Share { group, .. }
             | PeerMessage::Transaction { group, .. } => {
                 parts.insert(shard_of(group, shards).0, message);
             }

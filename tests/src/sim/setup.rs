@@ -105,6 +105,8 @@ pub struct RunPlan {
     pub places: bool,
     /// Users need rights, which come and go.
     pub rights: bool,
+    /// There are a consumer group of the new protocol and a share group.
+    pub groups: bool,
     /// Crash at this writing step of the disk, counted from the start, and at that one of the recovery after
     /// it.
     pub crash_at_steps: Option<(u64, Option<u64>)>,
@@ -135,6 +137,7 @@ impl RunPlan {
             transacts: false,
             places: false,
             rights: false,
+            groups: false,
             crash_at_steps: None,
             planted: None,
         }

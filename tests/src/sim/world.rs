@@ -16,6 +16,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
 use super::clients::{Clients, Pending};
+use super::consumers::Consumers;
 use super::faults::Weather;
 use super::model::Model;
 use super::moved::Readers;
@@ -25,6 +26,7 @@ use super::node::{Node, Step, Told};
 use super::queue::Queue;
 use super::rights::Rights;
 use super::setup::{Planted, RunPlan, sizes, sizes_for_places};
+use super::sharers::Sharers;
 use super::steady::Steady;
 use super::watch::Watch;
 
@@ -137,6 +139,8 @@ pub struct World {
     pub(super) movers: Movers,
     pub(super) readers: Readers,
     pub(super) rights: Rights,
+    pub(super) consumers: Consumers,
+    pub(super) sharers: Sharers,
     /// Since when each node has had no trouble.
     pub(super) steady: Vec<Steady>,
     pub(super) pending: BTreeMap<u64, Pending>,
@@ -191,6 +195,8 @@ impl World {
             movers: Movers::default(),
             readers: Readers::default(),
             rights: Rights::default(),
+            consumers: Consumers::default(),
+            sharers: Sharers::default(),
             steady: vec![Steady::default(); plan.nodes],
             queue: Queue::new(),
             nodes,

@@ -1,0 +1,226 @@
+//! Consumer groups of the new protocol and share groups, with the brokers' default configs.
+//!
+//! Members send their heartbeats when they are told to, and at once when they have been given something else, as Java's
+//! consumer does. They share 100 connections. Each scenario is run several times before the run that counts.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
+
+use super::side::Side;
+use super::{Figure, Plan, Target};
+use crate::groups::{ACCEPT, FROM_START, Sharer, begin_sharing, following, joining};
+use crate::process::soon;
+use crate::topics::alter_group;
+use crate::transactions::find_coordinator;
+use crate::wire::Connection;
+use crate::{records, report};
+
+const CONNECTIONS: usize = 100;
+const HEARTBEAT: Duration = Duration::from_secs(5);
+/// After so long without a change chronik's members send no more heartbeats than Kafka's.
+const REST: Duration = Duration::from_secs(16);
+const BACKLOG: i64 = 10_000_000;
+
+/// Members of groups of one size that all read one topic.
+struct Crowd {
+    topic: &'static str,
+    group_size: usize,
+    /// How many partitions each has.
+    shares: Vec<AtomicUsize>,
+    /// The first so many are not in their group.
+    away: AtomicUsize,
+    has_ended: AtomicBool,
+}
+
+impl Crowd {
+    /// Has so many members send heartbeats while they are watched.
+    fn watch<T>(
+        address: &str,
+        topic: &'static str,
+        (count, group_size): (usize, usize),
+        watch: impl FnOnce(&Self) -> T,
+    ) -> T {
+        find_coordinator(&mut Connection::open(address), 0, "any");
+        let crowd = &Self {
+            topic,
+            group_size,
+            shares: (0..count).map(|_| 0.into()).collect(),
+            away: 0.into(),
+            has_ended: false.into(),
+        };
+        scope(|scope| {
+            for first in 0..CONNECTIONS {
+                scope.spawn(move || crowd.beat(Connection::open(address), first));
+            }
+            let seen = watch(crowd);
+            crowd.has_ended.store(true, Relaxed);
+            seen
+        })
+    }
+
+    /// The members of one connection. They begin evenly over one interval.
+    fn beat(&self, mut connection: Connection, first: usize) {
+        let join = |number: usize| {
+            joining(
+                &format!("{}-{}", self.topic, number / self.group_size),
+                &format!("member-{number}"),
+                self.topic,
+            )
+        };
+        let begins = |number: usize| Instant::now() + HEARTBEAT * number as u32 / self.shares.len() as u32;
+        let mut members: Vec<_> = (first..self.shares.len())
+            .step_by(CONNECTIONS)
+            .map(|number| (number, join(number), begins(number)))
+            .collect();
+        while !self.has_ended.load(Relaxed) {
+            let mut wakes = Instant::now() + Duration::from_millis(50);
+            for (number, beat, due) in &mut members {
+                let leaves = *number < self.away.load(Relaxed);
+                while if leaves { beat.member_epoch > 0 } else { *due <= Instant::now() } {
+                    let request = ConsumerHeartbeat {
+                        member_epoch: if leaves { -1 } else { beat.member_epoch },
+                        ..beat.clone()
+                    };
+                    let ModernResponse::ConsumerGroupHeartbeat(answer) =
+                        connection.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(request))
+                    else {
+                        unreachable!("it is read as one")
+                    };
+                    let stays = answer.fault.is_none() && !leaves;
+                    *beat = if stays { following(beat, &answer) } else { join(*number) };
+                    if let Some(owned) = &beat.owned {
+                        self.shares[*number]
+                            .store(owned.iter().map(|row| row.partitions.len()).sum(), Relaxed);
+                    }
+                    let wait_ms =
+                        if stays && beat.owned.is_some() { 0 } else { answer.heartbeat_interval_ms.max(100) };
+                    *due = Instant::now() + Duration::from_millis(wait_ms.unsigned_abs().into());
+                }
+                wakes = if leaves { wakes } else { wakes.min(*due) };
+            }
+            sleep(wakes.saturating_duration_since(Instant::now()));
+        }
+    }
+
+    /// Seconds until so many members are away, and the others have equal shares of so many partitions.
+    fn settle(&self, away: usize, partitions: usize) -> f64 {
+        let (started, present) = (Instant::now(), &self.shares[away..]);
+        self.away.store(away, Relaxed);
+        let shares = || present.iter().map(|share| share.load(Relaxed));
+        let is_settled = soon(Duration::from_secs(120), || {
+            shares().sum::<usize>() == partitions && shares().all(|share| share >= partitions / present.len())
+        });
+        self.has_ended.store(!is_settled, Relaxed);
+        assert!(is_settled, "the groups do not settle");
+        started.elapsed().as_secs_f64()
+    }
+}
+
+/// A large group changes.
+pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
+    const SCENARIO: &str = "1,000 members at rest, 5,000 partitions: until every partition is owned";
+    side.create("wide", 5_000, &[]);
+    let [gone, back] = Crowd::watch(&side.addresses()[0], "wide", (1_000, 1_000), |crowd| {
+        for away in [0, 100, 0, 100, 0] {
+            crowd.settle(away, 5_000);
+        }
+        sleep(REST);
+        [100, 0].map(|away| crowd.settle(away, 5_000))
+    });
+    vec![
+        Figure::new(SCENARIO, "a tenth leaves", "s", gone),
+        Figure::new(SCENARIO, "and comes back then", "s", back),
+        Figure::new(SCENARIO, "both", "s", gone + back).aims(Target::AtMost(0.5)),
+    ]
+}
+
+/// Many groups do not.
+pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
+    side.create("narrow", 100, &[]);
+    let percent = Crowd::watch(&side.addresses()[0], "narrow", (10_000, 100), |crowd| {
+        crowd.settle(0, 10_000);
+        for _ in 0..3 {
+            report(&format!("warming up: {:.1} %", side.idle_percent(REST)));
+        }
+        side.idle_percent(plan.idle)
+    });
+    vec![
+        Figure::new("10,000 members at rest in 100 groups", "broker CPU", "% of a core", percent)
+            .aims(Target::AtMost(0.3)),
+    ]
+}
+
+/// A share group works a backlog off.
+pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
+    side.create("jobs", 1, &[]);
+    let (mut connection, batch) =
+        (Connection::open(&side.addresses()[0]), records::batch(&[[b'j'; 100]; 100]));
+    for _ in 0..BACKLOG / 10_000 {
+        let sent: Vec<_> = (0..100)
+            .map(|_| connection.produce_send("jobs", 0, batch.clone()).expect("it is sent"))
+            .collect();
+        sent.iter().for_each(|header| {
+            assert_eq!(connection.produce_answer(header).expect("an answer").error.code(), 0)
+        });
+    }
+    let mut figures = Vec::new();
+    for (scenario, max_records) in [
+        ("share group of 50, one partition, 100 B, 500 records a fetch", 500),
+        ("the same, 10 records a fetch", 10),
+    ] {
+        let runs: Vec<[f64; 2]> = (0..6)
+            .map(|run| work_off(side, &format!("jobs-{max_records}-{run}"), max_records, plan.load))
+            .collect();
+        report(&format!("{scenario}: {runs:.2?}"));
+        let [rate, cpu] = runs[runs.len() - 1];
+        figures.push(
+            Figure::new(scenario, "records acknowledged a second", "/s", rate).aims(Target::AtLeast(2.0)),
+        );
+        figures.push(Figure::new(scenario, "broker CPU a record", "µs", cpu));
+    }
+    figures
+}
+
+/// Records a second, and microseconds of the broker's CPU for each.
+fn work_off(side: &mut Side, group: &str, max_records: i32, time: Duration) -> [f64; 2] {
+    let (addresses, done, has_ended) = (side.addresses(), AtomicI64::new(0), AtomicBool::new(false));
+    alter_group(&mut Connection::open(&addresses[0]), group, &[FROM_START]);
+    begin_sharing(&addresses, group, "jobs", 1);
+    let work = |number: usize| {
+        let (mut member, mut said) =
+            (Sharer::new(&addresses[0], "jobs", &format!("member-{number}")), Vec::new());
+        // Whole batches, as clients ask by default, unless that is too many.
+        (member.request.group_id, member.request.acquire_mode) =
+            (Some(group.into()), i8::from(max_records < 100));
+        while !has_ended.load(Relaxed) {
+            let delivery = member.exchange(&said, max_records);
+            done.fetch_add(
+                said.iter()
+                    .filter(|_| delivery.acknowledge_fault.is_none())
+                    .map(|(first, last, _)| last - first + 1)
+                    .sum(),
+                Relaxed,
+            );
+            said = delivery
+                .acquired
+                .iter()
+                .map(|range| (range.first_offset, range.last_offset, ACCEPT))
+                .collect();
+        }
+    };
+    scope(|scope| {
+        for number in 0..50 {
+            scope.spawn(move || work(number));
+        }
+        sleep(Duration::from_millis(500));
+        let (started, before, cpu) = (Instant::now(), done.load(Relaxed), side.cpu_seconds());
+        soon(time, || done.load(Relaxed) > BACKLOG * 9 / 10);
+        has_ended.store(true, Relaxed);
+        let count = (done.load(Relaxed) - before) as f64;
+        [count / started.elapsed().as_secs_f64(), (side.cpu_seconds() - cpu) * 1e6 / count]
+    })
+}

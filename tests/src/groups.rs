@@ -1,0 +1,181 @@
+//! Members of consumer and share groups over a bare connection: they say exactly what a test or a benchmark wants.
+
+use std::time::Duration;
+
+use chronik_net::codec::Uuid;
+use chronik_net::codec::modern::{
+    Acknowledged, Acknowledgement, ConsumerHeartbeat, Delivery, DescribeGroups, HeartbeatAnswer,
+    ModernRequest, ModernResponse, Partitions, ShareFetch, ShareFetchAnswer, ShareHeartbeat, ShareTopic,
+};
+
+use crate::process::eventually;
+use crate::transactions::find_coordinator;
+use crate::wire::Connection;
+
+/// Broker configs under which groups change within a second, and locks may be short.
+pub const QUICK: [(&str, &str); 14] = [
+    ("group.consumer.min.heartbeat.interval.ms", "300"),
+    ("group.consumer.heartbeat.interval.ms", "300"),
+    ("group.consumer.assignment.interval.ms", "100"),
+    ("group.share.min.heartbeat.interval.ms", "300"),
+    ("group.share.heartbeat.interval.ms", "300"),
+    ("group.share.assignment.interval.ms", "100"),
+    ("group.share.min.record.lock.duration.ms", "1000"),
+    ("group.streams.min.heartbeat.interval.ms", "500"),
+    ("group.streams.heartbeat.interval.ms", "500"),
+    ("group.streams.min.session.timeout.ms", "6000"),
+    ("group.streams.session.timeout.ms", "10000"),
+    ("group.streams.initial.rebalance.delay.ms", "200"),
+    ("group.streams.assignment.interval.ms", "100"),
+    ("share.coordinator.state.topic.num.partitions", "1"),
+];
+
+/// The group config by which a share group reads what is there already.
+pub const FROM_START: (&str, &str) = ("share.auto.offset.reset", "earliest");
+
+/// A record is done.
+pub const ACCEPT: i8 = 1;
+/// It is for another try.
+pub const RELEASE: i8 = 2;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The first heartbeat of a consumer.
+#[must_use]
+pub fn joining(group: &str, member: &str, topic: &str) -> ConsumerHeartbeat {
+    ConsumerHeartbeat {
+        group_id: group.into(),
+        member_id: member.into(),
+        rebalance_timeout_ms: 300_000,
+        topic_names: Some(vec![topic.into()]),
+        owned: Some(Vec::new()),
+        ..Default::default()
+    }
+}
+
+/// Its heartbeat after an answer: it has at once what it is given, and says only what has changed.
+#[must_use]
+pub fn following(last: &ConsumerHeartbeat, answer: &HeartbeatAnswer) -> ConsumerHeartbeat {
+    let owned = answer.assignment.as_ref().map(|assignment| assignment.topics.clone());
+    ConsumerHeartbeat {
+        member_epoch: answer.member_epoch,
+        rebalance_timeout_ms: -1,
+        topic_names: None,
+        owned,
+        ..last.clone()
+    }
+}
+
+/// What asks for one group.
+#[must_use]
+pub fn about(group: &str) -> DescribeGroups {
+    DescribeGroups { group_ids: vec![group.into()], include_authorized_operations: false }
+}
+
+/// The id of a topic.
+pub fn topic_id(connection: &mut Connection, topic: &str) -> Uuid {
+    connection.metadata(topic, false).expect("an answer").topics[0].topic_id
+}
+
+/// Joins a share group at whichever of these nodes coordinates it, until it is given so many partitions; then leaves.
+/// The group has states there from then on.
+pub fn begin_sharing(addresses: &[String], group: &str, topic: &str, partitions: usize) {
+    let mut nodes: Vec<Connection> = addresses.iter().map(|address| Connection::open(address)).collect();
+    find_coordinator(&mut nodes[0], 0, group);
+    let id = topic_id(&mut nodes[0], topic);
+    let mut beat = |member_epoch, is_well: &dyn Fn(HeartbeatAnswer) -> bool| {
+        let request = ShareHeartbeat {
+            group_id: group.into(),
+            member_id: "first".into(),
+            member_epoch,
+            rack_id: None,
+            topic_names: Some(vec![topic.into()]),
+        };
+        let request = ModernRequest::ShareGroupHeartbeat(request);
+        nodes.iter_mut().any(|node| matches!(node.ask_modern(&request), ModernResponse::ShareGroupHeartbeat(answer) if is_well(answer.clone())))
+    };
+    let is_all = |row: &Partitions<Uuid>| (row.of, row.partitions.len()) == (id, partitions);
+    eventually("a share group is given its partitions", TIMEOUT, || {
+        beat(0, &|answer| answer.assignment.is_some_and(|given| given.topics.iter().any(is_all)))
+    });
+    eventually("its member leaves", TIMEOUT, || beat(-1, &|answer| answer.fault.is_none()));
+}
+
+/// A share session with one partition.
+#[derive(Debug)]
+pub struct Sharer {
+    connection: Connection,
+    /// What it sends next.
+    pub request: ShareFetch,
+}
+
+impl Sharer {
+    /// Of partition 0, in the group of the topic's name.
+    #[must_use]
+    pub fn new(address: &str, topic: &str, member: &str) -> Self {
+        let mut connection = Connection::open(address);
+        let topics = vec![ShareTopic {
+            topic_id: topic_id(&mut connection, topic),
+            partitions: vec![Acknowledged::default()],
+        }];
+        let request = ShareFetch {
+            group_id: Some(topic.into()),
+            member_id: Some(member.into()),
+            max_wait_ms: 200,
+            min_bytes: 1,
+            max_bytes: 1 << 20,
+            batch_size: 500,
+            acquire_mode: 1,
+            topics,
+            ..Default::default()
+        };
+        Self { connection, request }
+    }
+
+    /// Says something of ranges of offsets, and asks for so many records. An error of the whole request is in both faults.
+    pub fn exchange(&mut self, said: &[(i64, i64, i8)], max_records: i32) -> Delivery {
+        let mut request = ShareFetch { max_records, ..self.request.clone() };
+        let batches = said.iter().map(|&(first_offset, last_offset, kind)| Acknowledgement {
+            first_offset,
+            last_offset,
+            types: vec![kind],
+        });
+        request.topics[0].partitions[0].batches = batches.collect();
+        if max_records == 0 {
+            request = ShareFetch { is_renewal: true, max_wait_ms: 0, min_bytes: 0, max_bytes: 0, ..request };
+        }
+        let ModernResponse::ShareFetch(ShareFetchAnswer { fault, mut topics, .. }) =
+            self.connection.ask_modern(&ModernRequest::ShareFetch(request))
+        else {
+            unreachable!("it is read as one")
+        };
+        self.request.session_epoch += i32::from(fault.is_none());
+        topics.pop().and_then(|mut topic| topic.partitions.pop()).unwrap_or(Delivery {
+            acknowledge_fault: fault.clone(),
+            fault,
+            ..Delivery::empty()
+        })
+    }
+
+    /// The error of what it says.
+    pub fn say(&mut self, said: &[(i64, i64, i8)]) -> i16 {
+        self.exchange(said, 0).acknowledge_fault.code
+    }
+
+    /// Asks until it gets records: first offset, last offset and count of deliveries.
+    pub fn take(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
+        let mut acquired = Vec::new();
+        eventually("records are acquired", TIMEOUT, || {
+            acquired = self.exchange(&[], max_records).acquired;
+            !acquired.is_empty()
+        });
+        acquired.iter().map(|range| (range.first_offset, range.last_offset, range.delivery_count)).collect()
+    }
+
+    /// Asks once, and gets neither records nor an error.
+    #[track_caller]
+    pub fn gets_nothing(&mut self) {
+        let delivery = self.exchange(&[], 100);
+        assert!(!delivery.has_news(), "{delivery:?}");
+    }
+}

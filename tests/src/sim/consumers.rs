@@ -1,0 +1,217 @@
+//! Members of a consumer group of the new protocol that come, go, pause and lie about their epochs.
+//!
+//! A member reads what it was given until it has given that up, or has not been heard for a part of its session.
+//! No two read one partition; no coordinator knows less than a member was told; at the end each has its share.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chronik_core::coordinator::{GroupResponse, RequestKind};
+use chronik_core::shard::message::Reply;
+use chronik_net::codec::modern::{
+    ConsumerHeartbeat, HeartbeatAnswer, ModernRequest, ModernResponse, Partitions,
+};
+use rand::Rng;
+
+use super::asks::group_request;
+use super::clients::Asked;
+use super::sharers::{ASK_MS, PARTITIONS, TOPIC};
+use super::watch::STALE_US_MAX;
+use super::world::{Phase, World};
+use crate::groups::{about, joining};
+
+const GROUP: &str = "consumers";
+/// A member goes on reading for so long after it has sent a heartbeat that was taken.
+const LEASE_US: u64 = 2_000_000;
+/// A coordinator that was replaced may take heartbeats for a moment.
+pub const SESSION_US: u64 = LEASE_US + STALE_US_MAX;
+/// Once all is well, the sessions of those that have vanished end; a few heartbeats later the group is at rest.
+const REST_US_MAX: u64 = SESSION_US + 3_000_000;
+
+/// The members.
+#[derive(Debug, Default)]
+pub struct Consumers {
+    all: [Consumer; 3],
+    /// The highest that any was told.
+    epoch: i32,
+    pub(super) troubled_us: u64,
+    has_rested: bool,
+}
+
+#[derive(Debug, Default)]
+struct Consumer {
+    /// Part of its id.
+    life: u32,
+    epoch: i32,
+    given: BTreeSet<i32>,
+    reads: BTreeSet<i32>,
+    lease_ends_us: u64,
+    sleeps_until_us: u64,
+    is_asking: bool,
+}
+
+/// What is asked of the group's coordinator.
+#[derive(Clone, Copy, Debug)]
+pub enum ConsumerAsk {
+    /// The heartbeat of this member.
+    Beat(usize),
+    /// One with an epoch that nobody has.
+    Lie,
+    /// A member has gone; nobody waits for the answer.
+    Leave,
+    /// The group, which has reached this epoch.
+    Describe(i32),
+}
+
+impl World {
+    /// One of them does something.
+    pub(super) fn consumer_step(&mut self) {
+        let Some(topic_id) = self.queue_id() else { return };
+        let (place, now_us) = (self.rng.random_range(0..self.consumers.all.len()), self.now_us());
+        let whim = if self.phase == Phase::Work { self.rng.random_range(0..30) } else { u32::MAX };
+        let member = &mut self.consumers.all[place];
+        if member.is_asking || (now_us < member.sleeps_until_us && self.phase == Phase::Work) {
+            return;
+        }
+        let mut beat = ConsumerHeartbeat {
+            member_epoch: member.epoch,
+            ..joining(GROUP, &format!("{place}-{}", member.life), TOPIC)
+        };
+        let successor = Consumer { life: member.life + 1, ..Consumer::default() };
+        let ask = match whim {
+            0 if self.rng.random() => return *member = successor,
+            0 => return member.sleeps_until_us = now_us + self.rng.random_range(0..2 * SESSION_US),
+            1..5 => {
+                (*member, beat.member_epoch) = (successor, -1);
+                ConsumerAsk::Leave
+            }
+            5 => {
+                beat.member_epoch += 1_000;
+                ConsumerAsk::Lie
+            }
+            6..10 => {
+                let ask = Asked::Consumer(ConsumerAsk::Describe(self.consumers.epoch));
+                return self.ask_modern(ask, ModernRequest::ConsumerGroupDescribe(about(GROUP)));
+            }
+            _ => {
+                // It may take its time to give something up.
+                member.reads.retain(|number| {
+                    now_us < member.lease_ends_us && (whim < 16 || member.given.contains(number))
+                });
+                let row = Partitions {
+                    of: topic_id,
+                    partitions: member.reads.iter().copied().collect(),
+                    epochs: None,
+                };
+                (beat.owned, member.is_asking) =
+                    (Some(Vec::from_iter((member.epoch > 0).then_some(row))), true);
+                ConsumerAsk::Beat(place)
+            }
+        };
+        self.ask_modern(Asked::Consumer(ask), ModernRequest::ConsumerGroupHeartbeat(beat));
+    }
+
+    /// Sends a request to the coordinator of its group.
+    pub(super) fn ask_modern(&mut self, asked: Asked, request: ModernRequest) {
+        let group = request.groups().remove(0);
+        self.ask_coordinator_of(&group, asked, RequestKind::Modern(Arc::new(request), None));
+    }
+
+    pub(super) fn ask_coordinator_of(&mut self, group: &str, asked: Asked, kind: RequestKind) {
+        match self.some_snapshot().and_then(|snapshot| self.coordinator(group, &snapshot)) {
+            Some(to) => self.ask(to, vec![to.group], 13, asked, ASK_MS, group_request(to.group, kind, 1)),
+            None => self.not_decided(asked),
+        }
+    }
+
+    pub(super) fn consumer_not_decided(&mut self, ask: ConsumerAsk) {
+        if let ConsumerAsk::Beat(place) = ask {
+            self.consumers.all[place].is_asking = false;
+        }
+    }
+
+    /// An answer; `is_stale` where another coordinator had taken over.
+    pub(super) fn consumer_told(
+        &mut self,
+        ask: ConsumerAsk,
+        asked_us: u64,
+        reply: Reply,
+        is_stale: bool,
+    ) -> Result<(), String> {
+        self.consumer_not_decided(ask);
+        let Reply::Group(response) = reply else { return Err(format!("{reply:?}")) };
+        let GroupResponse::Modern(response) = *response else { return Err(format!("{response:?}")) };
+        match (ask, response) {
+            (ConsumerAsk::Beat(place), ModernResponse::ConsumerGroupHeartbeat(answer)) => {
+                self.heard(place, asked_us, answer, is_stale)
+            }
+            (ConsumerAsk::Lie, ModernResponse::ConsumerGroupHeartbeat(answer)) if answer.fault.is_none() => {
+                Err("a wrong epoch was believed".into())
+            }
+            (ConsumerAsk::Describe(told), ModernResponse::ConsumerGroupDescribe(all)) => match &all.groups[0]
+            {
+                group if !is_stale && [0, 69].contains(&group.fault.code) && group.group_epoch < told => {
+                    Err(format!("epoch {told} is forgotten: {group:?}"))
+                }
+                _ => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    fn heard(
+        &mut self,
+        place: usize,
+        asked_us: u64,
+        answer: HeartbeatAnswer,
+        is_stale: bool,
+    ) -> Result<(), String> {
+        let now_us = self.now_us();
+        self.count(if answer.fault.is_none() { "consumer heard" } else { "consumer refused" });
+        let Consumers { all, epoch, .. } = &mut self.consumers;
+        let member = &mut all[place];
+        match answer.fault.code {
+            0 => {
+                member.reads.retain(|_| now_us < member.lease_ends_us);
+                member.given = answer
+                    .assignment
+                    .into_iter()
+                    .flat_map(|given| given.topics)
+                    .flat_map(|row| row.partitions)
+                    .collect();
+                member.reads.extend(&member.given);
+                (member.epoch, member.lease_ends_us) = (answer.member_epoch, asked_us + LEASE_US);
+                *epoch = member.epoch.max(*epoch);
+            }
+            14..=16 => {}
+            25 | 69 if now_us < member.lease_ends_us && !is_stale => {
+                return Err(format!("{member:?} is forgotten"));
+            }
+            25 | 69 | 110 => *member = Consumer { life: member.life, ..Consumer::default() },
+            _ => return Err(format!("fatal for a client: {:?}", answer.fault)),
+        }
+        let read: Vec<&i32> =
+            all.iter().filter(|one| now_us < one.lease_ends_us).flat_map(|one| &one.reads).collect();
+        if BTreeSet::from_iter(&read).len() < read.len() {
+            Err(format!("a partition has two owners: {all:?}"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// When the faults have ended: whether every partition has found its owner.
+    pub(super) fn consumers_rest(&mut self) -> Result<bool, String> {
+        let now_us = self.now_us();
+        let Consumers { all, has_rested, troubled_us, .. } = &mut self.consumers;
+        let shares = all.each_ref().map(|one| if now_us < one.lease_ends_us { one.given.len() } else { 0 });
+        *has_rested |= shares.iter().sum::<usize>() == PARTITIONS && !shares.contains(&0);
+        if *has_rested {
+            return Ok(true);
+        }
+        if now_us > *troubled_us + REST_US_MAX {
+            return Err(format!("the group does not come to rest: {all:?}"));
+        }
+        self.consumer_step();
+        Ok(false)
+    }
+}

@@ -1,0 +1,350 @@
+//! Members of a share group that accept, release and forget the records of a topic of their own.
+//!
+//! No record is delivered twice with one count, beyond its limit, or after it was accepted. The group's start passes a
+//! record only when somebody has accepted it or its deliveries are used up, those with lost answers among them. At the
+//! end it has passed all, and the group is deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core::coordinator::share::window::Holder;
+use chronik_core::coordinator::{GroupResponse, RequestKind};
+use chronik_core::metadata::names::{CONSUMER_OFFSETS, SHARE_STATE};
+use chronik_core::metadata::requests::ControllerRequest;
+use chronik_core::shard::message::{Acks, HeaderTrust, ProduceItem, ProduceSlice, Reply, Request};
+use chronik_core::shard::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
+use chronik_net::codec::modern::{
+    Acknowledgement, AskedStarts, Delivery, DescribeShareOffsets, ModernRequest, ModernResponse,
+    ShareHeartbeat, Start,
+};
+use chronik_net::codec::{ErrorCode, Uuid};
+use chronik_wal::records::BatchBuilder;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::{CreateTopicsRequest, DeleteGroupsRequest};
+use rand::Rng;
+
+use super::clients::{Asked, Target};
+use super::consumers::SESSION_US;
+use super::setup::{WALL_START_MS, node_number};
+use super::world::{Phase, World};
+use crate::groups::{ACCEPT, FROM_START, RELEASE};
+use crate::topics::{GROUP_RESOURCE, alteration, text};
+
+/// Of the topic, and of the share group.
+pub const TOPIC: &str = "queue";
+pub const PARTITIONS: usize = 4;
+pub const ASK_MS: u64 = 10_000;
+/// The first so many partitions get records.
+const USED: usize = 2;
+const BATCH_RECORDS: i64 = 3;
+const WRITE_TIMEOUT_US: u64 = 1_000_000;
+
+/// The broker configs of a run with groups.
+pub fn configs() -> impl Iterator<Item = (String, String)> {
+    let session_ms = SESSION_US / 1_000;
+    let own = [
+        ("group.consumer.min.session.timeout.ms", session_ms),
+        ("group.consumer.session.timeout.ms", session_ms),
+        ("group.share.min.session.timeout.ms", 1_000),
+        ("group.share.session.timeout.ms", 1_000),
+        ("group.share.record.lock.duration.ms", 1_000),
+        ("share.coordinator.state.topic.num.partitions", 2),
+        ("share.coordinator.write.timeout.ms", WRITE_TIMEOUT_US / 1_000),
+    ];
+    let quick = crate::groups::QUICK.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+    quick.chain(own.map(|(name, value)| (name.to_owned(), value.to_string())))
+}
+
+/// The members, and what they have seen.
+#[derive(Debug, Default)]
+pub struct Sharers {
+    /// The offsets that each has in its partition; none while it asks.
+    hands: BTreeMap<usize, Option<Vec<i64>>>,
+    partitions: [Partition; USED],
+    is_making: bool,
+    is_assigned: bool,
+    is_deleted: bool,
+}
+
+#[derive(Debug, Default)]
+struct Partition {
+    records: BTreeMap<i64, Record>,
+    start: i64,
+    /// Fetches that may have acquired something which nobody got.
+    lost_count: usize,
+}
+
+#[derive(Debug, Default)]
+struct Record {
+    counts: BTreeSet<i16>,
+    /// The partition's `lost_count` when it was last asked for with success, or sent.
+    lost_before: usize,
+    may_be_accepted: bool,
+    accepted_us: Option<u64>,
+}
+
+/// What they ask.
+#[derive(Clone, Debug)]
+pub enum SharerAsk {
+    /// A change of the metadata that they need.
+    Make,
+    /// A batch for a partition, with its `lost_count`.
+    Produce(usize, usize),
+    /// A member accepts these offsets, and fetches; with its partition's `lost_count`.
+    Fetch(usize, Vec<i64>, usize),
+    /// Something of the group's coordinator.
+    Group,
+}
+
+impl World {
+    fn deliveries_max(&self) -> i16 {
+        if self.plan.seed.is_multiple_of(3) { 3 } else { 10 }
+    }
+
+    /// The id of the topic, once all is there that groups need. Until then it is asked for.
+    pub(super) fn queue_id(&mut self) -> Option<Uuid> {
+        let snapshot = self.some_snapshot()?;
+        let request = match [CONSUMER_OFFSETS, SHARE_STATE, TOPIC]
+            .into_iter()
+            .find(|name| snapshot.topic(name).is_none())
+        {
+            None if snapshot.groups.configs.contains_key(TOPIC) => {
+                return snapshot.topic(TOPIC).map(|topic| topic.id);
+            }
+            None => {
+                let configs =
+                    [FROM_START, ("share.delivery.count.limit", &self.deliveries_max().to_string())];
+                ControllerRequest::IncrementalAlterConfigs(alteration(GROUP_RESOURCE, TOPIC, &configs))
+            }
+            Some(TOPIC) => {
+                let topic = CreatableTopic::default()
+                    .with_name(text(TOPIC).into())
+                    .with_num_partitions(PARTITIONS as i32)
+                    .with_replication_factor(self.plan.replicas() as i16);
+                ControllerRequest::CreateTopics(CreateTopicsRequest::default().with_topics(vec![topic]))
+            }
+            Some(name) => ControllerRequest::AutoCreate(vec![name.to_owned()]),
+        };
+        self.consumers.troubled_us = self.now_us();
+        let target = self.some_shard_0().filter(|_| !std::mem::replace(&mut self.sharers.is_making, true))?;
+        let request = Request::Controller { request: Box::new(request), timeout_ms: ASK_MS as u32 };
+        self.ask(target, Vec::new(), 14, Asked::Sharer(SharerAsk::Make), ASK_MS, request);
+        None
+    }
+
+    /// One of them does something.
+    pub(super) fn sharer_step(&mut self) {
+        let Some(topic_id) = self.queue_id() else { return };
+        let asked = Asked::Sharer(SharerAsk::Group);
+        if !self.sharers.is_assigned {
+            let beat = ShareHeartbeat {
+                group_id: TOPIC.into(),
+                member_id: "first".into(),
+                topic_names: Some(vec![TOPIC.into()]),
+                ..Default::default()
+            };
+            return self.ask_modern(asked, ModernRequest::ShareGroupHeartbeat(beat));
+        }
+        let member = self.rng.random_range(0..2 * USED);
+        let leader = self.some_snapshot().and_then(|snapshot| {
+            let view = snapshot.partition(&topic_id, (member % USED) as i32)?;
+            self.target(node_number(view.leader?.node), view.group)
+        });
+        match (self.rng.random_range(0..10), leader) {
+            (0..2, Some(leader)) if self.phase == Phase::Work => self.enqueue(member % USED, leader),
+            (0..9, Some(leader)) => self.fetch_shared(member, leader),
+            _ => {
+                let groups = vec![AskedStarts { group_id: TOPIC.into(), topics: None }];
+                self.ask_modern(
+                    asked,
+                    ModernRequest::DescribeShareGroupOffsets(DescribeShareOffsets { groups }),
+                );
+            }
+        }
+    }
+
+    fn enqueue(&mut self, partition: usize, to: Target) {
+        let mut batch = BatchBuilder::new();
+        for _ in 0..BATCH_RECORDS {
+            batch.push(WALL_START_MS, None, Some(&[b'j'; 100]));
+        }
+        let item = ProduceItem {
+            group: to.group,
+            records: batch.build().expect("a batch"),
+            header: HeaderTrust::Claimed,
+            transaction: None,
+        };
+        let request =
+            Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: 5_000, items: vec![item] });
+        let ask = SharerAsk::Produce(partition, self.sharers.partitions[partition].lost_count);
+        self.ask(to, vec![to.group], 14, Asked::Sharer(ask), ASK_MS, request);
+    }
+
+    fn fetch_shared(&mut self, member: usize, to: Target) {
+        let Some(hand) = self.sharers.hands.entry(member).or_insert(Some(Vec::new())).take() else { return };
+        let partition = &mut self.sharers.partitions[member % USED];
+        let (mut acknowledged, mut accepted) = (Vec::new(), Vec::new());
+        for offset in hand {
+            let kind = match self.rng.random_range(0..10) {
+                _ if offset % 16 == 5 => RELEASE,
+                0..2 if self.phase == Phase::Work => continue,
+                2..4 => RELEASE,
+                _ => ACCEPT,
+            };
+            accepted.extend((kind == ACCEPT).then_some(offset));
+            partition.records.entry(offset).or_default().may_be_accepted |= kind == ACCEPT;
+            acknowledged.push(Acknowledgement {
+                first_offset: offset,
+                last_offset: offset,
+                types: vec![kind],
+            });
+        }
+        let budget = Budget::new(self.rng.random_range(1..8), 1 << 20);
+        let wish = Wish {
+            min_bytes: 1,
+            max_wait_ms: self.rng.random_range(0..100),
+            is_exact: self.rng.random(),
+            range_records: 4,
+            budget,
+        };
+        let items = vec![ShareItem { partition: to.group, acknowledged, is_fetched: true, is_new: false }];
+        let slice = ShareSlice {
+            group: TOPIC.into(),
+            holder: Holder { member: member.to_string().into(), session: 1 },
+            items,
+            wish: Some(wish),
+        };
+        let asked = Asked::Sharer(SharerAsk::Fetch(member, accepted, partition.lost_count));
+        self.ask(
+            to,
+            vec![to.group],
+            member as u64,
+            asked,
+            ASK_MS,
+            Request::Share(Box::new(ShareRequest::Serve(slice))),
+        );
+    }
+
+    pub(super) fn sharer_not_decided(&mut self, ask: &SharerAsk) {
+        match ask {
+            SharerAsk::Make => self.sharers.is_making = false,
+            SharerAsk::Fetch(member, ..) => {
+                self.sharers.hands.remove(member);
+                self.sharers.partitions[member % USED].lost_count += 1;
+            }
+            SharerAsk::Produce(..) | SharerAsk::Group => {}
+        }
+    }
+
+    /// An answer.
+    pub(super) fn sharer_told(&mut self, ask: SharerAsk, asked_us: u64, reply: Reply) -> Result<(), String> {
+        match (ask, reply) {
+            (SharerAsk::Produce(partition, lost_before), Reply::Produce(outcomes))
+                if outcomes[0].error == ErrorCode::None =>
+            {
+                let (first, records) =
+                    (outcomes[0].base_offset.0, &mut self.sharers.partitions[partition].records);
+                for offset in first..first + BATCH_RECORDS {
+                    records.entry(offset).or_insert(Record { lost_before, ..Record::default() });
+                }
+            }
+            (SharerAsk::Fetch(member, accepted, lost_before), Reply::Share(rows)) => {
+                let now_us = self.now_us();
+                let partition = &mut self.sharers.partitions[member % USED];
+                partition.lost_count +=
+                    usize::from(!rows[0].fault.is_none() || now_us + 1_000 >= asked_us + WRITE_TIMEOUT_US);
+                for offset in accepted.into_iter().filter(|_| rows[0].acknowledge_fault.is_none()) {
+                    partition.records.entry(offset).or_default().accepted_us.get_or_insert(now_us);
+                }
+                self.delivered(member, asked_us, lost_before, &rows[0])?;
+            }
+            (_, Reply::Group(response)) => match *response {
+                GroupResponse::Modern(ModernResponse::ShareGroupHeartbeat(answer)) => {
+                    self.sharers.is_assigned |=
+                        answer.assignment.is_some_and(|given| !given.topics.is_empty())
+                }
+                GroupResponse::Modern(ModernResponse::DescribeShareGroupOffsets(all)) => {
+                    all.groups[0]
+                        .topics
+                        .iter()
+                        .flat_map(|topic| &topic.partitions)
+                        .take(USED)
+                        .try_for_each(|row| self.start_told(row))?;
+                }
+                GroupResponse::DeleteGroups(answer) => {
+                    self.sharers.is_deleted |= [0, 69].contains(&answer.results[0].error_code)
+                }
+                other => return Err(format!("{other:?}")),
+            },
+            (ask, _) => self.sharer_not_decided(&ask),
+        }
+        Ok(())
+    }
+
+    fn delivered(
+        &mut self,
+        member: usize,
+        asked_us: u64,
+        lost_before: usize,
+        delivery: &Delivery,
+    ) -> Result<(), String> {
+        let (bytes, limit, mut hand) = (delivery.records.0.concat(), self.deliveries_max(), Vec::new());
+        let sent: Vec<i64> = chronik_wal::batch::batches(&bytes)
+            .flatten()
+            .flat_map(|(info, _)| info.base_offset.0..info.next_offset().0)
+            .collect();
+        for (offset, count) in delivery.acquired.iter().flat_map(|range| {
+            (range.first_offset..=range.last_offset).map(|offset| (offset, range.delivery_count))
+        }) {
+            self.count(if count == limit { "delivered for the last time" } else { "delivered" });
+            let record = self.sharers.partitions[member % USED].records.entry(offset).or_default();
+            if count > limit
+                || !sent.contains(&offset)
+                || record.accepted_us.is_some_and(|at_us| at_us < asked_us)
+                || !record.counts.insert(count)
+            {
+                return Err(format!(
+                    "offset {offset} of {sent:?} is delivered with count {count}: {record:?}"
+                ));
+            }
+            record.lost_before = lost_before;
+            hand.push(offset);
+        }
+        self.sharers.hands.insert(member, Some(hand));
+        Ok(())
+    }
+
+    fn start_told(&mut self, row: &Start) -> Result<(), String> {
+        let (limit, number) = (self.deliveries_max() as usize, row.partition as usize);
+        let under_way = self
+            .sharers
+            .hands
+            .iter()
+            .filter(|(member, hand)| *member % USED == number && hand.is_none())
+            .count();
+        let partition = &mut self.sharers.partitions[number];
+        partition.start = partition.start.max(row.start_offset);
+        let is_lost = |record: &Record| {
+            let seen = record.counts.last().map_or(0, |count| *count as usize);
+            !record.may_be_accepted && seen + under_way + partition.lost_count - record.lost_before < limit
+        };
+        let lost = partition.records.range(..partition.start).find(|(_, record)| is_lost(record));
+        lost.map_or(Ok(()), |lost| Err(format!("a record is lost below {row:?}: {lost:?}")))
+    }
+
+    /// When the faults have ended: whether all records are done, and the group is gone.
+    pub(super) fn sharers_are_done(&mut self) -> bool {
+        let has_more =
+            self.sharers.partitions.iter().any(|one| one.records.range(one.start..).next().is_some());
+        if has_more {
+            self.sharer_step();
+        } else if !self.sharers.is_deleted && self.pending.is_empty() {
+            let request = DeleteGroupsRequest::default().with_groups_names(vec![text(TOPIC).into()]);
+            self.ask_coordinator_of(
+                TOPIC,
+                Asked::Sharer(SharerAsk::Group),
+                RequestKind::DeleteGroups(request),
+            );
+        }
+        self.sharers.is_deleted
+    }
+}

@@ -1,0 +1,139 @@
+//! chronik's assignors and the classes of Kafka's broker get the same groups, as members come and go and topics grow.
+//! `range` gives the very same. Kafka's others break ties by hash maps: shares and moves are compared.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core::coordinator::modern::assignors::{Assignor, Slot, Subscriber, Worker, sticky};
+use chronik_tests::program::{java, run};
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::{paths, report};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use serde_json::json;
+
+type Given = Vec<BTreeSet<Slot>>;
+
+#[derive(Clone, Debug)]
+struct Case {
+    /// None for that of streams groups.
+    assignor: Option<Assignor>,
+    is_mixed: bool,
+    counts: Vec<usize>,
+    members: Vec<Subscriber>,
+}
+
+impl Case {
+    fn name(&self) -> &'static str {
+        self.assignor.map_or("sticky", Assignor::name)
+    }
+
+    fn assign(&self) -> Given {
+        let tasks = || {
+            let workers = self.members.iter().zip(0..).map(|(member, process)| Worker {
+                process,
+                active: member.had.clone(),
+                standby: Vec::new(),
+            });
+            let shapes: Vec<_> = self.counts.iter().map(|count| (*count, true)).collect();
+            sticky(&shapes, 0, &workers.collect::<Vec<_>>()).into_iter().map(|worker| worker.active).collect()
+        };
+        let given = self.assignor.map_or_else(tasks, |assignor| assignor.assign(&self.counts, &self.members));
+        given.into_iter().map(BTreeSet::from_iter).collect()
+    }
+
+    fn change(&mut self, rng: &mut SmallRng) {
+        for (given, member) in self.assign().into_iter().zip(&mut self.members) {
+            member.had = given.into_iter().collect();
+        }
+        self.members.retain(|_| rng.random_bool(0.8));
+        self.counts[0] += rng.random_range(0..3);
+        for _ in 0..rng.random_range(usize::from(self.members.is_empty())..5) {
+            let sure = rng.random_range(0..self.counts.len());
+            let topics = (0..self.counts.len())
+                .filter(|topic| !self.is_mixed || *topic == sure || rng.random())
+                .collect();
+            self.members
+                .insert(rng.random_range(0..=self.members.len()), Subscriber { topics, had: Vec::new() });
+        }
+    }
+
+    /// How unequal the shares are, as the sum of their squares; and how many partitions were taken from members.
+    fn costs(&self, given: &Given) -> [usize; 2] {
+        let taken = self
+            .members
+            .iter()
+            .zip(given)
+            .map(|(member, now)| member.had.iter().filter(|slot| !now.contains(slot)).count());
+        [given.iter().map(|hand| hand.len().pow(2)).sum(), taken.sum()]
+    }
+
+    fn check(&self, ours: &Given, kafkas: &Given) {
+        let all = |given: &Given| given.iter().flatten().copied().collect::<BTreeSet<Slot>>();
+        assert_eq!(all(ours), all(kafkas), "{self:?}");
+        assert!(
+            self.members
+                .iter()
+                .zip(ours)
+                .all(|(member, hand)| hand.iter().all(|(topic, _)| member.topics.contains(topic))),
+            "{self:?}"
+        );
+        match self.assignor {
+            Some(Assignor::Range) => assert_eq!(ours, kafkas, "{self:?}"),
+            Some(Assignor::Simple) => assert!(ours.iter().all(|hand| !hand.is_empty()), "{self:?}"),
+            _ => {
+                assert_eq!(ours.iter().flatten().count(), all(ours).len(), "{self:?}");
+                assert!(
+                    self.is_mixed || self.costs(ours) <= self.costs(kafkas),
+                    "{self:?}: {ours:?}, Kafka {kafkas:?}"
+                );
+            }
+        }
+    }
+}
+
+fn cases() -> Vec<Case> {
+    let (mut rng, mut cases) = (SmallRng::seed_from_u64(848), Vec::new());
+    for assignor in [Some(Assignor::Range), Some(Assignor::Uniform), Some(Assignor::Simple), None].repeat(100)
+    {
+        let counts = (0..rng.random_range(1..5)).map(|_| rng.random_range(1..14)).collect();
+        let mut case =
+            Case { assignor, is_mixed: assignor.is_some() && rng.random(), counts, members: Vec::new() };
+        for _ in 0..10 {
+            case.change(&mut rng);
+            cases.push(case.clone());
+        }
+    }
+    cases
+}
+
+#[test]
+fn assignors_share_out_as_kafkas_do() {
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let (cases, directory) = (cases(), paths::scratch("assignors"));
+    let file = directory.path().join("cases.json");
+    let written = cases.iter().map(|case| {
+        let members: Vec<_> =
+            case.members.iter().map(|one| json!({ "topics": *one.topics, "had": one.had })).collect();
+        json!({ "assignor": case.name(), "counts": case.counts, "members": members })
+    });
+    std::fs::write(&file, serde_json::Value::from_iter(written).to_string()).expect("a file can be written");
+    run("assignors", java().arg("assignors").arg(&file));
+    let results: Vec<Given> = serde_json::from_slice(&std::fs::read(&file).expect("results")).expect("JSON");
+    assert_eq!(results.len(), cases.len());
+    let mut sums: BTreeMap<_, (usize, usize)> = BTreeMap::new();
+    for (case, kafkas) in cases.iter().zip(results) {
+        let ours = case.assign();
+        case.check(&ours, &kafkas);
+        for (place, what) in ["squares of shares", "moves"].into_iter().enumerate() {
+            let sum = sums.entry((case.name(), case.is_mixed, what)).or_default();
+            *sum = (sum.0 + case.costs(&ours)[place], sum.1 + case.costs(&kafkas)[place]);
+        }
+    }
+    report(&format!("{} groups; ours and Kafka's: {sums:?}", cases.len()));
+    assert!(
+        sums.values().all(|(ours, kafkas)| *ours <= kafkas + kafkas / 20),
+        "within a twentieth in all: {sums:?}"
+    );
+}

@@ -1,0 +1,122 @@
+//! Consumer, share and streams groups with real clients: Java's and Kafka's tools against one node; Java, librdkafka and
+//! franz-go in the same groups while three nodes restart.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chronik_net::codec::modern::{ModernRequest, ModernResponse};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::groups::{FROM_START, about};
+use chronik_tests::process::{Process, soon};
+use chronik_tests::program::{go, java, python, run, scenario};
+use chronik_tests::subject::Subject;
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::topics::{alter_group, create_replicated};
+use chronik_tests::{lock, paths};
+
+const CLIENTS: [&str; 3] = ["java", "librdkafka", "franz-go"];
+const GROUPS: [&str; 2] = ["consumer", "share"];
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+#[test]
+fn consumers_of_both_protocols() {
+    scenario(Toolchain::Java, java, "consumer-groups");
+}
+
+#[test]
+fn share_consumers() {
+    scenario(Toolchain::Java, java, "share-groups");
+}
+
+#[test]
+fn streams() {
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let _machine = lock::beside_others();
+    let (subject, state) = (Subject::start("streams-groups"), paths::scratch("streams-state"));
+    run("streams-groups", java().args(["streams-groups", &subject.address()]).arg(state.path()));
+}
+
+#[test]
+fn three_clients_in_the_same_groups_read_on_while_nodes_restart() {
+    if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
+        return;
+    }
+    let _machine = lock::beside_others();
+    let mut cluster =
+        Cluster::start_with("groups-rolling", Options::default().quick_groups().shards(&[2, 1, 2]));
+    create_replicated(&mut cluster.connect(1), "numbers", 6, &[]);
+    cluster.wait_in_sync("numbers", FORM_TIMEOUT);
+    alter_group(&mut cluster.connect(1), "share", &[FROM_START, ("share.record.lock.duration.ms", "5000")]);
+    let start = |(name, mut program): (&str, std::process::Command)| {
+        program.args(["members", &cluster.bootstrap(), "numbers"]);
+        Process::start(name, &mut program, &cluster.directory().join(name)).expect("the program starts")
+    };
+    let _clients: Vec<Process> =
+        CLIENTS.into_iter().zip([java(), python("members.py"), go()]).map(start).collect();
+    let mut sent = 0;
+    all_read_on(&mut cluster, &mut sent);
+    let members = consumers(&cluster);
+    for (id, is_killed) in [(1, false), (2, false), (3, false), (1, true), (2, true), (3, true)] {
+        if is_killed {
+            cluster.kill(id);
+        } else {
+            cluster.stop(id);
+        }
+        cluster.restart(id);
+        cluster.wait_healthy(FORM_TIMEOUT);
+        all_read_on(&mut cluster, &mut sent);
+    }
+    assert_eq!(consumers(&cluster), members, "no restart has changed a member or its epoch");
+}
+
+fn printed(cluster: &Cluster, client: &str) -> String {
+    std::fs::read_to_string(cluster.directory().join(client)).expect("what it printed")
+}
+
+/// The numbers that a client has read in a group.
+fn read(cluster: &Cluster, client: &str, group: &str) -> Vec<i32> {
+    printed(cluster, client)
+        .lines()
+        .filter_map(|line| line.strip_prefix(group)?.trim().parse().ok())
+        .collect()
+}
+
+/// Sends numbers until each client has got some in each group; then both groups get all.
+fn all_read_on(cluster: &mut Cluster, sent: &mut i32) {
+    let first = *sent;
+    let each_reads = soon(TIMEOUT, || {
+        cluster.produce("numbers", *sent % 6, &[&sent.to_string()]);
+        *sent += 1;
+        std::thread::sleep(Duration::from_millis(30));
+        GROUPS.iter().all(|group| {
+            CLIENTS.iter().all(|client| read(cluster, client, group).iter().any(|number| *number >= first))
+        })
+    });
+    let has_all = |group: &&str| {
+        let numbers = CLIENTS.map(|client| read(cluster, client, group)).concat();
+        (0..*sent).all(|number| numbers.contains(&number))
+    };
+    let is_well = each_reads && soon(TIMEOUT, || GROUPS.iter().all(has_all));
+    assert!(
+        is_well,
+        "{first} to {sent} were sent last: {:#?}",
+        CLIENTS.map(|client| printed(cluster, client))
+    );
+}
+
+/// The members of the consumer group with their epochs, once it is stable. All speak the new protocol.
+fn consumers(cluster: &Cluster) -> BTreeMap<String, i32> {
+    let (request, mut members) = (ModernRequest::ConsumerGroupDescribe(about("consumer")), BTreeMap::new());
+    let mut tells = |id| {
+        let ModernResponse::ConsumerGroupDescribe(all) = cluster.connect(id).ask_modern(&request) else {
+            return false;
+        };
+        let new = all.groups[0].members.iter().filter(|member| member.member_type == 1);
+        members = new.map(|member| (member.member_id.to_string(), member.member_epoch)).collect();
+        members.len() == CLIENTS.len() && &*all.groups[0].state == "Stable"
+    };
+    assert!(soon(TIMEOUT, || cluster.ids().into_iter().any(&mut tells)), "the group is not stable");
+    members
+}

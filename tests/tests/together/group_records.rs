@@ -1,0 +1,289 @@
+//! The records of consumer, share and streams groups are Kafka's: each broker reads the other's as the same groups, and
+//! Kafka's tools print ours.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::coordinator::modern::Settings;
+use chronik_core::coordinator::{
+    Action, CallId, GroupConfig, GroupCoordinator, GroupRequest, GroupResponse, KnownTopic, RequestKind,
+    Topics,
+};
+use chronik_net::codec::Uuid;
+use chronik_net::codec::modern::{
+    ConsumerHeartbeat, InternalTopic, ModernRequest, ModernResponse, Name, ShareHeartbeat, StreamsHeartbeat,
+    Subtopology, Topology, UserEndpoint,
+};
+use chronik_tests::broker::{Broker, Options, server_binary};
+use chronik_tests::groups::{about, joining, topic_id};
+use chronik_tests::process::soon;
+use chronik_tests::program::run;
+use chronik_tests::reference::ReferenceKafka;
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::topics::{create, text};
+use chronik_tests::transactions::find_coordinator;
+use chronik_tests::wire::{Connection, newest_version};
+use chronik_tests::{lock, records};
+use chronik_wal::compress::DecompressCaps;
+use chronik_wal::records::{BatchBuilder, Records};
+
+const OFFSETS: &str = "__consumer_offsets";
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// One log, and a target for each change.
+pub(crate) const CONFIGS: [(&str, &str); 6] = [
+    ("offsets.topic.num.partitions", "1"),
+    ("share.coordinator.state.topic.num.partitions", "1"),
+    ("group.consumer.assignment.interval.ms", "0"),
+    ("group.share.assignment.interval.ms", "0"),
+    ("group.streams.assignment.interval.ms", "0"),
+    ("group.streams.initial.rebalance.delay.ms", "0"),
+];
+
+/// Makes a group of each kind that reads the topic `t`. In each a third member has come and gone, and the second waits for
+/// what the first has.
+pub(crate) fn make_groups(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse) {
+    for (member, member_epoch) in [("a", 0), ("a", 0), ("a", 0), ("c", 0), ("c", -1), ("b", 0)] {
+        let (name, own) = (|kind| Name::from(format!("{prefix}-{kind}")), Some(Name::from(member)));
+        let topic_regex = (member == "b").then(|| "t+".into());
+        let consumer = ConsumerHeartbeat {
+            member_epoch,
+            instance_id: own.clone().filter(|_| member != "a"),
+            rack_id: own.clone(),
+            topic_regex,
+            ..joining(&name("consumer"), member, "t")
+        };
+        let share = ShareHeartbeat {
+            group_id: name("share"),
+            member_id: member.into(),
+            member_epoch,
+            rack_id: own.clone(),
+            topic_names: Some(vec!["t".into()]),
+        };
+        let changelogs = vec![InternalTopic { name: "changes".into(), ..Default::default() }];
+        let subtopologies =
+            vec![Subtopology { id: "0".into(), sources: vec!["t".into()], changelogs, ..Default::default() }];
+        let streams = StreamsHeartbeat {
+            group_id: name("streams"),
+            member_id: member.into(),
+            member_epoch,
+            rebalance_timeout_ms: 60_000,
+            topology: (member_epoch == 0).then_some(Topology { epoch: 0, subtopologies }),
+            active: Some(Vec::new()),
+            standby: Some(Vec::new()),
+            warmup: Some(Vec::new()),
+            process_id: own,
+            client_tags: Some(Vec::new()),
+            endpoint: Some(UserEndpoint { host: member.into(), port: -2 }),
+            ..Default::default()
+        };
+        for request in [
+            ModernRequest::ConsumerGroupHeartbeat(consumer),
+            ModernRequest::ShareGroupHeartbeat(share),
+            ModernRequest::StreamsGroupHeartbeat(streams),
+        ] {
+            let mut answer = || format!("{:?}", ask(&request));
+            assert!(soon(TIMEOUT, || answer().contains("Fault { code: 0")), "{request:?}: {}", answer());
+        }
+        std::thread::sleep(Duration::from_millis(300));
+    }
+}
+
+/// The three groups as they are described, without what depends on more than their records.
+fn described(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse) -> [ModernResponse; 3] {
+    let of = |kind| about(&format!("{prefix}-{kind}"));
+    let requests = [
+        ModernRequest::ConsumerGroupDescribe(of("consumer")),
+        ModernRequest::ShareGroupDescribe(of("share")),
+        ModernRequest::StreamsGroupDescribe(of("streams")),
+    ];
+    requests.map(|request| {
+        let mut response = ask(&request);
+        match &mut response {
+            ModernResponse::ConsumerGroupDescribe(all) => all.groups[0].members.sort(),
+            ModernResponse::ShareGroupDescribe(all) => all.groups[0].members.sort(),
+            ModernResponse::StreamsGroupDescribe(all) => {
+                all.groups[0].members.sort();
+                let parts = all.groups[0]
+                    .topology
+                    .iter_mut()
+                    .flat_map(|topology| &mut topology.subtopologies)
+                    .flatten();
+                parts.for_each(|part| part.changelogs[0].partitions = 0);
+            }
+            _ => {}
+        }
+        response
+    })
+}
+
+/// Makes the topics of these groups.
+pub(crate) fn make_topics(connection: &mut Connection) -> Table {
+    find_coordinator(connection, 0, "any");
+    Table(["t", "changes"].map(|name| {
+        create(connection, name, 4, &[]);
+        KnownTopic { name: name.into(), id: topic_id(connection, name), partition_count: 4 }
+    }))
+}
+
+pub(crate) struct Table([KnownTopic; 2]);
+
+impl Topics for Table {
+    fn topic(&self, name: &str) -> Option<KnownTopic> {
+        self.0.iter().find(|topic| *topic.name == *name).cloned()
+    }
+
+    fn topic_by_id(&self, id: &Uuid) -> Option<KnownTopic> {
+        self.0.iter().find(|topic| topic.id == *id).cloned()
+    }
+
+    fn names(&self) -> Vec<&Name> {
+        self.0.iter().map(|topic| &topic.name).collect()
+    }
+
+    fn settings(&self, _: &str) -> Arc<Settings> {
+        let mut settings = Settings { initial_delay_ms: 0, ..Settings::default() };
+        settings.limits.iter_mut().for_each(|limits| limits.assignment_interval_ms = 0);
+        Arc::new(settings)
+    }
+}
+
+/// Has our coordinator answer a request, with Kafka's partition for its log.
+fn serve(
+    coordinator: &mut GroupCoordinator,
+    log: &mut Connection,
+    request: &ModernRequest,
+) -> ModernResponse {
+    let (kind, wall_ms) = (RequestKind::Modern(Arc::new(request.clone()), None), records::now_ms());
+    coordinator.tick(0, wall_ms);
+    let request = GroupRequest {
+        version: newest_version(request.api()),
+        client_id: text("client"),
+        client_host: text("/host"),
+        kind,
+    };
+    coordinator.handle(CallId(0), request, 0, wall_ms);
+    let mut answer = None;
+    while let Some(actions) = Some(coordinator.take_actions()).filter(|actions| !actions.is_empty()) {
+        for action in actions {
+            match action {
+                Action::Reply { response: GroupResponse::Modern(response), .. } => answer = Some(response),
+                Action::Share(errand) => coordinator.share_answered(&errand, 0, wall_ms),
+                Action::Append { token, records, .. } => {
+                    let mut batch = BatchBuilder::new();
+                    for record in records {
+                        batch.push(wall_ms, Some(&record.key), record.value.as_deref());
+                    }
+                    assert_eq!(
+                        log.produce(OFFSETS, 0, batch.build().expect("a batch"))
+                            .expect("an answer")
+                            .error
+                            .code(),
+                        0
+                    );
+                    coordinator.appended(token, Ok(()), 0, wall_ms);
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+    answer.expect("it is answered")
+}
+
+#[test]
+fn kafka_reads_our_records_as_the_same_groups_and_we_read_its() {
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let _machine = lock::beside_others();
+    let mut kafka = ReferenceKafka::start(&CONFIGS);
+    // The one client that Kafka lets write to its internal topics.
+    let mut connection = Connection::open(&kafka.address()).named("__admin_client");
+    let mut ours = GroupCoordinator::new(
+        GroupConfig::default(),
+        0,
+        Box::new(|| 1),
+        Arc::new(make_topics(&mut connection)),
+    );
+    make_groups("kafkas", |request| connection.ask_modern(request));
+    let kafkas = described("kafkas", |request| connection.ask_modern(request));
+    let log = connection.fetch(OFFSETS, 0, 0, 0).expect("an answer").records.concat();
+    for (_, batch) in chronik_wal::batch::batches(&log).flatten() {
+        for record in Records::open(batch, &DecompressCaps::default()).expect("a batch").iter().flatten() {
+            ours.load(None, record.key.expect("a key"), record.value)
+                .expect("a record of Kafka's can be read");
+        }
+    }
+    ours.activate(0, records::now_ms());
+    assert_eq!(described("kafkas", |request| serve(&mut ours, &mut connection, request)), kafkas);
+
+    make_groups("ours", |request| serve(&mut ours, &mut connection, request));
+    let expected = described("ours", |request| serve(&mut ours, &mut connection, request));
+    kafka.stop(1);
+    kafka.spawn(1);
+    kafka.wait_until_ready(1);
+    let mut connection = Connection::open(&kafka.address());
+    let mut loaded = || described("ours", |request| connection.ask_modern(request));
+    assert!(soon(TIMEOUT, || loaded() == expected), "Kafka has\n{:?}\nand not\n{expected:?}", loaded());
+}
+
+#[test]
+fn kafka_dump_log_prints_every_record() {
+    use crate::client_java::{all_files, dump};
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let _machine = lock::beside_others();
+    let mut broker = Broker::start("group-records");
+    let mut connection = broker.connect();
+    make_topics(&mut connection);
+    make_groups("dumped", |request| connection.ask_modern(request));
+    broker.stop_cleanly();
+    let printed =
+        |topic, decoder| dump(&all_files(&broker.data_dir().join("data"), topic, ".log"), &[decoder]);
+    let (groups, states) = (
+        printed(OFFSETS, "--offsets-decoder"),
+        printed("__share_group_state", "--share-group-state-decoder"),
+    );
+    for record_type in (3..=23).filter(|number| ![4, 9, 18].contains(number)) {
+        assert!(groups.contains(&format!("{{\"type\":\"{record_type}\"")), "type {record_type} in\n{groups}");
+    }
+    assert!(
+        states.contains("\"groupId\":\"dumped-share\"") && states.contains("\"startOffset\":-1"),
+        "{states}"
+    );
+    assert!(!(groups + &states).contains("skipping"));
+}
+
+#[test]
+fn an_application_that_may_not_make_its_topics_is_told_so() {
+    let _machine = lock::beside_others();
+    let options = Options::default()
+        .kafka("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
+    let broker = Broker::start_with("group-rights", options.kafka("allow.everyone.if.no.acl.found", "true"));
+    let mut connection = broker.connect();
+    find_coordinator(&mut connection, 0, "any");
+    create(&mut connection, "t", 4, &[]);
+    for resource in ["--topic=changes", "--cluster"] {
+        let rule = [
+            "acl",
+            "add",
+            "--allow-principal",
+            "User:*",
+            "--operation",
+            "Describe",
+            resource,
+            "--bootstrap",
+            &broker.address(),
+        ];
+        run("acl add", Command::new(server_binary()).args(rule));
+    }
+    let mut last = String::new();
+    make_groups("denied", |request| {
+        let answer = connection.ask_modern(request);
+        last = format!("{answer:?}");
+        answer
+    });
+    assert!(last.contains("code: 3, detail: \"Unauthorized to CREATE on topics changes"), "{last}");
+    assert_eq!(topic_id(&mut connection, "changes"), Uuid::nil());
+}

@@ -1,0 +1,229 @@
+//! What a share group gets of a partition's log, request by request: locks, sessions, holes, starts, and nodes that fail.
+
+use std::time::Duration;
+
+use chronik_net::codec::ApiKey;
+use chronik_tests::broker::{Broker, Options};
+use chronik_tests::cluster::{self, Cluster, FORM_TIMEOUT};
+use chronik_tests::groups::{ACCEPT, FROM_START, RELEASE, Sharer, begin_sharing};
+use chronik_tests::process::eventually;
+use chronik_tests::topics::{alter_group, create, create_replicated, delete, text};
+use chronik_tests::transactions::Writer;
+use chronik_tests::{http, lock, records};
+use chronik_wal::records::BatchBuilder;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::{
+    CreatePartitionsRequest, CreatePartitionsResponse, DeleteRecordsRequest, DeleteRecordsResponse,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const SHORT_LOCKS: (&str, &str) = ("share.record.lock.duration.ms", "1000");
+
+fn broker(name: &str) -> Broker {
+    Broker::start_with(name, Options::default().quick_groups().kafka("log.cleaner.backoff.ms", "100"))
+}
+
+/// A topic with so many records, a group of its name with these configs, and a member of that.
+fn queue(broker: &Broker, name: &str, count: usize, configs: &[(&str, &str)]) -> Sharer {
+    broker.connect().ensure_topic(name);
+    if count > 0 {
+        send(broker, name, 0, count);
+    }
+    alter_group(&mut broker.connect(), name, configs);
+    begin_sharing(&[broker.address()], name, name, 1);
+    Sharer::new(&broker.address(), name, "one")
+}
+
+fn send(broker: &Broker, topic: &str, partition: i32, count: usize) {
+    let is_taken = || {
+        broker
+            .connect()
+            .produce(topic, partition, records::batch(&vec!["job"; count]))
+            .expect("an answer")
+            .error
+            .code()
+            == 0
+    };
+    eventually("records are taken", TIMEOUT, is_taken);
+}
+
+fn send_keyed(broker: &Broker, topic: &str, key: &str, age_ms: i64) {
+    let mut batch = BatchBuilder::new();
+    batch.push(records::now_ms() - age_ms, Some(key.as_bytes()), Some(b"job"));
+    assert_eq!(
+        broker.connect().produce(topic, 0, batch.build().expect("a batch")).expect("an answer").error.code(),
+        0
+    );
+}
+
+#[test]
+fn locks_end_with_their_time_or_their_session() {
+    let _machine = lock::beside_others();
+    let broker = broker("share-locks");
+    let mut silent = queue(&broker, "timed", 10, &[FROM_START, SHORT_LOCKS]);
+    assert_eq!(silent.take(10), [(0, 9, 1)]);
+    let mut other = Sharer::new(&broker.address(), "timed", "other");
+    assert_eq!(other.take(10), [(0, 9, 2)]);
+    assert_eq!(silent.say(&[(0, 9, ACCEPT)]), 121);
+
+    let mut killed = queue(&broker, "ended", 10, &[FROM_START, ("share.record.lock.duration.ms", "60000")]);
+    assert_eq!(killed.take(10), [(0, 9, 1)]);
+    let mut waiting = Sharer::new(&broker.address(), "ended", "other");
+    waiting.gets_nothing();
+    drop(killed);
+    waiting.request.max_wait_ms = 10_000;
+    assert_eq!(waiting.exchange(&[], 10).acquired[0].delivery_count, 2);
+    for wrong in [
+        &[(3, 2, ACCEPT)][..],
+        &[(0, 0, 9)],
+        &[(2, 3, ACCEPT), (0, 1, ACCEPT)],
+        &[(0, i64::MAX, ACCEPT)],
+        &[(i64::MIN, 0, ACCEPT)],
+    ] {
+        assert_eq!(waiting.say(wrong), 42, "{wrong:?}");
+    }
+    for (epoch, error) in [(77, 123), (0, 42), (-1, 0), (1, 122)] {
+        waiting.request.session_epoch = epoch;
+        assert_eq!(waiting.say(&[(0, 3, ACCEPT)]), error, "epoch {epoch}");
+    }
+    let mut last = Sharer::new(&broker.address(), "ended", "last");
+    assert_eq!(last.take(10), [(4, 9, 3)]);
+    assert_eq!(last.say(&[(8, 9, ACCEPT)]), 0);
+
+    let shown = |path| http::get(&broker.admin_address(), path).expect("an answer").1;
+    eventually("the lag is what is not done", TIMEOUT, || {
+        shown("/metrics")
+            .lines()
+            .any(|line| line.contains("_lag") && line.contains("group=\"ended\"") && line.ends_with(" 4"))
+    });
+    assert!(shown("/metrics").contains("chronik_share_acknowledged_records_total{type=\"accept\"} 6"));
+    assert!(shown("/v1/groups").replace(' ', "").contains("\"type\":\"share\""));
+}
+
+#[test]
+fn a_group_begins_where_it_is_told_and_skips_nothing_after_that() {
+    let _machine = lock::beside_others();
+    let mut broker = broker("share-starts");
+    queue(&broker, "latest", 10, &[]).gets_nothing();
+    broker.connect().ensure_topic("recent");
+    [3, 2, 0].into_iter().for_each(|hours| send_keyed(&broker, "recent", "key", hours * 3_600_000));
+    broker.kill();
+    broker.restart();
+    assert_eq!(queue(&broker, "latest", 5, &[]).take(100), [(10, 14, 1)]);
+    assert_eq!(
+        queue(&broker, "recent", 0, &[("share.auto.offset.reset", "by_duration:PT2H30M")]).take(1),
+        [(1, 1, 1)]
+    );
+
+    let more = CreatePartitionsTopic::default()
+        .with_name(text("latest").into())
+        .with_count(2)
+        .with_assignments(None);
+    let request = CreatePartitionsRequest::default().with_topics(vec![more]).with_timeout_ms(10_000);
+    let _: CreatePartitionsResponse =
+        broker.connect().ask(ApiKey::CreatePartitions, 3, &request).expect("an answer");
+    send(&broker, "latest", 1, 3);
+    begin_sharing(&[broker.address()], "latest", "latest", 2);
+    let mut added = Sharer::new(&broker.address(), "latest", "other");
+    added.request.topics[0].partitions[0].partition = 1;
+    assert_eq!(added.take(100), [(0, 2, 1)]);
+
+    delete(&mut broker.connect(), "latest");
+    assert_eq!(added.exchange(&[], 1).fault.code, 100);
+    assert_eq!(queue(&broker, "latest", 2, &[FROM_START]).take(100), [(0, 1, 1)]);
+}
+
+#[test]
+fn what_is_deleted_compacted_or_aborted_is_passed_over() {
+    let _machine = lock::beside_others();
+    let mut broker = broker("share-holes");
+    let mut member = queue(&broker, "trimmed", 20, &[FROM_START]);
+    assert_eq!((member.take(10), member.say(&[(0, 4, RELEASE)])), (vec![(0, 9, 1)], 0));
+    let topic = DeleteRecordsTopic::default()
+        .with_name(text("trimmed").into())
+        .with_partitions(vec![DeleteRecordsPartition::default().with_offset(15)]);
+    let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000);
+    let _: DeleteRecordsResponse =
+        broker.connect().ask(ApiKey::DeleteRecords, 2, &request).expect("an answer");
+    assert_eq!((member.take(100), member.say(&[(5, 9, ACCEPT)])), (vec![(15, 19, 1)], 0));
+
+    let mut committed =
+        queue(&broker, "committed", 0, &[FROM_START, ("share.isolation.level", "read_committed")]);
+    let mut all = queue(&broker, "all", 0, &[FROM_START]);
+    let mut writer = Writer::start(&broker, "writer");
+    for (commits, offset) in [(false, 0), (true, 2)] {
+        assert_eq!([writer.write("committed", "job"), writer.write("all", "job")], [0, 0]);
+        assert_eq!(all.take(100), [(offset, offset, 1)]);
+        committed.gets_nothing();
+        assert_eq!(writer.end(commits), 0);
+    }
+    assert_eq!(committed.take(100), [(2, 2, 1)]);
+
+    create(
+        &mut broker.connect(),
+        "keyed",
+        1,
+        &[("cleanup.policy", "compact"), ("segment.ms", "100"), ("min.cleanable.dirty.ratio", "0.01")],
+    );
+    ["a", "a", "b", "a", "a"].into_iter().for_each(|key| send_keyed(&broker, "keyed", key, 0));
+    let mut member = queue(&broker, "keyed", 0, &[FROM_START]);
+    assert_eq!((member.take(2), member.say(&[(0, 1, RELEASE)])), (vec![(0, 1, 1)], 0));
+    eventually("the topic is compacted", TIMEOUT, || {
+        send_keyed(&broker, "keyed", "later", 0);
+        std::thread::sleep(Duration::from_millis(200));
+        let bytes = std::fs::read(broker.first_segment("keyed", 0)).unwrap_or_default();
+        let kept = chronik_wal::batch::batches(&bytes).flatten().filter(|(info, _)| info.record_count > 0);
+        kept.map(|(info, _)| info.base_offset.0).take(2).eq([2, 4])
+    });
+    broker.stop_cleanly();
+    broker.restart();
+    assert_eq!(Sharer::new(&broker.address(), "keyed", "one").take(2), [(2, 2, 1), (4, 4, 1)]);
+}
+
+/// Each round has ten records: four are accepted, two released, and four are held when a node fails.
+#[test]
+fn what_is_accepted_never_returns_and_all_else_does_whichever_node_fails() {
+    let _machine = lock::beside_others();
+    let options =
+        cluster::Options::default().quick_groups().cuts().kafka("auto.leader.rebalance.enable", "false");
+    let mut cluster = Cluster::start_with("share-failover", options);
+    create_replicated(&mut cluster.connect(1), "jobs", 1, &[]);
+    alter_group(&mut cluster.connect(1), "jobs", &[FROM_START]);
+    cluster.wait_in_sync("jobs", FORM_TIMEOUT);
+    begin_sharing(&[1, 2, 3].map(|id| cluster.address(id)), "jobs", "jobs", 1);
+    for fault in ["kill", "kill the share coordinator", "cut", "pause"] {
+        cluster.wait_healthy(FORM_TIMEOUT);
+        let (at, leader) = (cluster.produce("jobs", 0, &["job"; 10]).1, cluster.leader("jobs", 0));
+        let mut old = Sharer::new(&cluster.address(leader), "jobs", "old");
+        assert_eq!(old.take(100), [(at, at + 9, 1)], "{fault}");
+        assert_eq!(old.say(&[(at + 2, at + 5, ACCEPT), (at + 6, at + 7, RELEASE)]), 0);
+        let victim =
+            if fault.ends_with("coordinator") { cluster.leader("__share_group_state", 0) } else { leader };
+        let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != victim).collect();
+        match fault {
+            "cut" => cluster.cuts().isolate(victim, &others),
+            "pause" => cluster.pause(victim),
+            _ => cluster.kill(victim),
+        }
+        let mut old = Some(old).filter(|_| !fault.starts_with("kill"));
+        assert!(fault != "cut" || old.as_mut().is_some_and(|old| old.say(&[(at, at + 1, ACCEPT)]) != 0));
+        let leads = |id: &&i32| {
+            cluster
+                .view(**id)
+                .and_then(|view| view.leaders("jobs"))
+                .is_some_and(|leaders| leaders[&0] == **id)
+        };
+        eventually("another node leads", TIMEOUT, || others.iter().any(|id| leads(&id)));
+        let mut new =
+            Sharer::new(&cluster.address(*others.iter().find(leads).expect("a leader")), "jobs", "new");
+        assert_eq!(new.take(100), [(at, at + 1, 2), (at + 6, at + 9, 2)], "{fault}");
+        assert_eq!(new.say(&[(at, at + 1, ACCEPT), (at + 6, at + 9, ACCEPT)]), 0);
+        match fault {
+            "cut" => cluster.cuts().heal(),
+            "pause" => cluster.resume(victim),
+            _ => drop(cluster.restart(victim)),
+        }
+        assert!(old.is_none_or(|mut old| old.say(&[(at + 8, at + 9, RELEASE)]) != 0), "{fault}");
+    }
+}

@@ -1,0 +1,63 @@
+//! Consumer, share and streams groups that an earlier version stored go on in every later one; `chronik-server group` shows them.
+
+use std::path::Path;
+use std::process::Command;
+
+use chronik_tests::broker::{Broker, server_binary};
+use chronik_tests::groups::{ACCEPT, FROM_START, RELEASE, Sharer, begin_sharing};
+use chronik_tests::program::run;
+use chronik_tests::topics::alter_group;
+use chronik_tests::{lock, paths, records, stored};
+
+use crate::group_records::{CONFIGS, make_groups, make_topics};
+
+/// The first version that has them.
+const COMMIT: &str = "04d62b0";
+
+fn broker(data_dir: &Path) -> Broker {
+    let options = CONFIGS.iter().fold(stored::options(), |options, (name, value)| options.kafka(name, value));
+    Broker::start_with("stored-groups", options.data_dir(data_dir))
+}
+
+#[test]
+#[ignore = "writes the fixture: only for a new format"]
+fn store() {
+    let directory = paths::scratch("stored-groups");
+    let broker = broker(&directory.path().join("chronik-data"));
+    let mut connection = broker.connect();
+    make_topics(&mut connection);
+    make_groups("stored", |request| connection.ask_modern(request));
+    connection.produce("t", 0, records::batch(&["job"; 10])).expect("an answer");
+    alter_group(&mut connection, "t", &[FROM_START, ("share.delivery.count.limit", "2")]);
+    begin_sharing(&[broker.address()], "t", "t", 4);
+    let mut member = Sharer::new(&broker.address(), "t", "one");
+    member.take(8);
+    assert_eq!(member.say(&[(0, 1, ACCEPT), (2, 2, RELEASE), (3, 5, ACCEPT)]), 0);
+    stored::keep(COMMIT, broker);
+}
+
+#[test]
+fn groups_of_an_earlier_version_go_on() {
+    let _machine = lock::beside_others();
+    let directory = paths::scratch("stored-groups");
+    let broker = broker(&stored::unpack(COMMIT, directory.path()));
+    let done = |line: &str| {
+        run(
+            line,
+            Command::new(server_binary()).args(line.split(' ')).args(["--bootstrap", &broker.address()]),
+        )
+    };
+    for (kind, state) in [("consumer", "Reconciling"), ("share", "Stable"), ("streams", "Reconciling")] {
+        let shown = done(&format!("group describe stored-{kind}"));
+        assert!(shown.contains(&format!("{state}, 2 member(s)")), "{shown}");
+        assert_eq!(shown.matches("chronik-tests/127.0.0.1").count(), 4, "{shown}");
+    }
+    assert!(done("group describe t --json").replace(' ', "").contains("\"committed\":2"));
+    let mut member = Sharer::new(&broker.address(), "t", "other");
+    assert_eq!(member.take(10), [(2, 2, 2), (6, 7, 2), (8, 9, 1)]);
+    assert_eq!(member.say(&[(2, 2, RELEASE), (6, 9, RELEASE)]), 0);
+    assert_eq!(member.take(10), [(8, 9, 2)], "the group's own limit holds");
+    done("group reset t --to 4");
+    assert_eq!(Sharer::new(&broker.address(), "t", "third").take(10), [(4, 9, 1)]);
+    assert_eq!(done("group delete t"), "group t is deleted\n");
+}
