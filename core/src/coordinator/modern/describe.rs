@@ -51,7 +51,7 @@ impl ModernGroup {
             client_id: profile.client_id,
             client_host: profile.client_host,
             topic_names: profile.topic_names,
-            topic_regex: profile.topic_regex,
+            topic_regex: Some(profile.topic_regex.unwrap_or_default()),
             assignment: named(member.current.assigned.keys(), topics),
             target: named(&member.target, topics),
             member_type: i8::from(profile.classic.is_none()),
