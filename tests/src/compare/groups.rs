@@ -172,11 +172,15 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         ("share group of 50, one partition, 100 B, 500 records a fetch", 500),
         ("the same, 10 records a fetch", 10),
     ] {
-        let runs: Vec<[f64; 2]> = (0..6)
-            .map(|run| work_off(side, &format!("jobs-{max_records}-{run}"), max_records, plan.load))
-            .collect();
+        // Until four runs in a row bring no better rate.
+        let mut runs: Vec<[f64; 2]> = Vec::new();
+        let best = |runs: &[[f64; 2]]| runs.iter().map(|[rate, _]| *rate).fold(0.0, f64::max);
+        while runs.len() <= 4 || best(&runs) > 1.03 * best(&runs[..runs.len() - 4]) {
+            runs.push(work_off(side, &format!("jobs-{max_records}-{}", runs.len()), max_records, plan.load));
+        }
         report(&format!("{scenario}: {runs:.2?}"));
-        let [rate, cpu] = runs[runs.len() - 1];
+        let [rate, cpu] =
+            [0, 1].map(|place| runs.iter().rev().take(4).map(|run| run[place]).sum::<f64>() / 4.0);
         figures.push(
             Figure::new(scenario, "records acknowledged a second", "/s", rate).aims(Target::AtLeast(2.0)),
         );
