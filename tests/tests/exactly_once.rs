@@ -44,9 +44,9 @@ fn streams_count_each_record_once_while_all_are_killed() {
         create_replicated(&mut cluster.connect(1), topic, 4, &[]);
         cluster.wait_in_sync(topic, FORM_TIMEOUT);
     }
-    // An idempotent producer feeds it all the time.
+    // An idempotent producer feeds it all the time, no faster than both applications count.
     let mut command = program(&cluster, "chaos");
-    command.arg("numbers").stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.args(["numbers", "15"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut feeder = Process::spawn("feeder", &mut command).expect("the producer starts");
     let output = feeder.child().stdout.take().expect("standard output is a pipe");
     let sent = std::thread::spawn(move || {
