@@ -206,11 +206,11 @@ fn planted_bugs_of_transactions_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::MarkerNotAwaited, 3, 65),
+        (Bug::MarkerNotAwaited, 3, 122),
         (Bug::StableOffsetAhead, 3, 1),
         (Bug::ZombieAdmitted, 3, 0),
         (Bug::AbortedOffsetsCount, 1, 2),
-        (Bug::OpenCompacted, 1, 100),
+        (Bug::OpenCompacted, 1, 148),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
@@ -231,10 +231,10 @@ fn planted_bugs_of_places_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::PlacedUnchecked, 249),
+        (Bug::PlacedUnchecked, 305),
         (Bug::PlacedNotSynced, 1),
         (Bug::PlacedCutOff, 1),
-        (Bug::PlacedLeftBehind, 17),
+        (Bug::PlacedLeftBehind, 116),
     ];
     let find = |(bug, first): (Bug, u64)| {
         find_planted(Planted::Within(bug), first, |seed| RunPlan { places: true, ..RunPlan::random(seed) });
@@ -249,15 +249,15 @@ fn planted_bugs_of_clusters_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Planted::WipedVotes, 4_000),
+        (Planted::WipedVotes, 4_001),
         (Planted::DurableBeforeWrite, 25),
         (Planted::Within(Bug::HardStateDropped), 2),
         (Planted::Within(Bug::TruncationSkipped), 2),
         (Planted::Within(Bug::ProducersForgotten), 0),
         (Planted::Within(Bug::QuorumUnchecked), 92),
-        (Planted::Within(Bug::WaiterByIndex), 5),
-        (Planted::Within(Bug::TrimmedAlone), 3),
-        (Planted::Within(Bug::TombstoneRemovedEarly), 99),
+        (Planted::Within(Bug::WaiterByIndex), 9),
+        (Planted::Within(Bug::TrimmedAlone), 6),
+        (Planted::Within(Bug::TombstoneRemovedEarly), 319),
     ];
     let find = |(planted, first): (Planted, u64)| {
         // Disks are lost only where that is what it takes: the others are found sooner without.
@@ -276,7 +276,7 @@ fn planted_bugs_of_clusters_are_found() {
 fn planted_bugs_of_rights_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the seed to begin with: one that found it once, so that the suite is quick.
-    let bugs = [(Bug::RightsOutlived, 0), (Bug::RightsOutliveImage, 0)];
+    let bugs = [(Bug::RightsOutlived, 9), (Bug::RightsOutliveImage, 9)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
         find_planted(Planted::Within(bug), first, |seed| RunPlan { rights: true, ..plan(seed) });
@@ -294,8 +294,8 @@ fn planted_bugs_of_groups_are_found() {
         (Bug::AssignedWhileOwned, 0),
         (Bug::HeartbeatAnsweredEarly, 0),
         (Bug::AnyMemberEpoch, 0),
-        (Bug::ShareAnsweredEarly, 0),
-        (Bug::AcquiredCountAsDone, 0),
+        (Bug::ShareAnsweredEarly, 4),
+        (Bug::AcquiredCountAsDone, 1),
     ];
     for (bug, first) in bugs {
         find_planted(Planted::Within(bug), first, |seed| RunPlan { groups: true, ..RunPlan::random(seed) });
