@@ -167,6 +167,7 @@ fn for_librdkafka(security: &ClientSecurity, others: Vec<Property>) -> Result<Ve
         Some(ClientLogin::Password { mechanism, .. }) => {
             bail!("sasl.mechanism={mechanism} needs TLS's library, and {INSTEAD}")
         }
+        Some(ClientLogin::Delegated { .. }) => bail!("a delegation token needs TLS's library, and {INSTEAD}"),
         Some(ClientLogin::Bearer { .. }) => {
             bail!("sasl.mechanism=OAUTHBEARER needs TLS's library, and {INSTEAD}")
         }

@@ -25,6 +25,9 @@ impl Login {
     /// A login that has said nothing yet.
     pub fn new(login: &ClientLogin) -> io::Result<Self> {
         let exchange = match login {
+            ClientLogin::Delegated { mechanism, id, hmac } => {
+                ClientExchange::new(*mechanism, id, hmac).by_token()
+            }
             ClientLogin::Bearer { token } => ClientExchange::bearer(token),
             ClientLogin::Password { mechanism, user, password } => {
                 let known = Mechanism::from_name(mechanism)

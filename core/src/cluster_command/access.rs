@@ -119,7 +119,7 @@ impl Access {
         };
         match login {
             ClientLogin::Bearer { .. } => Some(renewed().unwrap_or(login)),
-            ClientLogin::Password { .. } => Some(login),
+            ClientLogin::Password { .. } | ClientLogin::Delegated { .. } => Some(login),
         }
     }
 

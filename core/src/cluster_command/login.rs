@@ -37,6 +37,9 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
                 .ok_or_else(|| denied(format!("sasl.mechanism={mechanism} is not known")))?;
             (ClientExchange::new(known, user, password), format!("user '{user}'"))
         }
+        ClientLogin::Delegated { mechanism, id, hmac } => {
+            (ClientExchange::new(*mechanism, id, hmac).by_token(), format!("delegation token '{id}'"))
+        }
         ClientLogin::Bearer { token } => (ClientExchange::bearer(token), "the token".to_owned()),
     };
     let mechanism = exchange.mechanism().name();
@@ -55,6 +58,9 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
                         format!(
                             "{mechanism} does not let {who} in: the password is wrong, or there is no such user"
                         )
+                    }
+                    ClientLogin::Delegated { .. } => {
+                        format!("{mechanism} does not let {who} in: it has ended, or its HMAC is wrong")
                     }
                     ClientLogin::Bearer { .. } => {
                         format!("{mechanism} does not let {who} in: it may have expired, or be for others")

@@ -92,6 +92,9 @@ final class Tokens {
             }
             Checks.refused(DelegationTokenNotFoundException.class, () -> bob.renewDelegationToken(token.hmac()).expiryTimestamp().get());
 
+            DelegationToken kept = alice.createDelegationToken().delegationToken().get();
+            System.out.println("sasl.jaas.config=" + bearer(bootstrap, "SCRAM-SHA-512", kept).get("sasl.jaas.config"));
+
             DelegationToken brief = alice.createDelegationToken(new CreateDelegationTokenOptions().maxLifetimeMs(1)).delegationToken().get();
             Checks.check(!isAlice(bearer(bootstrap, "SCRAM-SHA-512", brief)), "a token that has ended lets nobody in");
             Checks.refused(DelegationTokenExpiredException.class, () -> alice.renewDelegationToken(brief.hmac()).expiryTimestamp().get());

@@ -1,7 +1,8 @@
-//! Java's client logs in to three nodes by tokens: those that a provider has signed, and delegation tokens.
+//! Java's client logs in to three nodes by tokens: those that a provider has signed, and delegation tokens. Our own
+//! commands take a delegation token too.
 
 use chronik_tests::program::{java, run};
-use chronik_tests::secured::{Listener, Options, Secured, WAYS};
+use chronik_tests::secured::{Listener, Options, Secured, WAYS, command_as};
 use chronik_tests::{lock, paths, toolchain::Toolchain};
 
 #[test]
@@ -25,6 +26,20 @@ fn tokens_let_their_bearers_in_and_show_in_no_log() {
     command.args(["tokens", &cluster.bootstrap(Listener::Clients)]);
     command.arg(cluster.admin_properties()).arg(provider.path());
     let said = run("tokens", WAYS[0].tell(&mut command, &cluster, ("nobody", "nothing"), None));
+
+    let login = said.lines().find(|line| line.starts_with("sasl.jaas.config=")).unwrap();
+    let list_by = |login: &str| {
+        let (file, rest) = (
+            provider.path().join("worker.properties"),
+            std::fs::read_to_string(cluster.admin_properties()).unwrap(),
+        );
+        std::fs::write(&file, format!("{rest}\n{login}\n")).unwrap();
+        let output = command_as(&file, &["topic", "list"]).output().unwrap();
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let (good, bad) = (list_by(login), list_by(&login.replace("password=\"", "password=\"x")));
+    assert!(good.0 && good.1.contains("hers"), "{good:?}");
+    assert!(!bad.0 && bad.1.contains("its HMAC is wrong"), "{bad:?}");
 
     let logs: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
     assert!(logs.contains("it is from somebody else") && logs.contains("delegation token made"));

@@ -21,6 +21,8 @@ mod settings;
 use std::fmt;
 use std::path::PathBuf;
 
+use crate::sasl::Mechanism;
+
 /// What a listener speaks, and so what a client has to speak to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Protocol {
@@ -152,6 +154,15 @@ pub enum ClientLogin {
         /// The password.
         password: String,
     },
+    /// By a delegation token (`tokenauth=true`).
+    Delegated {
+        /// One of SCRAM's.
+        mechanism: Mechanism,
+        /// The token's id.
+        id: String,
+        /// Its HMAC, in base64.
+        hmac: String,
+    },
     /// By a token that somebody else has signed (`OAUTHBEARER`).
     Bearer {
         /// The token as it goes over the wire.
@@ -168,6 +179,7 @@ impl fmt::Debug for ClientLogin {
                 .field("user", user)
                 .field("password", &format_args!("[hidden]"))
                 .finish(),
+            Self::Delegated { id, .. } => write!(f, "Delegated {{ id: {id:?}, hmac: [hidden] }}"),
             Self::Bearer { .. } => f.write_str("Bearer { token: [hidden] }"),
         }
     }

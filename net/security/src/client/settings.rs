@@ -11,6 +11,7 @@ use super::jaas::{self, LoginModule};
 use super::pem::{self, Content};
 use super::properties::Property;
 use super::{ClientLogin, ClientSecurity, PemSource, PropertiesError, Protocol, keys};
+use crate::sasl::Mechanism;
 
 /// More than any token that a server takes in one message before the login.
 const TOKEN_BYTES_MAX: u64 = 64 * 1024;
@@ -251,10 +252,6 @@ impl Settings {
         jaas: Option<&Property>,
         module: Option<&LoginModule>,
     ) -> Result<ClientLogin, PropertiesError> {
-        if let (Some(property), Some("true")) = (jaas, module.and_then(|module| module.option("tokenauth"))) {
-            let remedy = "log in with a user's name and password, without tokenauth";
-            return Err(wrong(property, "logs in with a delegation token, which is not done here", remedy));
-        }
         let value = |option: &str, key: &str| {
             let value = match module {
                 Some(module) => module.option(option),
@@ -266,7 +263,19 @@ impl Settings {
             })
         };
         let user = value("username", "sasl.username")?;
-        Ok(ClientLogin::Password { mechanism, user, password: value("password", "sasl.password")? })
+        let password = value("password", "sasl.password")?;
+        let by_token = module
+            .and_then(|module| module.option("tokenauth"))
+            .is_some_and(|word| word.eq_ignore_ascii_case("true"));
+        match (jaas.filter(|_| by_token), Mechanism::from_name(&mechanism)) {
+            (None, _) => Ok(ClientLogin::Password { mechanism, user, password }),
+            (Some(property), Some(Mechanism::Plain) | None) => Err(wrong(
+                property,
+                "has a delegation token, which takes SCRAM",
+                "write sasl.mechanism=SCRAM-SHA-512",
+            )),
+            (_, Some(mechanism)) => Ok(ClientLogin::Delegated { mechanism, id: user, hmac: password }),
+        }
     }
 
     /// The token out of a file: the one way of Kafka's to get one that needs no other server.

@@ -117,9 +117,9 @@ fn what_is_wrong_is_said_with_a_remedy() {
             "one line",
         ),
         (
-            &format!("{sasl}sasl.jaas.config=a.B required username=a password=b tokenauth=true;"),
-            "token",
-            "password",
+            "security.protocol=SASL_SSL\nsasl.jaas.config=a.PlainLoginModule required username=a password=b tokenauth=true;",
+            "delegation token",
+            "SCRAM-SHA-512",
         ),
         ("security.protocol=SASL_SSL\nsasl.mechanism=GSSAPI", "line 2: sasl.mechanism", "SCRAM"),
         (

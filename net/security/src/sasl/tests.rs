@@ -171,6 +171,12 @@ fn an_unknown_user_gets_a_salt_of_its_own_that_stays() {
     assert_ne!(once, challenge(Cluster(b"one"), SHA_512, "bob"));
     assert_ne!(once, challenge(Cluster(b"one"), SHA_256, "alice"));
     assert_ne!(once, challenge(Cluster(b"two"), SHA_512, "alice"));
+    let of_token = || {
+        let step = Exchange::new(SHA_512).step(b"n,,n=alice,r=abc,tokenauth=true", &Cluster(b"one"), NOW_MS);
+        continued(step).split_once(',').unwrap().1.to_owned()
+    };
+    assert_eq!(of_token(), of_token());
+    assert_ne!(once, of_token(), "equal salts would tell that there is no such user");
     let known = Credential::of_password(SHA_512, "x", 8192);
     assert!(known.salt().len().abs_diff(26) < 5, "like those of known users");
 }
