@@ -35,7 +35,7 @@ const CAPS: DecompressCaps = DecompressCaps { bytes_max: 1 << 20, ratio_max: 1 <
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets. The names are those of the binaries in `tests/fuzz`.
-pub const TARGETS: [Target; 19] = [
+pub const TARGETS: [Target; 20] = [
     ("request", request),
     ("shape", shape),
     ("produce_response", produce_response),
@@ -52,6 +52,7 @@ pub const TARGETS: [Target; 19] = [
     ("partition", partition_files),
     ("identity", node_identity),
     ("raft_frame", raft_frame),
+    ("tls", fuzz_security::tls),
     ("login", fuzz_security::login),
     ("certificate", fuzz_security::certificate),
     ("client_properties", fuzz_security::client_properties),

@@ -2,9 +2,13 @@
 
 use std::sync::LazyLock;
 
+use chronik_net::rt::transport::Tls;
 use chronik_security::client::ClientSecurity;
 use chronik_security::sasl::{ClientExchange, Credential, Exchange, Mechanism, Step, Verifiers, bearer};
-use chronik_security::tls::{Authority, MappingRules, expires_at_s, is_for_host, subject_name};
+use chronik_security::tls::{
+    self, Authority, ClientAuth, ClientSettings, Files, MappingRules, TlsSettings, TlsVersion, expires_at_s,
+    is_for_host, subject_name,
+};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
@@ -55,6 +59,79 @@ pub fn login(data: &[u8]) {
     }
 }
 
+/// A client, and a listener that asks it for a certificate: with TLS 1.2 or 1.3.
+fn tls_ends(is_newer: bool) -> (Tls, Tls) {
+    type Make = Box<dyn Fn(bool) -> (Tls, Tls) + Send + Sync>;
+    static MAKE: LazyLock<Make> = LazyLock::new(|| {
+        let authority = Authority::new("tests", 30).expect("an authority");
+        let node = authority.node(&["a.example".to_owned()], 30).expect("a certificate");
+        let kept = [node.certificate_pem, node.key_pem, authority.certificate_pem()].map(|pem| {
+            let file = tempfile::NamedTempFile::new().expect("a file");
+            std::fs::write(&file, pem).expect("it can be written");
+            file
+        });
+        let [certificate, key, trusted] = kept.each_ref().map(|file| file.path().to_owned());
+        let files = Files { certificate, key, trusted: Some(trusted), revoked: None, by_name: Vec::new() };
+        let client = ClientSettings { trusted: files.trusted.clone(), identity: None, verify_host: true };
+        let client = tls::client(&client).expect("good files");
+        let servers = [TlsVersion::Tls12, TlsVersion::Tls13].map(|version| {
+            let (versions, client_auth) = (vec![version], ClientAuth::Requested);
+            tls::server(&TlsSettings {
+                versions,
+                client_auth,
+                files: files.clone(),
+                ..TlsSettings::default()
+            })
+            .expect("good files")
+            .config
+        });
+        Box::new(move |is_newer| {
+            let client = Tls::client(client.clone(), "a.example".try_into().expect("a name"));
+            (
+                client.expect("a client"),
+                Tls::server(servers[usize::from(is_newer)].clone()).expect("a server"),
+            )
+        })
+    });
+    MAKE(is_newer)
+}
+
+/// Gives one end bytes as its socket would, in pieces. No payload comes of them: nobody has sent any.
+fn tls_receive(end: &mut Tls, bytes: &[u8], piece_bytes: usize) {
+    for piece in bytes.chunks(piece_bytes) {
+        if end.is_ended {
+            return;
+        }
+        let mut input = [&end.tail, piece].concat();
+        let mut plain = vec![0; input.len()];
+        match end.receive(&mut input, &mut plain) {
+            Ok(count) => assert_eq!(count, 0),
+            Err(_) => assert!(end.is_ended && !end.is_open() && end.tail.is_empty()),
+        }
+    }
+}
+
+/// Both ends after so many honest round trips: the lowest bit is the version, the rest their number.
+fn tls_after(stage: u8) -> (Tls, Tls) {
+    let (mut client, mut server) = tls_ends(stage % 2 == 1);
+    for _ in 0..stage / 2 % 3 {
+        tls_receive(&mut server, client.unsent(), usize::MAX);
+        client.forget_unsent();
+        tls_receive(&mut client, server.unsent(), usize::MAX);
+        server.forget_unsent();
+    }
+    assert!(server.is_open() || stage / 2 % 3 < 2, "two round trips end a handshake");
+    (client, server)
+}
+
+/// TLS records before, within and after a handshake, for both ends: the stage, the size of the pieces, the bytes.
+pub fn tls(data: &[u8]) {
+    let [stage, size, bytes @ ..] = data else { return };
+    for mut end in <[Tls; 2]>::from(tls_after(*stage)) {
+        tls_receive(&mut end, bytes, usize::from(*size).pow(2) + 1);
+    }
+}
+
 /// A client's certificate.
 pub fn certificate(data: &[u8]) {
     let certificate = CertificateDer::from(data);
@@ -83,6 +160,8 @@ pub fn inputs(target: &str) -> Option<Vec<Vec<u8>>> {
             let last: &[u8] = b"c=biws,r=abcdefghijklmnopqrstuvwxyz,p=AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
             [&[number], &first[..], &[CUT], last].concat()
         }).collect(),
+        // What the client would send next, and an alert.
+        "tls" => (0..6).map(|stage| [&[stage, 20], tls_after(stage).0.unsent(), &[21, 3, 3, 0, 2, 1, 0]].concat()).collect(),
         "certificate" => {
             let authority = Authority::new("CA, of \"tests\"", 30).expect("an authority");
             let issued = authority.node(&["a.example".to_owned(), "10.0.0.1".to_owned()], 30);

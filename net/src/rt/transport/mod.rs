@@ -21,10 +21,10 @@ use rustls::{ClientConfig, ServerConfig};
 
 use super::socket::Socket;
 use super::writev::{OutQueue, send_some};
-use tls::{HANDSHAKE_BYTES_MAX, RECORD_BYTES, Sealed, Tls};
+use tls::{HANDSHAKE_BYTES_MAX, RECORD_BYTES, Sealed};
 
 pub(crate) use tls::HANDSHAKE_RECORD;
-pub use tls::TlsFailure;
+pub use tls::{Tls, TlsFailure};
 
 #[cfg(test)]
 pub(crate) mod authority;
@@ -234,8 +234,10 @@ impl Transport {
         let mut tls = tls.borrow_mut();
         let mut taken = 0;
         loop {
-            let sent = self.offer(tls.unsent())?;
-            tls.forget_sent(sent);
+            if !tls.unsent().is_empty() {
+                let sent = self.offer(tls.unsent())?;
+                tls.forget_sent(sent);
+            }
             if !tls.unsent().is_empty() {
                 return Ok((taken, Sent::Full));
             }

@@ -40,11 +40,11 @@ pub enum TlsFailure {
     Unexpected,
 }
 
-/// The state of a connection.
-pub(super) struct Tls {
+/// The state of a connection. Public as far as the fuzzer drives it.
+pub struct Tls {
     side: Side,
     /// Received and not used: part of a record or of a handshake message.
-    pub(super) tail: Vec<u8>,
+    pub tail: Vec<u8>,
     /// To be sent before anything else, from `sent` on.
     sealed: Vec<u8>,
     sent: usize,
@@ -53,7 +53,7 @@ pub(super) struct Tls {
     /// The handshake has just ended, and nobody has asked who the peer is.
     is_news: bool,
     /// The peer has said that nothing more will come, or has failed.
-    pub(super) is_ended: bool,
+    pub is_ended: bool,
     has_begun: bool,
 }
 
@@ -80,12 +80,12 @@ impl std::fmt::Debug for Tls {
 
 impl Tls {
     /// The listening side.
-    pub(super) fn server(config: Arc<ServerConfig>) -> Result<Self, TlsFailure> {
+    pub fn server(config: Arc<ServerConfig>) -> Result<Self, TlsFailure> {
         Ok(Self::new(Side::Server(Box::new(UnbufferedServerConnection::new(config)?))))
     }
 
     /// The dialling side. Its first message waits in `sealed`.
-    pub(super) fn client(config: Arc<ClientConfig>, name: ServerName<'static>) -> Result<Self, TlsFailure> {
+    pub fn client(config: Arc<ClientConfig>, name: ServerName<'static>) -> Result<Self, TlsFailure> {
         let mut tls = Self::new(Side::Client(Box::new(UnbufferedClientConnection::new(config, name)?)));
         tls.receive(&mut [], &mut [])?;
         Ok(tls)
@@ -110,7 +110,7 @@ impl Tls {
     }
 
     /// What is encrypted and not sent.
-    pub(super) fn unsent(&self) -> &[u8] {
+    pub fn unsent(&self) -> &[u8] {
         &self.sealed[self.sent..]
     }
 
@@ -123,7 +123,7 @@ impl Tls {
     }
 
     /// Nothing more can be sent.
-    pub(super) fn forget_unsent(&mut self) {
+    pub fn forget_unsent(&mut self) {
         (self.sealed, self.sent) = (Vec::new(), 0);
     }
 
@@ -133,7 +133,7 @@ impl Tls {
     }
 
     /// Whether application data can be sent.
-    pub(super) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.is_open
     }
 
@@ -154,7 +154,7 @@ impl Tls {
     ///
     /// # Errors
     /// When the peer breaks the protocol or is refused; what tells it so waits in `sealed`.
-    pub(super) fn receive(&mut self, input: &mut [u8], plain: &mut [u8]) -> Result<usize, TlsFailure> {
+    pub fn receive(&mut self, input: &mut [u8], plain: &mut [u8]) -> Result<usize, TlsFailure> {
         if !self.has_begun && !input.is_empty() {
             self.has_begun = true;
             if input[0] != HANDSHAKE_RECORD {
