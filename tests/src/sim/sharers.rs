@@ -200,6 +200,7 @@ impl World {
         }
         let budget = Budget::new(self.rng.random_range(1..8), 1 << 20);
         let wish = Wish {
+            only_waits: false,
             min_bytes: 1,
             max_wait_ms: self.rng.random_range(0..100),
             is_exact: self.rng.random(),

@@ -3,6 +3,7 @@
 //!
 //! Over several shards a fetch takes up to two rounds. In the first all take their acknowledgements, and the one
 //! whose turn it is gives what it has: else the nearest would always win. If that is nothing, all wait for records.
+//! A fetch with a minimum of bytes waits before the two instead, until some shard has as many.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -132,6 +133,7 @@ fn wish(request: &ShareFetch, snapshot: &Snapshot, meter: &Meter) -> Option<Wish
     (request.max_records > 0 && request.session_epoch != CLOSES).then(|| Wish {
         min_bytes: positive(request.min_bytes).min(bytes) as usize,
         max_wait_ms: positive(request.max_wait_ms).into(),
+        only_waits: false,
         is_exact: request.acquire_mode == 1,
         range_records: request.batch_size.into(),
         budget: Budget::new(positive(request.max_records), bytes),
@@ -245,17 +247,20 @@ impl Plan {
         if self.has_news() {
             return self.ask(context, slices, |_| at_once.clone()).await;
         }
-        if slices.len() > 1 && wish.as_ref().is_some_and(|wish| wish.min_bytes <= 1) {
-            let turn = slices[0].0;
-            self.ask(context, slices.clone(), |shard| at_once.clone().filter(|_| shard == turn)).await;
-            if self.has_news() || self.session.has_ended() {
-                return;
-            }
-            for (_, item) in slices.iter_mut().flat_map(|(_, items)| items) {
-                (item.acknowledged, item.is_new) = (Vec::new(), false);
-            }
+        let Some(mut wish) = wish.clone().filter(|_| slices.len() > 1) else {
+            return self.ask(context, slices, |_| wish.clone()).await;
+        };
+        if wish.min_bytes > 1 {
+            self.ask(context, round(&mut slices), |_| Some(Wish { only_waits: true, ..wish.clone() })).await;
+            wish.max_wait_ms = 0;
         }
-        self.ask(context, slices, |_| wish.clone()).await;
+        let turn = slices[0].0;
+        if wish.min_bytes <= 1 || !self.session.has_ended() {
+            self.ask(context, round(&mut slices), |shard| at_once.clone().filter(|_| shard == turn)).await;
+        }
+        if !self.has_news() && !self.session.has_ended() {
+            self.ask(context, slices, |_| Some(wish.clone())).await;
+        }
     }
 
     /// One round. When a shard has news, the others wait for records no longer.
@@ -276,11 +281,13 @@ impl Plan {
             let request = ShareRequest::Serve(ShareSlice { group, holder, items, wish: wish(shard) });
             waiting.push((shard, places, context.router.ask(shard, Request::Share(Box::new(request)))));
         }
+        // With news from before, nobody has been asked to wait.
+        let mut has_told = self.has_news();
         while !waiting.is_empty() {
             let First { place, value } = first(waiting.iter_mut().map(|(_, _, (_, answer))| answer)).await;
             let mut outcomes =
                 if let Some(Reply::Share(outcomes)) = value { outcomes } else { Vec::new() }.into_iter();
-            let had_news = self.has_news();
+            let is_ready = wish(waiting[place].0).is_some_and(|wish| wish.only_waits);
             for (place, is_fetched, acknowledges) in waiting.swap_remove(place).1 {
                 self.take_in(
                     place,
@@ -289,8 +296,10 @@ impl Plan {
                     }),
                 );
             }
-            for (shard, _, (call, _)) in waiting.iter().filter(|_| !had_news && self.has_news()) {
-                context.router.tell(*shard, Request::Share(Box::new(ShareRequest::Now(*call))));
+            if (is_ready || self.has_news()) && !std::mem::replace(&mut has_told, true) {
+                for (shard, _, (call, _)) in &waiting {
+                    context.router.tell(*shard, Request::Share(Box::new(ShareRequest::Now(*call))));
+                }
             }
         }
     }
@@ -351,6 +360,15 @@ impl Plan {
             ..Default::default()
         })
     }
+}
+
+/// The slices for a round that others follow: acknowledgements are sent once.
+fn round(slices: &mut Slices) -> Slices {
+    let whole = slices.clone();
+    for (_, item) in slices.iter_mut().flat_map(|(_, items)| items) {
+        (item.acknowledged, item.is_new) = (Vec::new(), false);
+    }
+    whole
 }
 
 fn by_topic<P>(rows: BTreeMap<Place, Delivery>, make: fn(i32, Delivery) -> P) -> Vec<ShareTopic<P>> {

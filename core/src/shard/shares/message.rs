@@ -55,6 +55,8 @@ pub struct Wish {
     pub min_bytes: usize,
     /// but no longer than this.
     pub max_wait_ms: u64,
+    /// It takes nothing, and is answered when it could.
+    pub only_waits: bool,
     /// Whether it takes no more records than its budget; else it takes whole batches.
     pub is_exact: bool,
     /// About how many records a range of the answer has.

@@ -169,7 +169,9 @@ impl ShareLeaders {
         let now_ms = context.now.mono_ms;
         if let Some(wish) = pending.wish.take() {
             let is_over = now_ms >= pending.wait_ends_ms || wish.min_bytes == 0;
-            let is_coming = (has_records || is_over) && self.acquire(context, &mut pending, &wish, is_over);
+            let is_due = is_over || (has_records && self.has_min_bytes(context, &pending, &wish));
+            let is_coming = is_due && !wish.only_waits && self.acquire(context, &mut pending, &wish);
+            let is_over = is_over || (is_due && wish.only_waits);
             let has_news = pending.rows.iter().any(|row| row.outcome.has_news());
             pending.wish = Some(wish).filter(|_| !has_news && (!is_over || is_coming));
         }
@@ -197,23 +199,15 @@ impl ShareLeaders {
         self.pending.insert(number, pending);
     }
 
+    fn has_min_bytes(&self, context: &ShardContext, pending: &Pending, wish: &Wish) -> bool {
+        let fetched = pending.rows.iter().filter(|row| row.item.is_fetched);
+        let ready = fetched
+            .filter_map(|row| Some(self.partitions.get(&row.window)?.bytes_ready(context, wish.min_bytes)));
+        wish.min_bytes <= 1 || ready.sum::<usize>() >= wish.min_bytes
+    }
+
     /// Gives whether records are on their way from files, or a window is from its coordinator.
-    fn acquire(
-        &mut self,
-        context: &mut ShardContext,
-        pending: &mut Pending,
-        wish: &Wish,
-        is_over: bool,
-    ) -> bool {
-        let fetched = pending
-            .rows
-            .iter()
-            .filter(|row| row.item.is_fetched)
-            .filter_map(|row| self.partitions.get(&row.window));
-        let ready = fetched.map(|shared| shared.bytes_ready(context, wish.min_bytes));
-        if wish.min_bytes > 1 && !is_over && ready.sum::<usize>() < wish.min_bytes {
-            return false;
-        }
+    fn acquire(&mut self, context: &mut ShardContext, pending: &mut Pending, wish: &Wish) -> bool {
         let ((mut left, mut bytes_left), mut is_first) = (wish.budget.take(), true);
         if left == 0 {
             pending.again_ms = context.now.mono_ms + BUDGET_MS;
