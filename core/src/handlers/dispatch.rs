@@ -237,6 +237,15 @@ async fn answer(
     request: Request,
 ) -> Option<Response> {
     let (context, version) = (context.clone(), header.api_version);
+    if matches!(
+        request,
+        Request::DescribeAcls(_)
+            | Request::DescribeUserScramCredentials(_)
+            | Request::DescribeDelegationToken(_)
+            | Request::DescribeClientQuotas(_)
+    ) {
+        metadata_changes::catch_up(&context).await;
+    }
     Some(match request {
         Request::Modern(request) => {
             Response::Modern(Box::pin(modern::answer(&context, &caller, access, meter, *request)).await)

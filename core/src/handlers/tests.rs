@@ -30,6 +30,7 @@ use crate::metadata::snapshot::SnapshotBuilder;
 use crate::metadata::state::MetadataState;
 
 mod access;
+mod listeners;
 mod quotas;
 mod rig;
 

@@ -348,7 +348,6 @@ fn introduce(
         "chronik-server starts"
     );
     tracing::info!(address = %admin, "admin endpoint listens");
-    config.security.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
 }
 
 /// The first address of a host.

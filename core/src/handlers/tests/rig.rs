@@ -46,7 +46,7 @@ impl NodeProbe for Present {
 pub(super) struct Rig {
     pub(super) world: World,
     published: Arc<ArcSwap<Snapshot>>,
-    context: Rc<HandlerContext>,
+    pub(super) context: Rc<HandlerContext>,
     pub(super) connection: Connection,
     /// What the handlers have asked of the shard.
     pub(super) asked: Vec<String>,
@@ -57,7 +57,12 @@ impl Rig {
     /// client is `User:ANONYMOUS`.
     pub(super) fn new(world: World, enforce: bool) -> Self {
         let authorization = AuthorizationConfig { rules: AuthorizerRules::default(), enforce };
-        let security = Arc::new(NodeSecurity::new(BTreeMap::new(), Some(authorization), None));
+        Self::secured(world, NodeSecurity::new(BTreeMap::new(), Some(authorization), None))
+    }
+
+    /// A broker with this security.
+    pub(super) fn secured(world: World, security: NodeSecurity) -> Self {
+        let security = Arc::new(security);
         let published = Arc::new(ArcSwap::new(world.snapshot()));
         let (sender, _) = mailbox::<Mail>(1).unwrap();
         let metrics = Arc::default();

@@ -1,0 +1,70 @@
+//! What depends on the listener that a client has come by, and on where it has come from.
+
+use chronik_net::codec::{Request, Response};
+use chronik_net::connection::Service;
+use chronik_security::client::Protocol;
+use chronik_security::tls::{Authority, MappingRules};
+use futures_lite::future::{block_on, poll_once};
+use kafka_protocol::messages::AlterUserScramCredentialsRequest;
+use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use super::rig::Rig;
+use super::*;
+use crate::handlers::service::BrokerService;
+use crate::handlers::users;
+use crate::security::{Gate, NodeSecurity};
+
+/// Its listener knows the certificates of applications alone.
+fn security(protocol: Protocol) -> NodeSecurity {
+    let mapping = MappingRules::parse("RULE:^CN=app-(.*)$/$1/").unwrap();
+    let gate = Arc::new(Gate { protocol, mapping, ..Gate::default() });
+    NodeSecurity::new([(LISTENER.to_owned(), gate)].into(), None, None)
+}
+
+#[test]
+fn a_certificate_says_who_a_client_is_only_where_it_does_not_log_in() {
+    let authority = Authority::new("tests", 1).unwrap();
+    for (protocol, subject, stays, user) in [
+        (Protocol::Ssl, "app-billing", true, Some("billing")),
+        (Protocol::Ssl, "laptop", false, None),
+        (Protocol::SaslSsl, "app-billing", true, None),
+        (Protocol::SaslSsl, "laptop", true, None),
+    ] {
+        let mut rig = Rig::secured(World::new(), security(protocol));
+        let pem = authority.client(subject, 1).unwrap().certificate_pem;
+        let shown = vec![CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
+        let outcome = BrokerService(rig.context.clone()).secured(&mut rig.connection, Some(shown));
+        let known = rig.connection.client.identity().map(|identity| identity.principal.name());
+        assert_eq!((outcome.is_ok(), known), (stays, user), "{protocol:?}, {subject}");
+    }
+}
+
+#[test]
+fn a_password_that_has_crossed_a_network_in_plain_text_is_not_taken() {
+    let row = ScramCredentialUpsertion::default()
+        .with_name(text("alice"))
+        .with_mechanism(1)
+        .with_iterations(4_096)
+        .with_salt(vec![1; 16].into())
+        .with_salted_password(vec![2; 32].into());
+    for (protocol, from, is_allowed, is_taken) in [
+        (Protocol::SaslPlaintext, "192.0.2.1", false, false),
+        (Protocol::Plaintext, "::ffff:192.0.2.1", false, false),
+        (Protocol::SaslPlaintext, "192.0.2.1", true, true),
+        (Protocol::SaslPlaintext, "::ffff:127.0.0.1", false, true),
+        (Protocol::SaslSsl, "192.0.2.1", false, true),
+    ] {
+        let mut security = security(protocol);
+        security.sets_users_without_tls = is_allowed;
+        let rig = Rig::secured(World::new(), security);
+        let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![row.clone()]);
+        let request = Request::AlterUserScramCredentials(request);
+        let answer =
+            block_on(poll_once(users::answer(&rig.context, LISTENER, from.parse().unwrap(), request)));
+        let is_refused = matches!(answer, Some(Some(Response::AlterUserScramCredentials(all))) if all.results[0].error_code == 44);
+        let has_asked_leader = rig.context.router.next().is_some();
+        assert_eq!((has_asked_leader, is_refused), (is_taken, !is_taken), "{protocol:?}, {from}");
+    }
+}
