@@ -140,14 +140,22 @@ impl Connection {
         B::decode(&mut body, version)
     }
 
-    /// Sends a request of consumer, share or streams groups in its newest version, and gives its answer.
-    pub fn ask_modern(&mut self, request: &ModernRequest) -> ModernResponse {
+    /// Sends a request of consumer, share or streams groups in its newest version.
+    pub fn send_modern(&mut self, request: &ModernRequest) -> RequestHeader {
         let (api, version) = (request.api(), newest_version(request.api()));
         let (header, mut writer) = (self.header(api, version), chronik_net::codec::Writer::new(false, 256));
         header.encode(&mut writer);
         request.write(&mut writer, version);
-        let mut body = self.call(&header, &writer.finish().expect("it can be written")).expect("an answer");
-        body.read(|reader| ModernResponse::read(api, reader, version)).expect("it can be read")
+        self.send_raw(&writer.finish().expect("it can be written").to_contiguous()).expect("it is sent");
+        header
+    }
+
+    /// The same, and gives its answer.
+    pub fn ask_modern(&mut self, request: &ModernRequest) -> ModernResponse {
+        let header = self.send_modern(request);
+        let mut body = self.answer(&header).expect("an answer");
+        body.read(|reader| ModernResponse::read(header.api, reader, header.api_version))
+            .expect("it can be read")
     }
 
     /// All topics and brokers.

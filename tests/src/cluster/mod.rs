@@ -189,7 +189,12 @@ impl Cluster {
 
     /// Starts a node's process and does not wait.
     pub fn spawn(&mut self, id: i32) {
-        self.node_mut(id).spawn(&server_binary());
+        self.spawn_version(id, &server_binary());
+    }
+
+    /// The same with this program.
+    pub fn spawn_version(&mut self, id: i32, server: &Path) {
+        self.node_mut(id).spawn(server);
     }
 
     /// Starts a node again and waits until it answers Metadata with brokers in it. Gives the time that took.

@@ -7,7 +7,7 @@ use chronik_tests::broker::{Broker, Options};
 use chronik_tests::cluster::{self, Cluster, FORM_TIMEOUT};
 use chronik_tests::groups::{ACCEPT, FROM_START, RELEASE, Sharer, begin_sharing};
 use chronik_tests::process::eventually;
-use chronik_tests::topics::{alter_group, create, create_replicated, delete, text};
+use chronik_tests::topics::{alter, alter_group, create, create_replicated, delete, text};
 use chronik_tests::transactions::Writer;
 use chronik_tests::{http, lock, records};
 use chronik_wal::records::BatchBuilder;
@@ -179,6 +179,23 @@ fn what_is_deleted_compacted_or_aborted_is_passed_over() {
     broker.stop_cleanly();
     broker.restart();
     assert_eq!(Sharer::new(&broker.address(), "keyed", "one").take(2), [(2, 2, 1), (4, 4, 1)]);
+}
+
+#[test]
+fn retention_takes_records_that_are_held_released_or_unread() {
+    let _machine = lock::beside_others();
+    let options = Options::default().quick_groups().kafka("log.retention.check.interval.ms", "100");
+    let broker = Broker::start_with("share-retention", options);
+    let mut member = queue(&broker, "aged", 0, &[FROM_START]);
+    (0..6).for_each(|_| send_keyed(&broker, "aged", "key", 7_200_000));
+    assert_eq!((member.take(4), member.say(&[(0, 1, RELEASE)])), (vec![(0, 3, 1)], 0));
+    alter(&mut broker.connect(), "aged", &[("retention.ms", "3600000")]);
+    eventually("they are deleted", TIMEOUT, || {
+        broker.connect().fetch("aged", 0, 5, 0).expect("an answer").error.code() == 1
+    });
+    member.gets_nothing();
+    send(&broker, "aged", 0, 2);
+    assert_eq!((member.say(&[(2, 3, RELEASE)]), member.take(100)), (0, vec![(6, 7, 1)]));
 }
 
 /// Each round has ten records: four are accepted, two released, and four are held when a node fails.

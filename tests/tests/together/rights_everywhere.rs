@@ -1,0 +1,124 @@
+//! Access control lists over bare connections: what one node has changed is listed by every other at once, and a
+//! subscription by a pattern follows the rights of its member.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use chronik_net::codec::ApiKey;
+use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
+use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::groups::{following, joining, topic_id};
+use chronik_tests::lock;
+use chronik_tests::process::eventually;
+use chronik_tests::topics::{create, text};
+use chronik_tests::transactions::find_coordinator;
+use chronik_tests::wire::Connection;
+use kafka_protocol::messages::create_acls_request::AclCreation;
+use kafka_protocol::messages::{
+    CreateAclsRequest, CreateAclsResponse, DescribeAclsRequest, DescribeAclsResponse,
+};
+
+/// Kafka's number in a filter for whatever there is.
+const ANY: i8 = 1;
+
+/// What no list names is open to all.
+fn options() -> Options {
+    Options::default()
+        .kafka("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
+        .kafka("allow.everyone.if.no.acl.found", "true")
+}
+
+/// Gives a topic a list, by which this user may describe it or not.
+fn rule(connection: &mut Connection, topic: &str, user: &str, permission: Permission) {
+    let rule = AclCreation::default()
+        .with_resource_type(ResourceType::Topic.code())
+        .with_resource_name(text(topic))
+        .with_resource_pattern_type(PatternType::Literal.code())
+        .with_principal(text(&format!("User:{user}")))
+        .with_host(text("*"))
+        .with_operation(Operation::Describe.code())
+        .with_permission_type(permission.code());
+    let request = CreateAclsRequest::default().with_creations(vec![rule]);
+    eventually("the rule is taken", FORM_TIMEOUT, || {
+        let answer: CreateAclsResponse = connection.ask(ApiKey::CreateAcls, 3, &request).expect("an answer");
+        answer.results[0].error_code == 0
+    });
+}
+
+fn listed(connection: &mut Connection) -> usize {
+    let all = DescribeAclsRequest::default()
+        .with_resource_type_filter(ANY)
+        .with_resource_name_filter(None)
+        .with_pattern_type_filter(ANY)
+        .with_principal_filter(None)
+        .with_host_filter(None)
+        .with_operation(ANY)
+        .with_permission_type(ANY);
+    let answer: DescribeAclsResponse = connection.ask(ApiKey::DescribeAcls, 3, &all).expect("an answer");
+    answer.resources.len()
+}
+
+#[test]
+fn a_change_through_one_node_is_listed_and_holds_on_another_that_was_behind() {
+    let _machine = lock::beside_others();
+    let mut cluster = Cluster::start_with("rights-everywhere", options());
+    cluster.wait_healthy(FORM_TIMEOUT);
+    let leader = cluster.connect(1).metadata_all().expect("an answer").controller_id;
+    let (first, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let (mut changing, mut asking) = (cluster.connect(first), cluster.connect(behind));
+    for count in 1..=5 {
+        let topic = format!("secret-{count}");
+        cluster.pause(behind);
+        rule(&mut changing, &topic, "other", Permission::Allow);
+        std::thread::scope(|scope| {
+            let answer = scope.spawn(|| listed(&mut asking));
+            // The question is there before the node goes on.
+            std::thread::sleep(Duration::from_millis(20));
+            cluster.resume(behind);
+            assert_eq!(answer.join().expect("an answer"), count);
+        });
+        assert_eq!(asking.metadata(&topic, false).expect("an answer").topics[0].error.code(), 29);
+    }
+    cluster.kill(leader);
+    cluster.kill(first);
+    assert_eq!(listed(&mut asking), 5, "without a leader it lists what it knows");
+}
+
+#[test]
+fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
+    let _machine = lock::beside_others();
+    let options = Options { settings: Vec::new(), ..options().quick_groups().shards(&[2]) };
+    let mut cluster = Cluster::start_with("rights-patterns", options);
+    cluster.wait_healthy(FORM_TIMEOUT);
+    assert_eq!(cluster.log(1).matches("there are no super users").count(), 1);
+    let (mut admin, mut member) = (cluster.connect(1), cluster.connect(1));
+    let [open, secret] = ["logs-open", "logs-secret"].map(|topic| {
+        create(&mut admin, topic, 1, &[]);
+        topic_id(&mut admin, topic)
+    });
+    find_coordinator(&mut member, 0, "readers");
+    let mut beat = ConsumerHeartbeat {
+        topic_names: None,
+        topic_regex: Some("logs-.*".into()),
+        ..joining("readers", "one", "")
+    };
+    for (topic, user, permission, due) in [
+        ("logs-secret", "other", Permission::Allow, &[open][..]),
+        ("logs-secret", "ANONYMOUS", Permission::Allow, &[open, secret]),
+        ("logs-open", "ANONYMOUS", Permission::Deny, &[secret]),
+    ] {
+        rule(&mut admin, topic, user, permission);
+        eventually("the member is given other topics", FORM_TIMEOUT, || {
+            match member.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(beat.clone())) {
+                ModernResponse::ConsumerGroupHeartbeat(answer) if answer.fault.is_none() => {
+                    beat = ConsumerHeartbeat { topic_regex: None, ..following(&beat, &answer) };
+                    answer.assignment.is_some_and(|given| !given.topics.is_empty())
+                }
+                _ => false,
+            }
+        });
+        let given: BTreeSet<_> = beat.owned.iter().flatten().map(|row| &row.of).collect();
+        assert_eq!(given, due.iter().collect(), "after the rule for {user} and {topic}");
+    }
+}

@@ -1,0 +1,59 @@
+//! Three nodes of an older version become this one under load, node by node, and one goes back in between.
+//!
+//! `CHRONIK_TEST_OLDER` names the server of a commit before 04d62b0, which has no consumer groups.
+
+use std::path::PathBuf;
+
+use chronik_net::codec::modern::{ModernRequest, ModernResponse};
+use chronik_tests::broker::server_binary;
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::groups::{FROM_START, Sharer, begin_sharing, joining};
+use chronik_tests::process::eventually;
+use chronik_tests::topics::{alter_group, create_replicated};
+use chronik_tests::workload::{self, Load};
+use chronik_tests::{lock, report};
+
+const UNSUPPORTED_VERSION: i16 = 35;
+
+fn error_of_joining(cluster: &Cluster, node: i32) -> i16 {
+    let request = ModernRequest::ConsumerGroupHeartbeat(joining("modern", "one", "load"));
+    match cluster.connect(node).ask_modern(&request) {
+        ModernResponse::ConsumerGroupHeartbeat(answer) => answer.fault.code,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+#[ignore = "needs the server of an older commit"]
+fn nothing_is_lost_and_what_is_new_waits_for_the_last_node() {
+    let _machine = lock::beside_others();
+    let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
+    let newer = server_binary();
+    let mut cluster = Cluster::prepare("rolling-upgrade", Options::default());
+    (1..=3).for_each(|node| cluster.spawn_version(node, &older));
+    cluster.wait_formed(FORM_TIMEOUT);
+    create_replicated(&mut cluster.connect(1), "load", 3, &[]);
+    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "load", 3));
+    load.wait_group_settled(FORM_TIMEOUT);
+    // The restart of the last older node leaves the metadata to a newer one.
+    let steps = [(1, &newer), (2, &newer), (3, &older), (2, &older), (2, &newer), (3, &newer)];
+    for (step, (node, version)) in steps.into_iter().enumerate() {
+        assert!(step == 0 || error_of_joining(&cluster, 1) == UNSUPPORTED_VERSION, "step {step}");
+        cluster.stop(node);
+        cluster.spawn_version(node, version);
+        cluster.wait_healthy(FORM_TIMEOUT);
+        for asked in 1..=3 {
+            create_replicated(&mut cluster.connect(asked), &format!("step-{step}-{asked}"), 1, &[]);
+        }
+        load.wait_progress("after a step", 300, FORM_TIMEOUT);
+    }
+    eventually("a consumer joins", FORM_TIMEOUT, || {
+        (1..=3).any(|node| error_of_joining(&cluster, node) == 0)
+    });
+    let addresses = [1, 2, 3].map(|node| cluster.address(node));
+    alter_group(&mut cluster.connect(1), "load", &[FROM_START]);
+    begin_sharing(&addresses, "load", "load", 3);
+    let leader = cluster.leader("load", 0);
+    assert_eq!(Sharer::new(&cluster.address(leader), "load", "one").take(5), [(0, 4, 1)]);
+    report(&format!("{:?}", load.finish(&addresses).assert_clean(1_800)));
+}

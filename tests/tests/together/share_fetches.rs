@@ -1,0 +1,131 @@
+//! When a share fetch is answered, and with how much: its limits of time, bytes and records, over several shards.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use chronik_net::codec::modern::{Acknowledged, ModernRequest, ModernResponse, ShareFetch};
+use chronik_tests::broker::{Broker, Options};
+use chronik_tests::groups::{FROM_START, Sharer, begin_sharing};
+use chronik_tests::process::eventually;
+use chronik_tests::topics::{alter_group, create};
+use chronik_tests::wire::Connection;
+use chronik_tests::{lock, records};
+
+const PARTITIONS: i32 = 4;
+/// Longer than a connection waits for an answer: a fetch that waits its time out fails the test.
+const FOR_EVER_MS: i32 = 600_000;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A session with all partitions of `jobs`.
+struct Member {
+    connection: Connection,
+    request: ShareFetch,
+}
+
+impl Member {
+    fn new(broker: &Broker) -> Self {
+        let mut request = Sharer::new(&broker.address(), "jobs", "one").request;
+        request.topics[0].partitions =
+            (0..PARTITIONS).map(|partition| Acknowledged { partition, ..Default::default() }).collect();
+        (request.max_records, request.max_wait_ms) = (100, FOR_EVER_MS);
+        Self { connection: broker.connect(), request }
+    }
+
+    /// Asks once: the partition of each record that it gets.
+    fn fetch(&mut self) -> Vec<i32> {
+        let answer = self.connection.ask_modern(&ModernRequest::ShareFetch(self.request.clone()));
+        let ModernResponse::ShareFetch(answer) = answer else { panic!("{answer:?}") };
+        self.request.session_epoch += 1;
+        let mut found = Vec::new();
+        for row in answer.topics.iter().flat_map(|topic| &topic.partitions) {
+            let offsets = row.acquired.iter().flat_map(|range| range.first_offset..=range.last_offset);
+            found.extend(offsets.map(|_| row.partition));
+        }
+        found
+    }
+}
+
+fn send(broker: &Broker, partition: i32, count: usize) {
+    eventually("records are taken", TIMEOUT, || {
+        let answer = broker.connect().produce("jobs", partition, records::batch(&vec![[b'j'; 100]; count]));
+        answer.expect("an answer").error.code() == 0
+    });
+}
+
+/// A group that has had a record of each partition.
+fn start(name: &str) -> (Broker, Member) {
+    let broker = Broker::start_with(name, Options::default().quick_groups().shards(2));
+    create(&mut broker.connect(), "jobs", PARTITIONS, &[]);
+    alter_group(&mut broker.connect(), "jobs", &[FROM_START, ("share.record.lock.duration.ms", "60000")]);
+    begin_sharing(&[broker.address()], "jobs", "jobs", PARTITIONS as usize);
+    let mut member = Member::new(&broker);
+    for partition in 0..PARTITIONS {
+        send(&broker, partition, 1);
+        eventually("the record comes", TIMEOUT, || member.fetch() == [partition]);
+    }
+    (broker, member)
+}
+
+/// What a fetch gets that waits while batches of so many records come.
+fn waiting(broker: &Broker, member: &mut Member, batches: &[(i32, usize)]) -> Vec<i32> {
+    std::thread::scope(|scope| {
+        let answer = scope.spawn(|| member.fetch());
+        for (partition, count) in batches {
+            std::thread::sleep(Duration::from_millis(50));
+            send(broker, *partition, *count);
+        }
+        answer.join().expect("an answer")
+    })
+}
+
+#[test]
+fn a_fetch_waits_for_its_bytes_or_its_time_and_no_longer() {
+    let _machine = lock::beside_others();
+    let (broker, mut member) = start("share-waits");
+    for partition in 0..PARTITIONS {
+        assert_eq!(waiting(&broker, &mut member, &[(partition, 1)]), [partition]);
+    }
+    member.request.min_bytes = 1_000;
+    assert_eq!(waiting(&broker, &mut member, &[(1, 1), (1, 10)]), [1; 11]);
+    member.request.max_wait_ms = 300;
+    let asked = Instant::now();
+    send(&broker, 2, 1);
+    assert_eq!(member.fetch(), [2]);
+    assert!(asked.elapsed() >= Duration::from_millis(290), "too few bytes, before the time was over");
+    (member.request.min_bytes, member.request.max_wait_ms) = (0, FOR_EVER_MS);
+    assert!(member.fetch().is_empty());
+}
+
+#[test]
+fn limits_hold_for_all_shards_together_and_partitions_take_turns() {
+    let _machine = lock::beside_others();
+    let (broker, mut member) = start("share-limits");
+    (0..PARTITIONS * 5).for_each(|number| send(&broker, number % PARTITIONS, 10));
+    // A first batch is sent however large it is.
+    for (max_records, max_bytes, min_bytes, due) in [(100, 1, 1, 10), (7, 1 << 20, 1, 7), (7, 1 << 20, 2, 7)]
+    {
+        member.request = ShareFetch { max_records, max_bytes, min_bytes, ..member.request };
+        let answers: Vec<_> = (0..PARTITIONS).map(|_| member.fetch()).collect();
+        assert!(answers.iter().all(|answer| answer.len() == due), "{answers:?}");
+        assert!(
+            BTreeSet::from_iter(answers.concat()).into_iter().eq(0..PARTITIONS),
+            "{min_bytes}: {answers:?}"
+        );
+    }
+}
+
+#[test]
+fn what_an_abandoned_session_still_waits_for_goes_to_its_successor() {
+    let _machine = lock::beside_others();
+    let (broker, mut old) = start("share-successor");
+    old.connection.send_modern(&ModernRequest::ShareFetch(old.request));
+    let mut new = Member::new(&broker);
+    new.request.max_wait_ms = 100;
+    // It may get again what the old one had.
+    eventually("there is no more", TIMEOUT, || new.fetch().is_empty());
+    new.request.max_wait_ms = FOR_EVER_MS;
+    for partition in 0..PARTITIONS {
+        send(&broker, partition, 2);
+        assert_eq!(new.fetch(), [partition; 2]);
+    }
+}

@@ -1,0 +1,78 @@
+//! The coordinator of a streams group is killed while it has the group's internal topics made: each is made once.
+
+use std::collections::BTreeMap;
+
+use chronik_net::codec::Uuid;
+use chronik_net::codec::modern::{
+    InternalTopic, ModernRequest, ModernResponse, StreamsHeartbeat, Subtopology, Topology,
+};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::lock;
+use chronik_tests::process::eventually;
+use chronik_tests::topics::create_replicated;
+use chronik_tests::transactions::find_coordinator;
+
+const STORES: usize = 8;
+const PARTITIONS: usize = 2;
+
+fn joining(group: &str) -> ModernRequest {
+    let store = |number| InternalTopic { name: format!("{group}-{number}").into(), ..Default::default() };
+    let changelogs = (0..STORES).map(store).collect();
+    let part =
+        Subtopology { id: "0".into(), sources: vec!["words".into()], changelogs, ..Default::default() };
+    ModernRequest::StreamsGroupHeartbeat(StreamsHeartbeat {
+        group_id: group.into(),
+        member_id: "one".into(),
+        rebalance_timeout_ms: 60_000,
+        topology: Some(Topology { epoch: 0, subtopologies: vec![part] }),
+        active: Some(Vec::new()),
+        standby: Some(Vec::new()),
+        warmup: Some(Vec::new()),
+        process_id: Some("process".into()),
+        ..Default::default()
+    })
+}
+
+/// The group's topics as a node knows them: by their ids, how many partitions they have.
+fn made(cluster: &Cluster, node: i32, group: &str) -> BTreeMap<Uuid, usize> {
+    let all = cluster.connect(node).metadata_all().expect("an answer").topics;
+    let own = all.iter().filter(|topic| topic.name.as_ref().is_some_and(|name| name.starts_with(group)));
+    own.map(|topic| (topic.topic_id, topic.partitions.len())).collect()
+}
+
+#[test]
+fn internal_topics_are_made_once_whenever_the_coordinator_is_killed() {
+    let _machine = lock::beside_others();
+    let options = Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1");
+    let mut cluster =
+        Cluster::start_with("streams-topics", options.kafka("auto.leader.rebalance.enable", "false"));
+    create_replicated(&mut cluster.connect(1), "words", PARTITIONS as i32, &[]);
+    find_coordinator(&mut cluster.connect(1), 0, "any");
+    // After so many milliseconds, or as soon as another node knows one of the topics.
+    for (group, delay_ms) in [("late", None), ("early", Some(3)), ("midway", Some(15))] {
+        cluster.wait_healthy(FORM_TIMEOUT);
+        let (victim, request) = (cluster.leader("__consumer_offsets", 0), joining(group));
+        let (other, mut member) = (victim % 3 + 1, cluster.connect(victim));
+        eventually("topics are being made", FORM_TIMEOUT, || {
+            member.send_modern(&request);
+            std::thread::sleep(std::time::Duration::from_millis(delay_ms.unwrap_or(0)));
+            delay_ms.is_some() || !made(&cluster, other, group).is_empty()
+        });
+        cluster.kill(victim);
+        let before = made(&cluster, other, group);
+        cluster.restart(victim);
+        let gives_tasks = |node| match cluster.connect(node).ask_modern(&request) {
+            ModernResponse::StreamsGroupHeartbeat(answer) => {
+                answer.active.iter().flatten().any(|row| row.partitions.len() == PARTITIONS)
+            }
+            _ => false,
+        };
+        eventually("the member gets its tasks", FORM_TIMEOUT, || (1..=3).any(gives_tasks));
+        eventually("all nodes know the same topics", FORM_TIMEOUT, || {
+            (2..=3).all(|node| made(&cluster, node, group) == made(&cluster, 1, group))
+        });
+        let after = made(&cluster, 1, group);
+        assert!(after.values().eq(&[PARTITIONS; STORES]), "{group}: {after:?}");
+        assert!(before.keys().all(|id| after.contains_key(id)), "{group}: {before:?} became {after:?}");
+    }
+}
