@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::UnixTime;
 
 use super::error::TlsError;
@@ -81,7 +80,7 @@ fn configuration(
             "name a PEM file with the certificate of the authority that signed the server's",
         ));
     };
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    let provider = Arc::new(super::cryptography::fastest());
     let authorities = pem::certificates(&trusted.place, &trusted.bytes)?;
     let roots = Arc::new(trust::roots(&trusted.place, &authorities)?);
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))

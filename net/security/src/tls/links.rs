@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::crypto::aws_lc_rs;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, Error, ServerConfig};
@@ -45,7 +44,7 @@ pub(super) fn from_contents(
     contents: &Contents,
     now: UnixTime,
 ) -> Result<LinkIdentity, TlsError> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    let provider = Arc::new(super::cryptography::fastest());
     let identity = Identity::load(
         (&files.certificate, &contents.certificate),
         (&files.key, &contents.key),

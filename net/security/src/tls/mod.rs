@@ -6,6 +6,7 @@
 //! 2. `pem`: from files to certificates and keys. `certificate`: what a certificate says of itself.
 //! 3. `identity`: a certificate with its key, tried out before anybody else sees it.
 //! 4. [`mod@server`], [`mod@client`], [`mod@links`]: configurations for listeners, for clients, for nodes among each other.
+//!    `cryptography`: whose code they encrypt with.
 //! 5. [`names`], [`rules`]: from a client's certificate to its principal.
 //! 6. [`keeper`]: new files without a restart.
 //! 7. [`mint`]: certificates of our own making.
@@ -19,6 +20,7 @@
 mod by_name;
 mod certificate;
 pub mod client;
+mod cryptography;
 mod error;
 pub mod files;
 #[cfg(test)]

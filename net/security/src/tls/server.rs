@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use rustls::client::ClientConfig;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
     NoServerSessionStorage, ServerSessionMemoryCache, StoresServerSessions, WebPkiClientVerifier,
@@ -210,14 +210,14 @@ fn versions(
 
 /// rustls's cryptography with the cipher suites of these names, in this order.
 fn provider(ciphers: &[String]) -> Result<CryptoProvider, TlsError> {
-    let mut provider = aws_lc_rs::default_provider();
+    let mut provider = super::cryptography::fastest();
     if ciphers.is_empty() {
         return Ok(provider);
     }
     provider.cipher_suites = ciphers
         .iter()
         .map(|name| {
-            let known = aws_lc_rs::ALL_CIPHER_SUITES;
+            let known = &provider.cipher_suites;
             known.iter().find(|suite| iana_name(suite) == name.trim()).copied().ok_or_else(|| {
                 let names: Vec<String> = known.iter().map(iana_name).collect();
                 TlsError::new(
