@@ -158,6 +158,7 @@ fn start(
         Request::Modern(request) if matches!(header.api, ApiKey::ShareFetch | ApiKey::ShareAcknowledge) => {
             modern::delivery::start(context, connection, header, *request, meter.clone())
         }
+        Request::Modern(request) => modern::start(context, connection, header, *request, meter.clone()),
         Request::ApiVersions(request) => {
             let response = if request.is_valid(header.api_version) {
                 let (name, version) = (&request.client_software_name, &request.client_software_version);
@@ -247,9 +248,6 @@ async fn answer(
         metadata_changes::catch_up(&context).await;
     }
     Some(match request {
-        Request::Modern(request) => {
-            Response::Modern(Box::pin(modern::answer(&context, &caller, access, meter, *request)).await)
-        }
         Request::ListOffsets(request) => offsets::list(context, version, request).await,
         Request::OffsetForLeaderEpoch(request) => offsets::epoch_ends(context, request).await,
         Request::DeleteRecords(request) => offsets::delete_records(context, request).await,

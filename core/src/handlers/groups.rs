@@ -13,7 +13,7 @@ use chronik_net::codec::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, GroupId,
     ListGroupsRequest, ListGroupsResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
-use chronik_net::codec::{ErrorCode, Request, RequestHeader, Response};
+use chronik_net::codec::{ErrorCode, Request, RequestHeader, Response, StrBytes};
 use chronik_security::acl::ResourceType;
 use kafka_protocol::ResponseError;
 
@@ -75,6 +75,7 @@ pub struct Caller {
     /// The request's version.
     pub version: i16,
     client_id: String,
+    host: StrBytes,
     /// Who it is.
     pub identity: Arc<Identity>,
     /// Where it is.
@@ -89,38 +90,45 @@ impl Caller {
             version: header.api_version,
             client_id: header.client_id.as_deref().unwrap_or_default().to_owned(),
             identity: connection.client.identity().cloned().unwrap_or_else(Identity::anonymous),
+            host: connection.host.clone(),
             from: connection.peer.ip(),
         }
     }
 
-    fn request(&self, kind: RequestKind) -> GroupRequest {
+    pub(super) fn request(&self, kind: RequestKind) -> GroupRequest {
         GroupRequest {
             version: self.version,
             client_id: self.client_id.clone().into(),
-            client_host: format!("/{}", self.from).into(),
+            client_host: self.host.clone(),
             kind,
         }
     }
 }
 
-pub(super) async fn ask(
-    context: &Rc<HandlerContext>,
-    caller: &Caller,
-    group: &str,
-    kind: RequestKind,
-) -> GroupResponse {
+async fn ask(context: &Rc<HandlerContext>, caller: &Caller, group: &str, kind: RequestKind) -> GroupResponse {
     let request = caller.request(kind);
-    let snapshot = context.router.snapshot();
-    let Some((_, view)) = snapshot.coordinator_partition(CONSUMER_OFFSETS, group) else {
-        return request.refused(ResponseError::NotCoordinator);
-    };
-    let partition = view.group;
-    let fallback = request.clone();
-    let question = Question::Group { partition, request: Box::new(request) };
-    let (_, answer) = context.router.ask(context.router.owner(partition), question);
-    match answer.await {
-        Some(Reply::Group(response)) => *response,
-        _ => fallback.refused(ResponseError::NotCoordinator),
+    send(context, group, request.clone())
+        .await
+        .unwrap_or_else(|| request.refused(ResponseError::NotCoordinator))
+}
+
+/// Sends a request to the shard of its group at once. No answer comes where there is no coordinator.
+pub(super) fn send(
+    context: &HandlerContext,
+    group: &str,
+    request: GroupRequest,
+) -> impl Future<Output = Option<GroupResponse>> + use<> {
+    let router = &context.router;
+    let partition =
+        router.snapshot().coordinator_partition(CONSUMER_OFFSETS, group).map(|(_, view)| view.group);
+    let answer = partition.map(|partition| {
+        router.ask(router.owner(partition), Question::Group { partition, request: Box::new(request) }).1
+    });
+    async move {
+        match answer?.await? {
+            Reply::Group(response) => Some(*response),
+            _ => None,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use chronik_net::codec::{ErrorCode, TopicRef};
+use chronik_net::codec::{ErrorCode, StrBytes, TopicRef};
 use chronik_net::connection::{self, Call, CloseReason, ConnectionInfo, Service, Slot};
 use chronik_net::rt::clock;
 use chronik_security::tls::{expires_at_s, principal};
@@ -84,6 +84,8 @@ pub struct Connection {
     pub id: u64,
     /// The client's address.
     pub peer: SocketAddr,
+    /// Its host, as groups show it.
+    pub host: StrBytes,
     /// The listener that it came by.
     pub listener: Arc<str>,
     /// Its place in the figures of that listener.
@@ -119,6 +121,7 @@ impl Connection {
         Self {
             id: info.id,
             peer: info.peer,
+            host: format!("/{}", info.peer.ip()).into(),
             listener: info.listener.clone(),
             visit: security.audit.counts.visit(&info.listener),
             client: Client::new(security.gate(&info.listener).cloned()),

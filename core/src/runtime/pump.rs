@@ -53,6 +53,10 @@ const IDLE_WAIT_MS: u64 = 1000;
 /// The load of a shard is reckoned over so long, or longer while it has nothing to do.
 const LOAD_MS: u64 = 500;
 
+/// The thread's CPU time costs a system call, and is read so often at most. A pause is much longer: its cause is told
+/// as well by a reading of this age.
+const CPU_READING_MS: u64 = PAUSE_MS / 4;
+
 /// A shard that has stopped looks this often whether the connections of the others are closed.
 const STOPPED_WAIT_MS: u64 = 5;
 
@@ -153,9 +157,13 @@ impl Pump {
     pub async fn run(mut self) {
         let metrics = self.shard.metrics().clone();
         let wal = wal_task::start(self.turns.clone(), self.router.clone(), metrics, self.shard.files());
+        let (mut read_at_ms, mut ran_before_ns) = (0, 0);
         loop {
             // One look at the clocks a turn, and one at its end: a system call each on some machines.
-            let (present, ran_before_ns) = (now(), clock::thread_cpu_ns());
+            let present = now();
+            if present.mono_ms > read_at_ms + CPU_READING_MS {
+                (read_at_ms, ran_before_ns) = (present.mono_ms, clock::thread_cpu_ns());
+            }
             let visits_before = self.shard.driver().counters().visits;
             for taken in 1..=MESSAGES_PER_TURN {
                 match self.router.next() {

@@ -9,7 +9,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 
 use bytes::{Buf, Bytes};
-use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
+use rustix::net::{SendAncillaryBuffer, SendFlags, send, sendmsg};
 
 /// Slices of one call. The kernel's own limit (IOV_MAX) is 1,024; beyond a hundred a call is as long as its
 /// copying.
@@ -101,16 +101,8 @@ impl OutQueue {
 pub fn send_some(socket: BorrowedFd<'_>, queue: &mut OutQueue) -> io::Result<usize> {
     let mut total = 0;
     while !queue.is_empty() {
-        let mut slices = [IoSlice::new(&[]); SLICES_PER_CALL];
-        let mut count = 0;
-        let mut offered = 0;
-        for (slot, slice) in slices.iter_mut().zip(&queue.slices) {
-            *slot = IoSlice::new(slice);
-            offered += slice.len();
-            count += 1;
-        }
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        let sent = match sendmsg(socket, &slices[..count], &mut SendAncillaryBuffer::default(), flags) {
+        let (offered, outcome) = offer(socket, queue);
+        let sent = match outcome {
             Ok(sent) => sent,
             Err(rustix::io::Errno::INTR) => continue,
             Err(rustix::io::Errno::AGAIN) => break,
@@ -123,6 +115,22 @@ pub fn send_some(socket: BorrowedFd<'_>, queue: &mut OutQueue) -> io::Result<usi
         }
     }
     Ok(total)
+}
+
+/// One call to the kernel: how many bytes it was offered, and how many it took.
+fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result<usize>) {
+    let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+    // Most answers are one small slice, and a list costs more than their bytes.
+    if queue.slices.len() == 1 {
+        return (queue.first().len(), send(socket, queue.first(), flags));
+    }
+    let mut slices = [IoSlice::new(&[]); SLICES_PER_CALL];
+    let slices = &mut slices[..queue.slices.len().min(SLICES_PER_CALL)];
+    slices.iter_mut().zip(&queue.slices).for_each(|(slot, slice)| *slot = IoSlice::new(slice));
+    (
+        slices.iter().map(|slice| slice.len()).sum(),
+        sendmsg(socket, slices, &mut SendAncillaryBuffer::default(), flags),
+    )
 }
 
 #[cfg(test)]

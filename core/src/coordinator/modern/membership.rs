@@ -16,6 +16,8 @@ const HURRY: u64 = 10;
 /// But no more than so many a second, all of them together.
 const HURRIED_PER_SECOND_MAX: u64 = 2_000;
 const HURRIED_INTERVAL_MS_MIN: u64 = 100;
+/// Nearly all sessions have been renewed by their end. They are looked at up to so much before it, many in one turn.
+const LOOK_TOGETHER_MS: u64 = 100;
 
 impl GroupCoordinator {
     /// Works on a group of one kind, and writes what that has changed. With `joins` it is made if need be.
@@ -98,6 +100,9 @@ impl GroupCoordinator {
     fn watch(&mut self, group: &Name, id: &Name, member: &mut Member) {
         let due_ms = due_ms(member);
         if member.timer_ms.is_none_or(|timer_ms| due_ms < timer_ms) {
+            let due_ms = Some(due_ms - due_ms % LOOK_TOGETHER_MS)
+                .filter(|at_ms| *at_ms > self.clock.now_ms)
+                .unwrap_or(due_ms);
             member.timer_ms = Some(due_ms);
             self.timers.schedule(TimerKey::Member { group: group.clone(), member_id: id.clone() }, due_ms);
         }

@@ -19,13 +19,14 @@ use chronik_net::codec::messages::{CreateTopicsRequest, TopicName};
 use chronik_net::codec::modern::{
     DescribeGroups, DescribeShareOffsets, InternalTopic, ModernRequest, ModernResponse, Status, StreamsAnswer,
 };
-use chronik_net::codec::{ErrorCode, Fault, StrBytes, sentence};
+use chronik_net::codec::{ErrorCode, Fault, RequestHeader, Response, StrBytes, encode_response, sentence};
 use chronik_security::acl::{Operation, ResourceType};
 
+use super::dispatch::{Later, frame};
 use super::groups::{self, Caller};
 use super::metadata_changes::ask;
 use super::meter::Meter;
-use super::service::HandlerContext;
+use super::service::{Connection, HandlerContext};
 use crate::coordinator::modern::{Kind, TopicSight};
 use crate::coordinator::{GroupResponse, RequestKind};
 use crate::metadata::names::SHARE_STATE;
@@ -36,8 +37,39 @@ use crate::shard::controller::{ControllerReply, ControllerRequest};
 /// How long a heartbeat waits for the metadata leader; the next one tries again.
 const CHANGE_MS: u32 = 2_000;
 
-/// Answers a request for group coordinators.
-pub async fn answer(
+/// Starts a request for group coordinators.
+pub fn start(
+    context: &Rc<HandlerContext>,
+    connection: &Connection,
+    header: RequestHeader,
+    request: ModernRequest,
+    meter: Meter,
+) -> Later {
+    let (access, caller) = (connection.access(context, header.api.name()), Caller::new(&header, connection));
+    let encode = move |meter: &Meter, response| {
+        let mut response = Response::Modern(response);
+        meter.tell(&mut response);
+        frame(encode_response(&header, response))
+    };
+    let is_of_member = match &request {
+        ModernRequest::ConsumerGroupHeartbeat(beat) => beat.member_epoch != 0,
+        ModernRequest::ShareGroupHeartbeat(beat) => beat.member_epoch != 0,
+        _ => false,
+    };
+    // Nearly all requests are these. They wait for their coordinator alone, in a future a fraction of the size.
+    if is_of_member && check_turned_on(&context.router.snapshot(), kind_of(&request)).is_ok() {
+        let (group, mut request) = (request.groups().pop().unwrap_or_default(), request);
+        if let Err(fault) = rights::judge(&access, &group, &mut request) {
+            return Box::pin(std::future::ready(encode(&meter, request.refused(fault))));
+        }
+        let answer = ask_coordinator(context, &caller, &access, &group, request);
+        return Box::pin(async move { encode(&meter, answer.await) });
+    }
+    let context = context.clone();
+    Box::pin(async move { encode(&meter, answer(&context, &caller, &access, &meter, request).await) })
+}
+
+async fn answer(
     context: &Rc<HandlerContext>,
     caller: &Caller,
     access: &Access,
@@ -100,13 +132,25 @@ async fn one(
     if !is_ready_for(context, &request).await {
         return request.refused(ErrorCode::CoordinatorNotAvailable);
     }
-    let sight = access.is_limited().then(|| Arc::new(access.clone()) as Arc<dyn TopicSight>);
-    let GroupResponse::Modern(response) =
-        groups::ask(context, caller, &group, RequestKind::Modern(Arc::new(request), sight)).await
-    else {
-        unreachable!("a request is answered by its own API")
-    };
-    rest.finish(access, response)
+    rest.finish(access, ask_coordinator(context, caller, access, &group, request).await)
+}
+
+fn ask_coordinator(
+    context: &HandlerContext,
+    caller: &Caller,
+    access: &Access,
+    group: &str,
+    request: ModernRequest,
+) -> impl Future<Output = ModernResponse> + use<> {
+    let (request, sight) =
+        (Arc::new(request), access.is_limited().then(|| Arc::new(access.clone()) as Arc<dyn TopicSight>));
+    let answer = groups::send(context, group, caller.request(RequestKind::Modern(request.clone(), sight)));
+    async move {
+        match answer.await {
+            Some(GroupResponse::Modern(response)) => response,
+            _ => request.refused(ErrorCode::NotCoordinator),
+        }
+    }
 }
 
 fn kind_of(request: &ModernRequest) -> Kind {

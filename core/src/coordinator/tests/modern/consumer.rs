@@ -224,3 +224,43 @@ fn a_hundred_members_at_once_cost_two_targets_and_three_heartbeats() {
         bench.advance(10_000);
     }
 }
+
+/// One that repeats its timeout is never taken for a heartbeat at rest, and means the same.
+#[test]
+fn heartbeats_at_rest_lead_to_the_same_answers_and_records_as_any() {
+    use rand::{Rng, SeedableRng};
+    let run = |seed, rebalance_timeout_ms| {
+        let (mut bench, mut rng) = (Bench::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
+        let (mut members, mut answers) = ([("a", 0, Vec::new()), ("b", 0, Vec::new())], Vec::new());
+        for _ in 0..500 {
+            bench.advance(rng.random_range(0..5_000));
+            let (id, epoch, owned) = &mut members[rng.random_range(0..2)];
+            let mut said = match *epoch {
+                0 => beat(id, 0, &[]),
+                _ => ConsumerHeartbeat { rebalance_timeout_ms, topic_names: None, ..beat(id, *epoch, owned) },
+            };
+            match rng.random_range(0..120) {
+                0 => bench.set_topic("t", 1, rng.random_range(1..9)),
+                1 => bench.configure(|settings| {
+                    settings.limits[0].session_timeout_ms = rng.random_range(8_000..60_000)
+                }),
+                2 => bench.fail_over(),
+                3 => said.rack_id = Some(rng.random_range(0..2).to_string().into()),
+                4 => said.instance_id = Some("other".into()),
+                5 => said.member_epoch += rng.random_range(-1..2),
+                6 => said.member_epoch = -1,
+                _ => {}
+            }
+            let answer = ask!(bench, ConsumerGroupHeartbeat, said);
+            *epoch = answer.member_epoch.max(0);
+            if answer.assignment.is_some() {
+                *owned = told(answer.clone()).unwrap().1;
+            }
+            answers.push(answer);
+        }
+        (answers, bench.log.clone())
+    };
+    for seed in 0..20 {
+        assert!(run(seed, -1) == run(seed, 20_000), "seed {seed}");
+    }
+}
