@@ -82,6 +82,11 @@ fn groups(seed: u64) -> bool {
     (seed / 4).is_multiple_of(2)
 }
 
+/// In a third of those the consumers are a streams group.
+fn streams(seed: u64) -> bool {
+    seed.is_multiple_of(3)
+}
+
 #[test]
 fn fresh_seeds() {
     fresh(FRESH, |seed| RunPlan {
@@ -90,6 +95,7 @@ fn fresh_seeds() {
         places: places(seed),
         rights: rights(seed),
         groups: groups(seed),
+        streams: streams(seed),
         ..RunPlan::random(seed)
     });
 }
@@ -103,6 +109,7 @@ fn fresh_seeds_of_clusters() {
         places: places(seed),
         rights: rights(seed),
         groups: groups(seed),
+        streams: streams(seed),
         ..RunPlan::cluster(seed, 3)
     });
 }
@@ -284,7 +291,7 @@ fn planted_bugs_of_rights_are_found() {
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
-/// Bugs of consumer and share groups.
+/// Bugs of consumer, share and streams groups.
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_of_groups_are_found() {
@@ -300,6 +307,11 @@ fn planted_bugs_of_groups_are_found() {
     for (bug, first) in bugs {
         find_planted(Planted::Within(bug), first, |seed| RunPlan { groups: true, ..RunPlan::random(seed) });
     }
+    find_planted(Planted::Within(Bug::AssignedWhileOwned), 2, |seed| RunPlan {
+        groups: true,
+        streams: true,
+        ..RunPlan::random(seed)
+    });
 }
 
 /// Finds a planted bug by one of the seeds from `first` on.

@@ -113,6 +113,7 @@ impl World {
 
     /// Sends a request to the coordinator of its group.
     pub(super) fn ask_modern(&mut self, asked: Asked, request: ModernRequest) {
+        let request = if self.plan.streams { super::streams::request(request) } else { request };
         let group = request.groups().remove(0);
         self.ask_coordinator_of(&group, asked, RequestKind::Modern(Arc::new(request), None));
     }
@@ -141,7 +142,7 @@ impl World {
         self.consumer_not_decided(ask);
         let Reply::Group(response) = reply else { return Err(format!("{reply:?}")) };
         let GroupResponse::Modern(response) = *response else { return Err(format!("{response:?}")) };
-        match (ask, response) {
+        match (ask, super::streams::response(response)) {
             (ConsumerAsk::Beat(place), ModernResponse::ConsumerGroupHeartbeat(answer)) => {
                 self.heard(place, asked_us, answer, is_stale)
             }
@@ -173,12 +174,9 @@ impl World {
         match answer.fault.code {
             0 => {
                 member.reads.retain(|_| now_us < member.lease_ends_us);
-                member.given = answer
-                    .assignment
-                    .into_iter()
-                    .flat_map(|given| given.topics)
-                    .flat_map(|row| row.partitions)
-                    .collect();
+                if let Some(given) = answer.assignment {
+                    member.given = given.topics.into_iter().flat_map(|row| row.partitions).collect();
+                }
                 member.reads.extend(&member.given);
                 (member.epoch, member.lease_ends_us) = (answer.member_epoch, asked_us + LEASE_US);
                 *epoch = member.epoch.max(*epoch);

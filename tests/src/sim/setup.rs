@@ -107,6 +107,8 @@ pub struct RunPlan {
     pub rights: bool,
     /// There are a consumer group of the new protocol and a share group.
     pub groups: bool,
+    /// That consumer group is a streams group.
+    pub streams: bool,
     /// Crash at this writing step of the disk, counted from the start, and at that one of the recovery after
     /// it.
     pub crash_at_steps: Option<(u64, Option<u64>)>,
@@ -138,6 +140,7 @@ impl RunPlan {
             places: false,
             rights: false,
             groups: false,
+            streams: false,
             crash_at_steps: None,
             planted: None,
         }

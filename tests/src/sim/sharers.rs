@@ -44,6 +44,8 @@ pub fn configs() -> impl Iterator<Item = (String, String)> {
     let own = [
         ("group.consumer.min.session.timeout.ms", session_ms),
         ("group.consumer.session.timeout.ms", session_ms),
+        ("group.streams.min.session.timeout.ms", session_ms),
+        ("group.streams.session.timeout.ms", session_ms),
         ("group.share.min.session.timeout.ms", 1_000),
         ("group.share.session.timeout.ms", 1_000),
         ("group.share.record.lock.duration.ms", 1_000),
