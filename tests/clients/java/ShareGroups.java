@@ -97,7 +97,7 @@ final class ShareGroups {
         Checks.step("two members of one partition accept, release and reject");
     }
 
-    private void standsAt(int start, int lag) throws Exception {
+    private void standsAt(Object start, int lag) throws Exception {
         String row = "(?s).*" + name + " +0 +" + start + " +" + lag + "\\s.*";
         Checks.eventually("the group is at " + start, () -> tools.ok(TOOL, "--describe", "--group", name).matches(row));
     }
@@ -108,7 +108,8 @@ final class ShareGroups {
             deliveries.clear();
             try (var member = member()) {
                 Checks.eventually("all is delivered", () -> work(member, offset -> AcknowledgeType.ACCEPT) == 0 && deliveries.size() == expected);
-                standsAt(1_000, 0);
+                // Apache Kafka shows the start from before the last acknowledgement.
+                standsAt("kafka".equals(System.getenv("CHRONIK_TEST_SUBJECT")) ? "\\d{1,3}" : 1_000, 0);
                 Tools.contains(tools.ok(TOOL, "--describe", "--group", name, "--members"), name + ":0");
                 Tools.contains(tools.ok(TOOL, "--describe", "--group", name, "--state"), "Stable");
                 Checks.refused(GroupNotEmptyException.class, () -> admin.deleteShareGroups(List.of(name)).all().get());
