@@ -357,6 +357,12 @@ fn build(package: &str, binary: &str) -> PathBuf {
     let directory = paths::profile_directory();
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(paths::repository());
+    // What cargo tells a test of its own package. ring's build script watches these, and all would be built again.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
     command.args(["build", "--quiet", "--locked", "--package", package, "--bin", binary]);
     command.arg("--target-dir").arg(directory.parent().expect("a profile is in the target directory"));
     if directory.file_name().is_some_and(|name| name == "release") {

@@ -17,6 +17,7 @@ use chronik_net::codec::modern::{
 };
 use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::groups::{about, joining, topic_id};
+use chronik_tests::process::eventually;
 use chronik_tests::process::soon;
 use chronik_tests::program::run;
 use chronik_tests::reference::ReferenceKafka;
@@ -234,13 +235,25 @@ fn kafka_dump_log_prints_every_record() {
         return;
     }
     let _machine = lock::beside_others();
-    let mut broker = Broker::start("group-records");
+    let broker = Broker::start("group-records");
     let mut connection = broker.connect();
     make_topics(&mut connection);
     make_groups("dumped", |request| connection.ask_modern(request));
-    broker.stop_cleanly();
-    let printed =
-        |topic, decoder| dump(&all_files(&broker.data_dir().join("data"), topic, ".log"), &[decoder]);
+    // Files get their records a while after the log, and a stop does not wait for that.
+    let files = |topic| all_files(&broker.data_dir().join("data"), topic, ".log");
+    let is_on_disk = |topic: &'static str| {
+        let count = broker.connect().metadata(topic, false).expect("an answer").topics[0].partitions.len();
+        (0..count as i32).all(|partition| {
+            let end = broker.connect().fetch(topic, partition, 0, 0).expect("an answer").high_watermark;
+            let bytes = std::fs::read(broker.first_segment(topic, partition)).unwrap_or_default();
+            chronik_wal::batch::batches(&bytes).flatten().last().map_or(0, |(info, _)| info.next_offset().0)
+                == end
+        })
+    };
+    eventually("the files have all", Duration::from_secs(60), || {
+        [OFFSETS, "__share_group_state"].into_iter().all(is_on_disk)
+    });
+    let printed = |topic, decoder| dump(&files(topic), &[decoder]);
     let (groups, states) = (
         printed(OFFSETS, "--offsets-decoder"),
         printed("__share_group_state", "--share-group-state-decoder"),

@@ -69,6 +69,10 @@ fn schemas_outlive_registry_and_broker() {
     broker.restart();
 
     let registry = Registry::start(&broker, directory.path());
+    // It answers before it has read its topic to the end.
+    eventually("the last schema is back", ANSWER_TIMEOUT, || {
+        registry.ask("GET", &format!("/schemas/ids/{other}"), "").is_some()
+    });
     for (id, field) in [(&first, "count"), (&other, "price")] {
         let found = registry.ask("GET", &format!("/schemas/ids/{id}"), "").expect("the schema is there");
         let text = found["schema"].as_str().expect("a schema is a text");
