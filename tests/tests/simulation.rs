@@ -283,7 +283,7 @@ fn planted_bugs_of_clusters_are_found() {
 fn planted_bugs_of_rights_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the seed to begin with: one that found it once, so that the suite is quick.
-    let bugs = [(Bug::RightsOutlived, 9), (Bug::RightsOutliveImage, 9)];
+    let bugs = [(Bug::RightsOutlived, 9), (Bug::RightsOutliveImage, 10)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
         find_planted(Planted::Within(bug), first, |seed| RunPlan { rights: true, ..plan(seed) });

@@ -30,6 +30,10 @@ pub const RIGHTS_HOLD_MS: u64 = 10_000;
 /// A node asks so often. Within [`RIGHTS_HOLD_MS`] it may fail to get an answer several times.
 pub const SURVEY_EVERY_MS: u64 = 2_000;
 
+/// A node that turns its clients away repeats its question, so often at most: members that still form the group do not
+/// answer.
+const REPEAT_MS: u64 = 50;
+
 /// [`Recency::until_ms`] of a node that nobody can be ahead of.
 const FOR_GOOD: u64 = u64::MAX;
 
@@ -93,6 +97,7 @@ pub(crate) struct Survey {
     /// Tells its answers from those to others.
     number: u64,
     asked_ms: u64,
+    repeated_ms: u64,
     asked: BTreeSet<NodeId>,
     /// Where the log of each replica ended when it was asked.
     ends: BTreeMap<PeerId, RaftIndex>,
@@ -101,7 +106,13 @@ pub(crate) struct Survey {
 impl Survey {
     /// A new question. This node's own replica has its answer at once.
     pub(crate) fn new(number: u64, now_ms: u64, own: PeerId, end: RaftIndex) -> Self {
-        Self { number, asked_ms: now_ms, asked: BTreeSet::new(), ends: BTreeMap::from([(own, end)]) }
+        Self {
+            number,
+            asked_ms: now_ms,
+            repeated_ms: now_ms,
+            asked: BTreeSet::new(),
+            ends: BTreeMap::from([(own, end)]),
+        }
     }
 
     /// What its answers are known by.
@@ -124,6 +135,14 @@ impl Survey {
         self.asked.insert(node)
     }
 
+    /// All are to be asked again, unless they have just been. It stays the same question, of the same time.
+    pub(crate) fn repeat(&mut self, now_ms: u64) {
+        if now_ms >= self.repeated_ms + REPEAT_MS {
+            self.repeated_ms = now_ms;
+            self.asked.clear();
+        }
+    }
+
     /// The link to a node broke: the question may be lost, or the answer.
     pub(crate) fn lost(&mut self, node: NodeId) {
         self.asked.remove(&node);
@@ -132,7 +151,8 @@ impl Survey {
     /// A replica tells where its log ends.
     pub(crate) fn told(&mut self, number: u64, peer: PeerId, end: RaftIndex) {
         if number == self.number {
-            self.ends.insert(peer, end);
+            // The first answer stands: a busy log would stay ahead of this node for ever.
+            self.ends.entry(peer).or_insert(end);
         }
     }
 
@@ -167,6 +187,19 @@ mod tests {
         assert!(!survey.ended_by(other, RaftIndex(5)) && survey.ended_by(other, RaftIndex(6)));
         assert!(survey.ended_by(own, RaftIndex(5)) && !survey.ended_by(third, RaftIndex(9)));
         assert!(!survey.is_over(1_000 + SURVEY_EVERY_MS - 1) && survey.is_over(1_000 + SURVEY_EVERY_MS));
+    }
+
+    #[test]
+    fn a_repeated_question_keeps_its_time_and_its_answers() {
+        let mut survey = Survey::new(1, 0, PeerId(1), RaftIndex(0));
+        for (now_ms, is_to_ask) in
+            [(0, true), (REPEAT_MS - 1, false), (REPEAT_MS, true), (REPEAT_MS + 1, false)]
+        {
+            survey.repeat(now_ms);
+            assert_eq!(survey.is_to_ask(NodeId(2)), is_to_ask, "{now_ms}");
+            survey.told(1, PeerId(2), RaftIndex(now_ms));
+        }
+        assert!(survey.asked_ms() == 0 && survey.ended_by(PeerId(2), RaftIndex(0)));
     }
 
     #[test]

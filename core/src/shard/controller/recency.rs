@@ -55,6 +55,9 @@ impl ControllerHost {
             self.survey = Some(Survey::new(self.forwards.new_question(), now_ms, own, end));
         }
         let Some(survey) = &mut self.survey else { return };
+        if !self.recency.holds(now_ms) {
+            survey.repeat(now_ms);
+        }
         let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
         for node in members.filter(|node| *node != context.node && context.nodes_up.contains(node)) {
             // One that runs an older chronik does not understand.
