@@ -216,8 +216,7 @@ pub(super) async fn ask(
 /// once through another. Without a metadata leader it gives up after a moment, and they see what is known here.
 pub(super) async fn catch_up(context: &Rc<HandlerContext>) {
     const CATCH_UP_MS: u32 = 2_000;
-    // To make no topic changes nothing, and is answered by the leader once its quorum has been heard.
-    ask(context, ControllerRequest::AutoCreate(Vec::new()), CATCH_UP_MS).await;
+    ask(context, ControllerRequest::CATCH_UP, CATCH_UP_MS).await;
 }
 
 /// The answer where this node may not decide: each row of the request with this error.

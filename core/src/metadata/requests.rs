@@ -119,6 +119,10 @@ pub enum ControllerRequest {
 }
 
 impl ControllerRequest {
+    /// Is answered once the node that asks has every change that was answered anywhere before. To make no topic
+    /// changes nothing, and the leader, of whichever version, answers it when its quorum has been heard.
+    pub const CATCH_UP: Self = Self::AutoCreate(Vec::new());
+
     /// Whether it is about users or their rights, of which older nodes know nothing.
     #[must_use]
     pub fn is_of_security(&self) -> bool {

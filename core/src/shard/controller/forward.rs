@@ -330,9 +330,7 @@ impl ControllerHost {
 
     /// A coordinator of this node needs the newest metadata (shard 0 only).
     pub(crate) fn metadata_asked(&mut self, context: &mut ShardContext, wait: MetadataWait) {
-        // To make no topic changes nothing, and is answered by the leader once its quorum has been heard.
-        let nothing = ControllerRequest::AutoCreate(Vec::new());
-        self.submit(context, Asker::Coordinator(wait), nothing, METADATA_MS);
+        self.submit(context, Asker::Coordinator(wait), ControllerRequest::CATCH_UP, METADATA_MS);
     }
 
     /// Answers a question of another node.
