@@ -10,7 +10,7 @@ use chronik_net::codec::{
     ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame, StrBytes, WireError, Writer,
 };
 use chronik_security::client::ClientLogin;
-use chronik_security::sasl::{ClientExchange, Mechanism};
+use chronik_security::sasl::ClientExchange;
 
 const HANDSHAKE_VERSION: i16 = 1;
 const AUTHENTICATE_VERSION: i16 = 0;
@@ -24,17 +24,7 @@ pub struct Login {
 impl Login {
     /// A login that has said nothing yet.
     pub fn new(login: &ClientLogin) -> io::Result<Self> {
-        let exchange = match login {
-            ClientLogin::Delegated { mechanism, id, hmac } => {
-                ClientExchange::new(*mechanism, id, hmac).by_token()
-            }
-            ClientLogin::Bearer { token } => ClientExchange::bearer(token),
-            ClientLogin::Password { mechanism, user, password } => {
-                let known = Mechanism::from_name(mechanism)
-                    .ok_or_else(|| denied(format!("sasl.mechanism={mechanism} is not known")))?;
-                ClientExchange::new(known, user, password)
-            }
-        };
+        let exchange = login.exchange().map_err(denied)?;
         let client_id = Some(StrBytes::from_static_str("chronik-bench"));
         let (api, api_version) = (ApiKey::SaslHandshake, HANDSHAKE_VERSION);
         Ok(Self { exchange, header: RequestHeader { api, api_version, correlation_id: 0, client_id } })

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
 use chronik_security::client::ClientLogin;
-use chronik_security::sasl::{ClientExchange, Mechanism};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
@@ -31,16 +30,15 @@ pub(super) fn renew_after(lifetime: Duration) -> Duration {
 
 /// Logs in. Gives how long that holds; none for good.
 pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Result<Option<Duration>> {
-    let (mut exchange, who) = match login {
-        ClientLogin::Password { mechanism, user, password } => {
-            let known = Mechanism::from_name(mechanism)
-                .ok_or_else(|| denied(format!("sasl.mechanism={mechanism} is not known")))?;
-            (ClientExchange::new(known, user, password), format!("user '{user}'"))
+    let mut exchange = login.exchange().map_err(denied)?;
+    let (who, why) = match login {
+        ClientLogin::Password { user, .. } => {
+            (format!("user '{user}'"), "the password is wrong, or there is no such user")
         }
-        ClientLogin::Delegated { mechanism, id, hmac } => {
-            (ClientExchange::new(*mechanism, id, hmac).by_token(), format!("delegation token '{id}'"))
+        ClientLogin::Delegated { id, .. } => {
+            (format!("delegation token '{id}'"), "it has ended, or its HMAC is wrong")
         }
-        ClientLogin::Bearer { token } => (ClientExchange::bearer(token), "the token".to_owned()),
+        ClientLogin::Bearer { .. } => ("the token".to_owned(), "it may have expired, or be for others"),
     };
     let mechanism = exchange.mechanism().name();
     choose(connection, mechanism)?;
@@ -53,20 +51,7 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
         match ResponseError::try_from_code(answer.error_code) {
             None => {}
             Some(ResponseError::SaslAuthenticationFailed) => {
-                let why = match login {
-                    ClientLogin::Password { .. } => {
-                        format!(
-                            "{mechanism} does not let {who} in: the password is wrong, or there is no such user"
-                        )
-                    }
-                    ClientLogin::Delegated { .. } => {
-                        format!("{mechanism} does not let {who} in: it has ended, or its HMAC is wrong")
-                    }
-                    ClientLogin::Bearer { .. } => {
-                        format!("{mechanism} does not let {who} in: it may have expired, or be for others")
-                    }
-                };
-                return Err(Stranger(why).into());
+                return Err(Stranger(format!("{mechanism} does not let {who} in: {why}")).into());
             }
             Some(error) => {
                 return Err(denied(format!(

@@ -1,6 +1,7 @@
 //! Java's client logs in to three nodes by tokens: those that a provider has signed, and delegation tokens. Our own
 //! commands take a delegation token too.
 
+use chronik_tests::broker::bench_binary;
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::{Listener, Options, Secured, WAYS, command_as};
 use chronik_tests::{lock, paths, toolchain::Toolchain};
@@ -37,9 +38,12 @@ fn tokens_let_their_bearers_in_and_show_in_no_log() {
         let output = command_as(&file, &["topic", "list"]).output().unwrap();
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
-    let (good, bad) = (list_by(login), list_by(&login.replace("password=\"", "password=\"x")));
+    let (bad, good) = (list_by(&login.replace("password=\"", "password=\"x")), list_by(login));
     assert!(good.0 && good.1.contains("hers"), "{good:?}");
     assert!(!bad.0 && bad.1.contains("its HMAC is wrong"), "{bad:?}");
+    let mut bench = std::process::Command::new(bench_binary());
+    bench.arg("--command-config").arg(provider.path().join("worker.properties"));
+    run("chronik-bench", bench.args("--client native -m metadata -t hers -c 1 -w 0 -d 200ms".split(' ')));
 
     let logs: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
     assert!(logs.contains("it is from somebody else") && logs.contains("delegation token made"));

@@ -21,7 +21,7 @@ mod settings;
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::sasl::Mechanism;
+use crate::sasl::{ClientExchange, Mechanism};
 
 /// What a listener speaks, and so what a client has to speak to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -168,6 +168,24 @@ pub enum ClientLogin {
         /// The token as it goes over the wire.
         token: String,
     },
+}
+
+impl ClientLogin {
+    /// The client's side of one login.
+    ///
+    /// # Errors
+    /// In words, when its mechanism is not known.
+    pub fn exchange(&self) -> Result<ClientExchange, String> {
+        match self {
+            Self::Password { mechanism, user, password } => Mechanism::from_name(mechanism)
+                .map(|known| ClientExchange::new(known, user, password))
+                .ok_or_else(|| format!("sasl.mechanism={mechanism} is not known")),
+            Self::Delegated { mechanism, id, hmac } => {
+                Ok(ClientExchange::new(*mechanism, id, hmac).by_token())
+            }
+            Self::Bearer { token } => Ok(ClientExchange::bearer(token)),
+        }
+    }
 }
 
 impl fmt::Debug for ClientLogin {
