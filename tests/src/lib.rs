@@ -16,6 +16,7 @@
     reason = "a helper that fails ends its test, and says why"
 )]
 
+pub mod acls;
 pub mod bench_run;
 pub mod broker;
 pub mod chaos;

@@ -7,14 +7,11 @@
 use super::loads::{Aims, Load, Reader, load};
 use super::one::at;
 use crate::broker::server_binary;
-use crate::paths;
 use crate::process::free_port;
 use crate::program::run;
 use crate::wire::Connection;
-use chronik_net::codec::ApiKey;
-use kafka_protocol::messages::create_acls_request::AclCreation;
-use kafka_protocol::messages::{CreateAclsRequest, CreateAclsResponse};
-use kafka_protocol::protocol::StrBytes;
+use crate::{acls, paths};
+use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::Command;
@@ -167,35 +164,16 @@ pub(super) fn check(report: &Value) {
     assert!(at(report, "/messages") > 0.0, "{report}");
 }
 
-// Kafka's numbers.
-const TOPIC: i8 = 2;
-const LITERAL: i8 = 3;
-const PREFIXED: i8 = 4;
-const ALLOW: i8 = 3;
-const ALL: i8 = 2;
-const READ: i8 = 3;
-
 /// One rule lets the load pass; the others are of other users and topics, half of them for prefixes.
 pub(super) fn make_rules(connection: &mut Connection) {
-    let rule = |name: String, pattern, principal: String, operation| {
-        AclCreation::default()
-            .with_resource_type(TOPIC)
-            .with_resource_name(StrBytes::from(name))
-            .with_resource_pattern_type(pattern)
-            .with_principal(StrBytes::from(principal))
-            .with_host(StrBytes::from_static_str("*"))
-            .with_operation(operation)
-            .with_permission_type(ALLOW)
+    let rule = |name: &str, user: &str, operation| {
+        acls::rule(ResourceType::Topic, name, user, operation, Permission::Allow)
     };
     let of_others = (1..RULES).map(|number| {
-        let pattern = if number % 2 == 0 { LITERAL } else { PREFIXED };
-        rule(format!("orders-{number}"), pattern, format!("User:clerk-{number}"), READ)
+        let pattern = if number % 2 == 0 { PatternType::Literal } else { PatternType::Prefixed };
+        rule(&format!("orders-{number}"), &format!("clerk-{number}"), Operation::Read)
+            .with_resource_pattern_type(pattern.code())
     });
-    let ours = rule("*".to_string(), LITERAL, "User:ANONYMOUS".to_string(), ALL);
-    let rules: Vec<AclCreation> = std::iter::once(ours).chain(of_others).collect();
-    for some in rules.chunks(RULES_AT_ONCE) {
-        let request = CreateAclsRequest::default().with_creations(some.to_vec());
-        let answer: CreateAclsResponse = connection.ask(ApiKey::CreateAcls, 2, &request).expect("an answer");
-        assert!(answer.results.iter().all(|result| result.error_code == 0), "{answer:?}");
-    }
+    let rules: Vec<_> = std::iter::once(rule("*", "ANONYMOUS", Operation::All)).chain(of_others).collect();
+    rules.chunks(RULES_AT_ONCE).for_each(|some| acls::create(connection, some));
 }

@@ -11,7 +11,7 @@ use chronik_core::metadata::recency::RIGHTS_HOLD_MS;
 use chronik_core::metadata::requests::{ControllerReply, ControllerRequest};
 use chronik_core::metadata::security::{PasswordChange, UserKey};
 use chronik_core::shard::message::{Reply, Request};
-use chronik_net::codec::messages::create_acls_request::{AclCreation, CreateAclsRequest};
+use chronik_net::codec::messages::create_acls_request::CreateAclsRequest;
 use chronik_net::codec::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
 use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
 use chronik_security::sasl::Credential;
@@ -373,14 +373,7 @@ fn binding_change(
     let (resource, pattern) = (ResourceType::Topic.code(), PatternType::Literal.code());
     let (principal, host, name) = (text(&format!("User:{user}")), text("*"), text("*"));
     if newest == 0 {
-        let creation = AclCreation::default()
-            .with_resource_type(resource)
-            .with_resource_name(name)
-            .with_resource_pattern_type(pattern)
-            .with_principal(principal)
-            .with_host(host)
-            .with_operation(operation.code())
-            .with_permission_type(permission.code());
+        let creation = crate::acls::rule(ResourceType::Topic, "*", user, operation, permission);
         let request = CreateAclsRequest::default().with_creations(vec![creation]);
         return (1, ControllerRequest::CreateAcls(request));
     }

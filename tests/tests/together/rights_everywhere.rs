@@ -6,44 +6,31 @@ use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
 use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
-use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
+use chronik_security::acl::{Operation, Permission, ResourceType};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::groups::{following, joining, topic_id};
-use chronik_tests::lock;
 use chronik_tests::process::eventually;
-use chronik_tests::topics::{create, text};
+use chronik_tests::topics::create;
 use chronik_tests::transactions::find_coordinator;
 use chronik_tests::wire::Connection;
-use kafka_protocol::messages::create_acls_request::AclCreation;
-use kafka_protocol::messages::{
-    CreateAclsRequest, CreateAclsResponse, DescribeAclsRequest, DescribeAclsResponse,
-};
+use chronik_tests::{acls, lock};
+use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 
 /// Kafka's number in a filter for whatever there is.
 const ANY: i8 = 1;
 
-/// What no list names is open to all.
 fn options() -> Options {
-    Options::default()
-        .kafka("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
-        .kafka("allow.everyone.if.no.acl.found", "true")
+    acls::OPEN_WITHOUT_RULES
+        .iter()
+        .fold(Options::default(), |options, (name, value)| options.kafka(name, value))
 }
 
 /// Gives a topic a list, by which this user may describe it or not.
 fn rule(connection: &mut Connection, topic: &str, user: &str, permission: Permission) {
-    let rule = AclCreation::default()
-        .with_resource_type(ResourceType::Topic.code())
-        .with_resource_name(text(topic))
-        .with_resource_pattern_type(PatternType::Literal.code())
-        .with_principal(text(&format!("User:{user}")))
-        .with_host(text("*"))
-        .with_operation(Operation::Describe.code())
-        .with_permission_type(permission.code());
-    let request = CreateAclsRequest::default().with_creations(vec![rule]);
-    eventually("the rule is taken", FORM_TIMEOUT, || {
-        let answer: CreateAclsResponse = connection.ask(ApiKey::CreateAcls, 3, &request).expect("an answer");
-        answer.results[0].error_code == 0
-    });
+    acls::create(
+        connection,
+        &[acls::rule(ResourceType::Topic, topic, user, Operation::Describe, permission)],
+    );
 }
 
 fn listed(connection: &mut Connection) -> usize {

@@ -1,0 +1,45 @@
+//! Rules of access control lists, made over a bare connection.
+
+use chronik_net::codec::ApiKey;
+use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
+use kafka_protocol::messages::create_acls_request::AclCreation;
+use kafka_protocol::messages::{CreateAclsRequest, CreateAclsResponse};
+
+use crate::cluster::FORM_TIMEOUT;
+use crate::process::eventually;
+use crate::topics::text;
+use crate::wire::Connection;
+
+/// Broker configs: lists are asked, and what none names is open to all.
+pub const OPEN_WITHOUT_RULES: [(&str, &str); 2] = [
+    ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+    ("allow.everyone.if.no.acl.found", "true"),
+];
+
+/// A rule for the resource of this very name, and a user on any host.
+#[must_use]
+pub fn rule(
+    resource: ResourceType,
+    name: &str,
+    user: &str,
+    operation: Operation,
+    permission: Permission,
+) -> AclCreation {
+    AclCreation::default()
+        .with_resource_type(resource.code())
+        .with_resource_name(text(name))
+        .with_resource_pattern_type(PatternType::Literal.code())
+        .with_principal(text(&format!("User:{user}")))
+        .with_host(text("*"))
+        .with_operation(operation.code())
+        .with_permission_type(permission.code())
+}
+
+/// Sends rules until all are taken.
+pub fn create(connection: &mut Connection, rules: &[AclCreation]) {
+    let request = CreateAclsRequest::default().with_creations(rules.to_vec());
+    eventually("the rules are taken", FORM_TIMEOUT, || {
+        let answer: CreateAclsResponse = connection.ask(ApiKey::CreateAcls, 3, &request).expect("an answer");
+        answer.results.iter().all(|result| result.error_code == 0)
+    });
+}
