@@ -1,7 +1,7 @@
 //! Liveness and readiness.
 //!
 //! *Live*: every shard answers within a second; a node that is not live should be restarted. *Ready*: the
-//! metadata group is led, the listeners accept, no partition is damaged; clients may be sent here. A node
+//! metadata group is led, the listeners accept, no partition is damaged, rights are known; clients may be sent here. A node
 //! that recovers its data, or waits for its cluster, is live and not ready.
 //!
 //! Everybody may ask. Where the rest of the endpoint is not for everybody, no topic is named here.
@@ -123,6 +123,10 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     }
     if verdict.holds() && !state.is_open() {
         let why = "starting: clients are let in once this node is registered in its cluster";
+        verdict.reasons.push(why.to_owned());
+    }
+    if verdict.holds() && state.protection.security.is_behind(clock::boottime_ms) {
+        let why = "only super users are served, until a majority has confirmed that no change of rights is missing here";
         verdict.reasons.push(why.to_owned());
     }
     verdict

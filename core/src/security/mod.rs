@@ -118,6 +118,12 @@ impl NodeSecurity {
         self.gates.get(listener)
     }
 
+    /// Whether rights are enforced, and changes of them may be missing here.
+    #[must_use]
+    pub fn is_behind(&self, now_ms: impl FnOnce() -> u64) -> bool {
+        self.authorization.as_ref().is_some_and(|config| config.enforce) && !self.recency.holds(now_ms())
+    }
+
     /// Whether a client is turned away, whatever its rights: by `now_ms` (CLOCK_BOOTTIME) changes of them may be
     /// missing here, and only super users are served (core/docs/safety.md, rule 30). It is logged.
     ///
@@ -125,10 +131,9 @@ impl NodeSecurity {
     /// it may not do something, it would give up.
     #[must_use]
     pub fn turns_away(&self, identity: &Identity, from: IpAddr, now_ms: impl FnOnce() -> u64) -> bool {
-        let Some(config) = self.authorization.as_ref().filter(|config| config.enforce) else { return false };
-        if self.recency.holds(now_ms()) {
+        let Some(config) = self.authorization.as_ref().filter(|_| self.is_behind(now_ms)) else {
             return false;
-        }
+        };
         let who = &identity.principal;
         let is_super_user = Authorizer::without_lists(&config.rules).is_super_user(who);
         if !is_super_user {

@@ -22,6 +22,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::*;
 use crate::config::server::security::AuthorizationConfig;
+use crate::metadata::recency::Recency;
 use crate::metadata::security::UserKey;
 use crate::security::{Gate, NodeSecurity};
 
@@ -385,5 +386,20 @@ fn no_answer_holds_a_secret() {
     told.push_str(&site.plain(get("/", &basic("alice", "also-secret")).as_bytes()).1);
     for secret in secrets.chain(["also-secret"]) {
         assert!(!told.contains(secret), "{secret}");
+    }
+}
+
+#[test]
+fn a_node_that_turns_its_clients_away_is_not_ready() {
+    for enforce in [true, false] {
+        let (mut security, recency) =
+            (NodeSecurity::new(BTreeMap::new(), authorization(enforce), None), Arc::new(Recency::new(true)));
+        security.recency = recency.clone();
+        let world = World::protected(vec![healthy(0)], true, Protection::new(Arc::new(security), None, None));
+        let (status, body) = world.get("/health/ready");
+        assert_eq!((status == 503, body.contains("only super users")), (enforce, enforce), "{body}");
+        assert_eq!(world.get("/health/live").0, 200);
+        recency.confirm_for_good();
+        assert_eq!(world.get("/health/ready").0, 200);
     }
 }

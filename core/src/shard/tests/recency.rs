@@ -118,3 +118,15 @@ fn a_node_of_its_own_never_waits_for_anybody() {
         assert!(recency(&rig).holds(now_ms));
     }
 }
+
+/// As when a cluster forms: members that do not have the group yet pass over the question.
+#[test]
+fn a_node_that_was_not_answered_asks_again_long_before_its_next_survey() {
+    let mut cluster = Cluster::start(&Setup { judges: true, ..Setup::default() });
+    cluster.lose = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Ask { .. })));
+    cluster.advance(SURVEY_EVERY_MS + SOON_MS / 2);
+    assert!(!holds(&cluster, 1));
+    cluster.lose = None;
+    cluster.advance(SOON_MS / 2);
+    hold_for(&mut cluster, &[1, 2, 3], SOON_MS);
+}
