@@ -306,6 +306,11 @@ fn traffic(families: &mut Families, view: &NodeView) {
         "Kafka connections that came to the shard from another one, because their requests are for it.",
     );
     by_shard(families, view, |metrics| &metrics.connections_moved);
+    families.counter(
+        "chronik_group_heartbeats_at_rest_total",
+        "Heartbeats in consumer and share groups that changed nothing and were answered at once.",
+    );
+    by_shard(families, view, |metrics| &metrics.heartbeats_at_rest);
     families
         .counter("chronik_connections_refused_total", "Kafka connections closed because a limit was reached.")
         .set(vec![], view.acceptor.refused.load(Ordering::Relaxed));

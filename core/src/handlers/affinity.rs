@@ -5,7 +5,7 @@
 //! (`chronik_net::connection::moving`). Pure. Each connection has one, which moves along with it. With one
 //! shard it is never asked.
 //!
-//! Only Produce and Fetch count: the others are few, and most are answered wherever they come. A request for
+//! Produce, Fetch and heartbeats at rest count: the others are few, or are answered wherever they come. A request for
 //! several shards counts as one for none, as does one of which every partition is refused at once.
 
 use chronik_wal::types::ShardId;

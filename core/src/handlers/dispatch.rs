@@ -6,6 +6,7 @@
 //! Invariant: no handler gets what the client may not do. `rights` takes it out before; the handlers of
 //! Produce, Fetch and Metadata, and of their like, ask for each topic themselves.
 
+use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -131,6 +132,15 @@ pub fn dispatch(
             connection.mute_ms = meter.end();
             return Started::Deferred;
         }
+        Request::Modern(request) if !matches!(header.api, ApiKey::ShareFetch | ApiKey::ShareAcknowledge) => {
+            match modern::start(context, connection, header, request, &meter) {
+                ControlFlow::Continue(answer) => answer,
+                ControlFlow::Break(outcome) => {
+                    count();
+                    return Started::Ended(outcome.then_mute(meter.end()));
+                }
+            }
+        }
         request => start(context, connection, header, request, &meter),
     };
     let answer = meter.watch(answer);
@@ -155,10 +165,9 @@ fn start(
 ) -> Later {
     match request {
         Request::Fetch(request) => fetch::start(context, connection, header, request, meter.clone()),
-        Request::Modern(request) if matches!(header.api, ApiKey::ShareFetch | ApiKey::ShareAcknowledge) => {
+        Request::Modern(request) => {
             modern::delivery::start(context, connection, header, *request, meter.clone())
         }
-        Request::Modern(request) => modern::start(context, connection, header, *request, meter.clone()),
         Request::ApiVersions(request) => {
             let response = if request.is_valid(header.api_version) {
                 let (name, version) = (&request.client_software_name, &request.client_software_version);

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -36,12 +36,15 @@ use crate::security::identity::Identity;
 use crate::security::login::Client;
 use crate::security::passwords::PasswordThread;
 use crate::security::quotas::ClientQuotas;
+use crate::shard::Shard;
 use crate::shard::message::HeaderTrust;
 
 /// The state that the handlers of one shard share.
 pub struct HandlerContext {
     /// The way to the shards.
     pub router: Rc<Router>,
+    /// The shard of this thread, for [`Shard::renew`] alone: all else goes by the router.
+    pub own_shard: Weak<RefCell<Shard>>,
     /// Tells whether other nodes are there.
     pub node_probe: Box<dyn NodeProbe>,
     /// Where requests are counted.
@@ -154,7 +157,7 @@ impl Connection {
         Access::new(&context.security, &snapshot.security, identity, self.peer.ip(), api)
     }
 
-    /// Notes which shards a Produce or a Fetch is for.
+    /// Notes which shards a Produce, a Fetch or a heartbeat at rest is for.
     pub fn note_owners(&mut self, router: &Router, owners: impl Iterator<Item = ShardId>) {
         if router.has_other_shards() {
             let owner = affinity::sole(owners);

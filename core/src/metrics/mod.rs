@@ -107,6 +107,8 @@ pub struct ShardMetrics {
     pub connections_accepted: Counter,
     /// Connections that came from other shards since the start.
     pub connections_moved: Counter,
+    /// Heartbeats of members of groups that were answered without a turn.
+    pub heartbeats_at_rest: Counter,
     /// Write and fdatasync of a WAL turn.
     pub wal_sync: Latency,
     /// Bytes written to the WAL.
@@ -155,6 +157,7 @@ impl Default for ShardMetrics {
             connections: Counter::default(),
             connections_accepted: Counter::default(),
             connections_moved: Counter::default(),
+            heartbeats_at_rest: Counter::default(),
             wal_sync: Latency::default(),
             wal_bytes: Counter::default(),
             file_bytes: Counter::default(),

@@ -110,7 +110,7 @@ impl ShardTask {
         } = self;
         let (seed, first_snapshot) = (start.seed.clone(), start.snapshot.clone());
         let config = &first_snapshot.config;
-        let shard = start.open(&*disk).map_err(text)?;
+        let shard = Rc::new(RefCell::new(start.open(&*disk).map_err(text)?));
         let mailbox = mail.bind().map_err(text)?;
         let sockets = sockets.bind().map_err(text)?;
         let name = format!("helper-{}", seed.shard);
@@ -127,6 +127,7 @@ impl ShardTask {
         };
         let context = Rc::new(HandlerContext {
             router: router.clone(),
+            own_shard: Rc::downgrade(&shard),
             node_probe: Box::new(peers.clone()),
             metrics: seed.metrics.clone(),
             of_all,

@@ -8,6 +8,7 @@
 //! never cancelled, and an error of the WAL ends the process (core/docs/safety.md, rules 1 and 5;
 //! core/docs/design.md, decision 7).
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -90,8 +91,8 @@ pub struct Remaining {
 
 /// What a pump owns beside its shard.
 pub struct Pump {
-    /// The shard itself.
-    pub shard: Shard,
+    /// The shard itself. Between turns its connections may call [`Shard::renew`].
+    pub shard: Rc<RefCell<Shard>>,
     /// The way to and from the other shards and this one's connections.
     pub router: Rc<Router>,
     /// The links with other nodes.
@@ -126,7 +127,7 @@ impl Pump {
     /// A pump for `shard`. Its tasks start with [`Pump::run`].
     #[must_use]
     pub fn new(
-        shard: Shard,
+        shard: Rc<RefCell<Shard>>,
         router: Rc<Router>,
         peers: Rc<Peers>,
         snapshot: Arc<ArcSwap<Snapshot>>,
@@ -155,8 +156,9 @@ impl Pump {
 
     /// Turns the shard until it has stopped.
     pub async fn run(mut self) {
-        let metrics = self.shard.metrics().clone();
-        let wal = wal_task::start(self.turns.clone(), self.router.clone(), metrics, self.shard.files());
+        let metrics = self.shard.borrow().metrics().clone();
+        let wal =
+            wal_task::start(self.turns.clone(), self.router.clone(), metrics, self.shard.borrow().files());
         let (mut read_at_ms, mut ran_before_ns) = (0, 0);
         loop {
             // One look at the clocks a turn, and one at its end: a system call each on some machines.
@@ -164,14 +166,14 @@ impl Pump {
             if present.mono_ms > read_at_ms + CPU_READING_MS {
                 (read_at_ms, ran_before_ns) = (present.mono_ms, clock::thread_cpu_ns());
             }
-            let visits_before = self.shard.driver().counters().visits;
+            let visits_before = self.shard.borrow().driver().counters().visits;
             for taken in 1..=MESSAGES_PER_TURN {
                 match self.router.next() {
                     Some(Inbound::Event(event)) => {
                         if let Event::Metadata(snapshot, _) = &event {
                             self.peers.metadata(snapshot);
                         }
-                        self.shard.handle(event, present);
+                        self.shard.borrow_mut().handle(event, present);
                     }
                     Some(Inbound::Inspect(inquiry)) => self.inspect(&inquiry),
                     None => break,
@@ -182,8 +184,8 @@ impl Pump {
             }
             self.router.caught_up();
             self.peers.resume();
-            let more = self.shard.turn(present);
-            let outputs = self.shard.take_outputs();
+            let more = self.shard.borrow_mut().turn(present);
+            let outputs = self.shard.borrow_mut().take_outputs();
             self.carry_out(outputs);
             self.note_length(present, ran_before_ns, visits_before);
             self.reckon_load(present);
@@ -207,12 +209,12 @@ impl Pump {
         let took_ms = clock::boottime_ms().saturating_sub(begun.mono_ms);
         if took_ms > PAUSE_MS {
             let ran_ms = (clock::thread_cpu_ns() - ran_before_ns) / 1_000_000;
-            self.shard.metrics().pauses.note(Cause::of_turn(took_ms, ran_ms), took_ms);
+            self.shard.borrow().metrics().pauses.note(Cause::of_turn(took_ms, ran_ms), took_ms);
         }
-        let visits = self.shard.driver().counters().visits - visits_before;
+        let visits = self.shard.borrow().driver().counters().visits - visits_before;
         let visits = usize::try_from(visits).unwrap_or(usize::MAX);
         if visits >= MESSAGES_AT_A_TIME / 2 {
-            self.shard.set_visits_max(self.pace.after(visits, took_ms));
+            self.shard.borrow_mut().set_visits_max(self.pace.after(visits, took_ms));
         }
     }
 
@@ -223,7 +225,7 @@ impl Pump {
         if took_ms >= LOAD_MS {
             let cpu_ns = clock::thread_cpu_ns();
             let permille = (cpu_ns - from_ns) / 1_000 / took_ms;
-            self.shard.metrics().load_permille.set(permille.min(1_000));
+            self.shard.borrow().metrics().load_permille.set(permille.min(1_000));
             self.load_from = (present.mono_ms, cpu_ns);
         }
     }
@@ -231,10 +233,10 @@ impl Pump {
     /// Whether this shard and all others have stopped and the connections are closed. Until then frames and
     /// questions for other shards still come by this one.
     fn is_done(&mut self) -> bool {
-        if !self.shard.serves() && !std::mem::replace(&mut self.own_handover_told, true) {
+        if !self.shard.borrow().serves() && !std::mem::replace(&mut self.own_handover_told, true) {
             self.remaining.leading.fetch_sub(1, Ordering::AcqRel);
         }
-        if !self.shard.has_stopped() || !self.waiting_jobs.is_empty() {
+        if !self.shard.borrow().has_stopped() || !self.waiting_jobs.is_empty() {
             return false;
         }
         if !std::mem::replace(&mut self.own_stop_told, true) {
@@ -246,13 +248,13 @@ impl Pump {
 
     /// Sleeps until something comes in or the next timer is due.
     async fn wait(&mut self, flushed: bool) {
-        let busy = self.shard.has_work_in_flight();
+        let busy = self.shard.borrow().has_work_in_flight();
         self.unanswered =
             if busy { self.unanswered.take().or_else(|| Some(safety::outstanding())) } else { None };
         let now_ms = now().mono_ms;
-        let longest_ms = if self.shard.has_stopped() { STOPPED_WAIT_MS } else { IDLE_WAIT_MS };
+        let longest_ms = if self.shard.borrow().has_stopped() { STOPPED_WAIT_MS } else { IDLE_WAIT_MS };
         let latest_ms = now_ms + if flushed { longest_ms } else { 1 };
-        let at_ms = self.shard.next_deadline_ms().map_or(latest_ms, |at_ms| at_ms.min(latest_ms));
+        let at_ms = self.shard.borrow().next_deadline_ms().map_or(latest_ms, |at_ms| at_ms.min(latest_ms));
         self.ring_at(at_ms.max(now_ms + 1), now_ms);
         self.router.wake().wait().await;
     }
@@ -309,13 +311,14 @@ impl Pump {
 
     /// Answers the admin endpoint. Figures that only this thread can read are brought up to date first.
     fn inspect(&self, inquiry: &Inquiry) {
-        let metrics = &self.shard.metrics();
+        let shard = self.shard.borrow();
+        let metrics = shard.metrics();
         metrics.busy_us.set(clock::thread_cpu_ns() / 1_000);
         metrics.mail_out.set(self.router.posted_count());
         let safety = safety::stats();
         metrics.safety_wakes.set(safety.rescues);
         metrics.safety_late_us.set(safety.worst_tick_late_ns / 1_000);
-        let mut report = self.shard.report(&inquiry.scope);
+        let mut report = shard.report(&inquiry.scope);
         (report.links, report.incoming) = self.peers.report();
         // The admin endpoint may have given up.
         let _ = inquiry.answer.send(report);

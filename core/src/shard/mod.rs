@@ -50,6 +50,7 @@ pub(crate) mod turn;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use chronik_net::codec::modern::ModernResponse;
 use chronik_raft::driver::Driver;
 use chronik_raft::eraftpb::Message;
 use chronik_wal::partition::FileCache;
@@ -68,6 +69,7 @@ use self::replication::Replication;
 use self::shares::ShareLeaders;
 use self::storage::{Storage, files_deleted};
 use crate::coordinator::GroupRequest;
+use crate::coordinator::modern::Renewal;
 use crate::coordinator::share::{Operation, ShareMessage};
 use crate::metrics::ShardMetrics;
 
@@ -126,6 +128,24 @@ impl Shard {
             Event::Unsent { group, to, kind } => self.context.not_sent(group, to, kind),
             Event::Stop => self.stop(),
         }
+    }
+
+    /// Answers a heartbeat at rest between two turns, and needs none for it. Without an answer nothing has changed, and
+    /// the heartbeat is to come as an event.
+    pub fn renew(
+        &mut self,
+        partition: RaftGroupId,
+        renewal: &Renewal<'_>,
+        now_ms: u64,
+    ) -> Option<ModernResponse> {
+        // No tick is made up for here, but a leader that has slept has no contact (core/docs/safety.md, rule 22).
+        let is_sure = self.context.driver.has_quorum_contact(partition, now_ms);
+        if !self.context.serves() || !is_sure {
+            return None;
+        }
+        let response = self.coordinators.groups.renew(partition, renewal, now_ms)?;
+        self.context.metrics.heartbeats_at_rest.add(1);
+        Some(response)
     }
 
     fn request(&mut self, call: Call, request: Request) {

@@ -26,6 +26,7 @@ mod first_release;
 mod group_assignors;
 mod group_clients;
 mod group_records;
+mod heartbeats;
 mod large_batches;
 mod large_records;
 mod main_job;

@@ -1,12 +1,10 @@
 //! ConsumerGroupHeartbeat: joining, staying and leaving, also of static members.
 
-use std::sync::Arc;
-
 use chronik_net::codec::modern::{Assignment, ConsumerHeartbeat, HeartbeatAnswer};
 use chronik_net::codec::{ErrorCode, Fault};
 
 use super::group::ModernGroup;
-use super::member::{AWAY, Current, LEAVES, Member, Progress, Source, Units, listed, units};
+use super::member::{AWAY, Current, LEAVES, Member, Source, Units, listed, units};
 use super::{Kind, Sender, is_blank, patterns, require, require_small};
 use crate::coordinator::{GroupCoordinator, Name};
 
@@ -17,9 +15,6 @@ impl GroupCoordinator {
         beat: &ConsumerHeartbeat,
     ) -> Result<HeartbeatAnswer, Fault> {
         check(beat, sender.waiter.version)?;
-        if let Some(answer) = self.heartbeat_at_rest(sender, beat) {
-            return Ok(answer);
-        }
         self.check_choices(beat)?;
         let id: Name = if beat.member_id.is_empty() {
             self.draw_id().to_string().into()
@@ -31,54 +26,6 @@ impl GroupCoordinator {
                 ..0 => this.leave(group, &id, beat.instance_id.as_deref(), beat.member_epoch),
                 _ => this.consume(group, &id, sender, beat),
             }
-        })
-    }
-
-    /// A member says nothing new, and nothing has happened: its session is renewed, and no more is looked at.
-    fn heartbeat_at_rest(
-        &mut self,
-        sender: &Sender<'_>,
-        beat: &ConsumerHeartbeat,
-    ) -> Option<HeartbeatAnswer> {
-        let ConsumerHeartbeat {
-            group_id,
-            member_id,
-            member_epoch: epoch @ 1..,
-            instance_id,
-            rack_id,
-            rebalance_timeout_ms: -1,
-            topic_names: None,
-            topic_regex: None,
-            assignor: None,
-            owned: _,
-        } = beat
-        else {
-            return None;
-        };
-        let group = self.modern.groups.get_mut(group_id).filter(|group| {
-            (group.kind, group.epoch, group.target_epoch) == (Kind::Consumer, *epoch, *epoch)
-                && group.topics_seen == Some(self.modern.topics_version)
-                && group.restless_until_ms <= self.clock.now_ms
-                && Arc::ptr_eq(&group.settings, &self.topics.settings(group_id))
-        })?;
-        let ends_ms = self.clock.now_ms + group.limits().session_timeout_ms;
-        let heartbeat_interval_ms = group.limits().heartbeat_interval_ms.try_into().ok()?;
-        let member =
-            group.members.get_mut(member_id).filter(|Member { profile, current, timer_ms, .. }| {
-                (current.epoch, current.progress) == (*epoch, Progress::Stable)
-                    && profile.classic.is_none()
-                    && profile.topic_regex.is_none()
-                    && (instance_id.is_none() || *instance_id == profile.instance_id)
-                    && (rack_id.is_none() || *rack_id == profile.rack_id)
-                    && (&*profile.client_id, &*profile.client_host) == (sender.client_id, sender.client_host)
-                    && timer_ms.is_some_and(|timer_ms| timer_ms <= ends_ms)
-            })?;
-        member.session_ends_ms = ends_ms;
-        Some(HeartbeatAnswer {
-            member_id: Some(member_id.clone()),
-            member_epoch: *epoch,
-            heartbeat_interval_ms,
-            ..HeartbeatAnswer::default()
         })
     }
 

@@ -6,7 +6,7 @@
 //!
 //! # Files, in reading order
 //! 1. `settings`, `member`, `group`: the state. `reconcile`: one member's next step. `target`, `assignors/`.
-//! 2. `membership`: what every heartbeat does. `records`, `log`: how it becomes durable.
+//! 2. `membership`: what a heartbeat does; `renewal`: one at rest. `records`, `log`: how it becomes durable.
 //! 3. `consumer`, `patterns`, `classic`, `migration`; `streams`, `topology`; `share`, `errands`: the kinds.
 //! 4. `commits`, `describe`: offsets, and what administrators see.
 //!
@@ -30,6 +30,7 @@ mod migration;
 mod patterns;
 mod reconcile;
 mod records;
+mod renewal;
 mod settings;
 mod share;
 mod streams;
@@ -43,6 +44,7 @@ use bytes::Bytes;
 use chronik_net::codec::modern::{ModernRequest, ModernResponse};
 use chronik_net::codec::{ErrorCode, Fault, Wire};
 
+pub use self::renewal::Renewal;
 pub use self::settings::{Kind, Limits, Settings, ShareSettings, StartAt};
 
 use self::errands::Errands;
@@ -92,6 +94,10 @@ impl GroupCoordinator {
     pub(super) fn handle_modern(&mut self, sender: &Sender<'_>, request: &ModernRequest) {
         use {ModernRequest as Ask, ModernResponse as Answer};
         let waiter = sender.waiter;
+        let renewal = Renewal::of(request, sender.client_id, sender.client_host);
+        if let Some(response) = renewal.and_then(|renewal| self.renew(&renewal, self.clock.now_ms)) {
+            return self.reply(waiter, GroupResponse::Modern(response));
+        }
         let response = match request {
             Ask::ConsumerGroupHeartbeat(beat) => {
                 self.consumer_heartbeat(sender, beat).map(Answer::ConsumerGroupHeartbeat)

@@ -11,6 +11,7 @@ mod rights;
 pub mod sessions;
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,16 +21,18 @@ use chronik_net::codec::modern::{
     DescribeGroups, DescribeShareOffsets, InternalTopic, ModernRequest, ModernResponse, Status, StreamsAnswer,
 };
 use chronik_net::codec::{ErrorCode, Fault, RequestHeader, Response, StrBytes, encode_response, sentence};
+use chronik_net::rt::clock;
 use chronik_security::acl::{Operation, ResourceType};
+use chronik_wal::types::RaftGroupId;
 
-use super::dispatch::{Later, frame};
+use super::dispatch::{Later, Outcome, frame};
 use super::groups::{self, Caller};
 use super::metadata_changes::ask;
 use super::meter::Meter;
 use super::service::{Connection, HandlerContext};
-use crate::coordinator::modern::{Kind, TopicSight};
+use crate::coordinator::modern::{Kind, Renewal, TopicSight};
 use crate::coordinator::{GroupResponse, RequestKind};
-use crate::metadata::names::SHARE_STATE;
+use crate::metadata::names::{CONSUMER_OFFSETS, SHARE_STATE};
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
@@ -37,36 +40,54 @@ use crate::shard::controller::{ControllerReply, ControllerRequest};
 /// How long a heartbeat waits for the metadata leader; the next one tries again.
 const CHANGE_MS: u32 = 2_000;
 
-/// Starts a request for group coordinators.
+/// Starts a request for group coordinators: its outcome, or what that waits for.
 pub fn start(
     context: &Rc<HandlerContext>,
-    connection: &Connection,
+    connection: &mut Connection,
     header: RequestHeader,
-    request: ModernRequest,
-    meter: Meter,
-) -> Later {
-    let (access, caller) = (connection.access(context, header.api.name()), Caller::new(&header, connection));
-    let encode = move |meter: &Meter, response| {
-        let mut response = Response::Modern(response);
-        meter.tell(&mut response);
-        frame(encode_response(&header, response))
+    request: Box<ModernRequest>,
+    meter: &Meter,
+) -> ControlFlow<Outcome, Later> {
+    let (access, snapshot) = (connection.access(context, header.api.name()), context.router.snapshot());
+    let renewal = Renewal::of(&request, header.client_id.as_deref().unwrap_or_default(), &connection.host);
+    let Some(renewal) = renewal.filter(|_| check_turned_on(&snapshot, kind_of(&request)).is_ok()) else {
+        let (context, caller, meter) = (context.clone(), Caller::new(&header, connection), meter.clone());
+        return Continue(Box::pin(async move {
+            encode(&header, &meter, answer(&context, &caller, &access, &meter, *request).await)
+        }));
     };
-    let is_of_member = match &request {
-        ModernRequest::ConsumerGroupHeartbeat(beat) => beat.member_epoch != 0,
-        ModernRequest::ShareGroupHeartbeat(beat) => beat.member_epoch != 0,
-        _ => false,
-    };
-    // Nearly all requests are these. They wait for their coordinator alone, in a future a fraction of the size.
-    if is_of_member && check_turned_on(&context.router.snapshot(), kind_of(&request)).is_ok() {
-        let (group, mut request) = (request.groups().pop().unwrap_or_default(), request);
-        if let Err(fault) = rights::judge(&access, &group, &mut request) {
-            return Box::pin(std::future::ready(encode(&meter, request.refused(fault))));
-        }
-        let answer = ask_coordinator(context, &caller, &access, &group, request);
-        return Box::pin(async move { encode(&meter, answer.await) });
+    let group = renewal.group_id;
+    if let Err(fault) = rights::check_group(&access, Operation::Read, group) {
+        return Break(encode(&header, meter, request.refused(fault)));
     }
-    let context = context.clone();
-    Box::pin(async move { encode(&meter, answer(&context, &caller, &access, &meter, request).await) })
+    let partition = snapshot.coordinator_partition(CONSUMER_OFFSETS, group).map(|(_, view)| view.group);
+    let started = match partition.and_then(|partition| renew_here(context, partition, &renewal)) {
+        Some(response) => Break(encode(&header, meter, response)),
+        None => {
+            let (caller, group, meter) = (Caller::new(&header, connection), group.clone(), meter.clone());
+            let answer = ask_coordinator(context, &caller, &access, &group, *request);
+            Continue(Box::pin(async move { encode(&header, &meter, answer.await) }) as Later)
+        }
+    };
+    connection.note_owners(&context.router, partition.into_iter().map(|group| context.router.owner(group)));
+    started
+}
+
+/// The answer of this thread's shard, if it has the group and nothing else waits for it. A shard that is woken for a
+/// heartbeat has cold caches, and a task and a turn would cost more than all the rest.
+fn renew_here(
+    context: &HandlerContext,
+    partition: RaftGroupId,
+    renewal: &Renewal<'_>,
+) -> Option<ModernResponse> {
+    let shard = context.own_shard.upgrade().filter(|_| !context.router.has_inbound())?;
+    shard.borrow_mut().renew(partition, renewal, clock::boottime_ms())
+}
+
+fn encode(header: &RequestHeader, meter: &Meter, response: ModernResponse) -> Outcome {
+    let mut response = Response::Modern(response);
+    meter.tell(&mut response);
+    frame(encode_response(header, response))
 }
 
 async fn answer(

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -68,6 +68,7 @@ impl Rig {
         let metrics = Arc::default();
         let context = HandlerContext {
             router: Rc::new(Router::new(ShardId(0), &[sender], published.clone())),
+            own_shard: Weak::new(),
             node_probe: Box::new(Present),
             metrics: Arc::clone(&metrics),
             of_all: vec![metrics],

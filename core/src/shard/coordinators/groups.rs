@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use chronik_net::codec::modern::ModernResponse;
 use chronik_wal::types::{RaftGroupId, Term};
 use kafka_protocol::ResponseError;
 use rand::rngs::SmallRng;
@@ -11,6 +12,7 @@ use uuid::Uuid;
 
 use super::{Coordinator, Coordinators};
 use crate::config::broker::BrokerConfig;
+use crate::coordinator::modern::Renewal;
 use crate::coordinator::records::{Record, RecordError};
 use crate::coordinator::report::GroupReport;
 use crate::coordinator::share::ShareMessage;
@@ -130,6 +132,17 @@ impl Coordinators<GroupCoordinator> {
         let ids = Box::new(move || (u128::from(random.next_u64()) << 64) | u128::from(random.next_u64()));
         let coordinator = GroupCoordinator::new(config, partition, ids, context.snapshot.clone());
         self.add(context, group, coordinator);
+    }
+
+    /// As [`GroupCoordinator::renew`], by the coordinator of this partition.
+    pub(crate) fn renew(
+        &mut self,
+        partition: RaftGroupId,
+        renewal: &Renewal<'_>,
+        now_ms: u64,
+    ) -> Option<ModernResponse> {
+        let host = self.hosts.get_mut(&partition).filter(|host| host.coordinator.is_active())?;
+        host.coordinator.renew(renewal, now_ms)
     }
 
     /// A question of the coordinator of this partition about a share group's state is answered.

@@ -21,7 +21,7 @@ use crate::shard::controller::{ControllerReply, ControllerRequest};
 use crate::shard::message::*;
 use crate::shard::{Event, ShardLimits};
 
-fn setup() -> Setup {
+pub(super) fn setup() -> Setup {
     let mut setup = Setup::default();
     setup.configs.insert("offsets.topic.num.partitions".into(), "1".into());
     setup.configs.insert("offsets.topic.replication.factor".into(), "1".into());
@@ -29,7 +29,7 @@ fn setup() -> Setup {
     setup
 }
 
-fn rig(setup: Setup) -> (Rig, RaftGroupId) {
+pub(super) fn rig(setup: Setup) -> (Rig, RaftGroupId) {
     let mut rig = Rig::with(setup);
     rig.topic(TOPIC, 1, &[]);
     rig.admin(ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]));
@@ -41,7 +41,7 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-fn request(partition: RaftGroupId, version: i16, kind: RequestKind) -> Request {
+pub(super) fn request(partition: RaftGroupId, version: i16, kind: RequestKind) -> Request {
     let request = GroupRequest { version, client_id: text("client"), client_host: text("/127.0.0.1"), kind };
     Request::Group { partition, request: Box::new(request) }
 }
@@ -228,7 +228,7 @@ fn commits_do_not_take_the_room_that_the_wal_needs_to_free_segments() {
 
 // --- three nodes
 
-fn cluster() -> (Cluster, RaftGroupId) {
+pub(super) fn cluster() -> (Cluster, RaftGroupId) {
     let mut setup = setup();
     setup.configs.insert("offsets.topic.replication.factor".into(), "3".into());
     let mut cluster = Cluster::with(&setup);

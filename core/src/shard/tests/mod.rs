@@ -24,6 +24,7 @@ mod opening;
 mod produce;
 mod recency;
 mod recycle;
+mod renewals;
 mod requests;
 mod resets;
 mod rig;

@@ -62,3 +62,42 @@ fn partitions_are_assigned_once_they_have_states_and_these_go_before_the_group()
     assert_eq!(serve(&mut bench, ErrorCode::None), [(Operation::Delete, 0, -1), (Operation::Delete, 1, -1)]);
     assert!(bench.answer(call).is_some() && bench.coordinator.live_records().count() == 0);
 }
+
+/// One that repeats its topics is never taken for a heartbeat at rest, and is always told its partitions.
+#[test]
+fn heartbeats_at_rest_lead_to_the_same_partitions_and_records_as_any() {
+    use rand::{Rng, SeedableRng};
+    let run = |seed, repeats: bool| {
+        let (mut bench, mut rng) = (Bench::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
+        let (mut members, mut known, mut partitions) = ([("a", 0, None), ("b", 0, None)], Vec::new(), 6);
+        for _ in 0..200 {
+            bench.advance(rng.random_range(0..5_000));
+            let (id, epoch, given) = &mut members[rng.random_range(0..2)];
+            let mut said = ShareHeartbeat {
+                group_id: "g".into(),
+                member_id: (*id).into(),
+                member_epoch: *epoch,
+                rack_id: None,
+                topic_names: (repeats || *epoch == 0).then(|| vec!["t".into()]),
+            };
+            match rng.random_range(0..80) {
+                0 => {
+                    partitions += 1;
+                    bench.set_topic("t", 1, partitions);
+                }
+                1 => bench.fail_over(),
+                2 => said.rack_id = Some(rng.random_range(0..2).to_string().into()),
+                3 => said.member_epoch = -1,
+                4..30 => _ = serve(&mut bench, ErrorCode::None),
+                _ => {}
+            }
+            let mut answer = ask!(bench, ShareGroupHeartbeat, said);
+            (*epoch, *given) = (answer.member_epoch.max(0), answer.assignment.take().or(given.take()));
+            known.push((answer, given.clone()));
+        }
+        (known, bench.log.clone())
+    };
+    for seed in 0..10 {
+        assert!(run(seed, false) == run(seed, true), "seed {seed}");
+    }
+}

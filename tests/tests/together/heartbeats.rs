@@ -1,0 +1,90 @@
+//! Heartbeats at rest are answered without a turn of the shard: those of real clients are of that kind, connections go
+//! to where that is possible, and rights are asked for all the same.
+
+use std::time::Duration;
+
+use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
+use chronik_security::acl::{Operation, Permission, ResourceType};
+use chronik_tests::broker::{Broker, Options};
+use chronik_tests::groups::{following, joining};
+use chronik_tests::process::{Process, eventually};
+use chronik_tests::program::{go, java, python};
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::topics::create;
+use chronik_tests::transactions::find_coordinator;
+use chronik_tests::wire::Connection;
+use chronik_tests::{acls, http, lock, paths};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn start(name: &str, options: Options) -> Broker {
+    let broker = Broker::start_with(name, options.quick_groups().kafka("offsets.topic.num.partitions", "1"));
+    create(&mut broker.connect(), "numbers", 1, &[]);
+    find_coordinator(&mut broker.connect(), 0, "g");
+    broker
+}
+
+/// Heartbeats that were answered at once, and all.
+fn counts(broker: &Broker) -> [u64; 2] {
+    let (_, text) = http::get(&broker.admin_address(), "/metrics").expect("an answer");
+    [("chronik_group_heartbeats_at_rest_total", ""), ("chronik_requests_total", "GroupHeartbeat")].map(
+        |(name, label)| {
+            let rows = text.lines().filter(|line| line.starts_with(name) && line.contains(label));
+            rows.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+        },
+    )
+}
+
+/// Waits until six in a row are answered at once.
+fn come_to_rest(broker: &Broker, whose: &str, mut meanwhile: impl FnMut()) {
+    let mut since = counts(broker);
+    eventually(&format!("the heartbeats of {whose} are at rest"), TIMEOUT, || {
+        meanwhile();
+        let now = counts(broker);
+        if now[0] - since[0] != now[1] - since[1] {
+            since = now;
+        }
+        now[0] >= since[0] + 6
+    });
+}
+
+/// Sends a heartbeat, and gives its error.
+fn send(connection: &mut Connection, beat: &mut ConsumerHeartbeat) -> i16 {
+    let response = connection.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(beat.clone()));
+    let ModernResponse::ConsumerGroupHeartbeat(answer) = response else { panic!("{response:?}") };
+    if answer.fault.is_none() {
+        *beat = following(beat, &answer);
+    }
+    answer.fault.code
+}
+
+#[test]
+fn real_clients_come_to_rest_in_consumer_and_share_groups() {
+    if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
+        return;
+    }
+    let _machine = lock::beside_others();
+    for (name, mut program) in [("java", java()), ("librdkafka", python("members.py")), ("franz-go", go())] {
+        let (broker, logs) =
+            (start("heartbeats-clients", Options::default().shards(1)), paths::scratch(name));
+        program.args(["members", &broker.address(), "numbers"]);
+        let _client =
+            Process::start(name, &mut program, &logs.path().join(name)).expect("the program starts");
+        come_to_rest(&broker, name, || ());
+    }
+}
+
+#[test]
+fn a_member_comes_to_rest_from_either_shard_and_loses_its_right_there() {
+    let options = acls::OPEN_WITHOUT_RULES
+        .iter()
+        .fold(Options::default(), |options, (name, value)| options.kafka(name, value))
+        .shards(2);
+    let broker = start("heartbeats-moves", options);
+    let mut members = ["a", "b"].map(|id| (broker.connect(), joining("g", id, "numbers")));
+    let mut send_all = || members.each_mut().map(|(connection, beat)| send(connection, beat));
+    come_to_rest(&broker, "both", || _ = send_all());
+    let rule = acls::rule(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
+    acls::create(&mut broker.connect(), &[rule]);
+    assert_eq!(send_all(), [30; 2]);
+}
