@@ -87,6 +87,11 @@ fn streams(seed: u64) -> bool {
     seed.is_multiple_of(3)
 }
 
+/// In another third they change between the protocols.
+fn migrates(seed: u64) -> bool {
+    seed % 3 == 1
+}
+
 #[test]
 fn fresh_seeds() {
     fresh(FRESH, |seed| RunPlan {
@@ -96,6 +101,7 @@ fn fresh_seeds() {
         rights: rights(seed),
         groups: groups(seed),
         streams: streams(seed),
+        migrates: migrates(seed),
         ..RunPlan::random(seed)
     });
 }
@@ -110,6 +116,7 @@ fn fresh_seeds_of_clusters() {
         rights: rights(seed),
         groups: groups(seed),
         streams: streams(seed),
+        migrates: migrates(seed),
         ..RunPlan::cluster(seed, 3)
     });
 }
@@ -300,8 +307,8 @@ fn planted_bugs_of_groups_are_found() {
     let bugs = [
         (Bug::AssignedWhileOwned, 0),
         (Bug::HeartbeatAnsweredEarly, 0),
-        (Bug::AnyMemberEpoch, 0),
-        (Bug::ShareAnsweredEarly, 4),
+        (Bug::AnyMemberEpoch, 1),
+        (Bug::ShareAnsweredEarly, 8),
         (Bug::AcquiredCountAsDone, 1),
     ];
     for (bug, first) in bugs {
@@ -310,6 +317,11 @@ fn planted_bugs_of_groups_are_found() {
     find_planted(Planted::Within(Bug::AssignedWhileOwned), 2, |seed| RunPlan {
         groups: true,
         streams: true,
+        ..RunPlan::random(seed)
+    });
+    find_planted(Planted::Within(Bug::ClaimsForgotten), 3, |seed| RunPlan {
+        groups: true,
+        migrates: true,
         ..RunPlan::random(seed)
     });
 }

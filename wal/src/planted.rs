@@ -55,6 +55,8 @@ pub enum Bug {
     HeartbeatAnsweredEarly,
     /// A member of a group is believed whatever epoch it names.
     AnyMemberEpoch,
+    /// When a classic group changes its protocol, what its members are still giving up is taken to be free.
+    ClaimsForgotten,
     /// Records of a share group are delivered and acknowledged before their state is committed.
     ShareAnsweredEarly,
     /// Records that were acquired when their leader changed count as done.

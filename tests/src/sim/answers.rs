@@ -3,6 +3,7 @@
 use chronik_core::coordinator::GroupResponse;
 use chronik_core::shard::message::{FetchOutcome, OffsetAnswer, ProduceOutcome, Reply};
 use chronik_net::codec::ErrorCode;
+use chronik_net::codec::modern::ModernResponse;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::clients::{Asked, InRequest, Pending};
@@ -131,6 +132,9 @@ impl World {
                 Reply::Offsets(answers) => answers[place].error == ErrorCode::None,
                 Reply::Group(response) => match &**response {
                     GroupResponse::OffsetFetch(response) => response.groups[0].error_code == 0,
+                    GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(answer)) => {
+                        answer.fault.is_none()
+                    }
                     _ => false,
                 },
                 _ => false,

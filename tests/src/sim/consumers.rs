@@ -6,8 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use chronik_core::coordinator::modern::Renewal;
 use chronik_core::coordinator::{GroupResponse, RequestKind};
-use chronik_core::shard::message::Reply;
+use chronik_core::shard::message::{Reply, Request};
+use chronik_core::shard::{Event, Shard};
 use chronik_net::codec::modern::{
     ConsumerHeartbeat, HeartbeatAnswer, ModernRequest, ModernResponse, Partitions,
 };
@@ -15,18 +17,23 @@ use rand::Rng;
 
 use super::asks::group_request;
 use super::clients::Asked;
+use super::migrants::{self, Classic, Word};
 use super::sharers::{ASK_MS, PARTITIONS, TOPIC};
 use super::watch::STALE_US_MAX;
 use super::world::{Phase, World};
 use crate::groups::{about, joining};
 
-const GROUP: &str = "consumers";
+pub const GROUP: &str = "consumers";
 /// A member goes on reading for so long after it has sent a heartbeat that was taken.
 const LEASE_US: u64 = 2_000_000;
 /// A coordinator that was replaced may take heartbeats for a moment.
 pub const SESSION_US: u64 = LEASE_US + STALE_US_MAX;
 /// Once all is well, the sessions of those that have vanished end; a few heartbeats later the group is at rest.
 const REST_US_MAX: u64 = SESSION_US + 3_000_000;
+/// Classic members wait for one that has vanished to join, and then for one whose join is left over to sync.
+const CLASSIC_WAITS_US: u64 = 2 * SESSION_US;
+/// Members come and go for twice so long, and then stay for so long: faults also meet a group at rest.
+const CALM_US: u64 = 200_000;
 
 /// The members.
 #[derive(Debug, Default)]
@@ -48,6 +55,22 @@ struct Consumer {
     lease_ends_us: u64,
     sleeps_until_us: u64,
     is_asking: bool,
+    /// Its last heartbeat was taken: the next one leaves out what has not changed.
+    is_known: bool,
+    /// Some where it speaks the classic protocol.
+    classic: Option<Classic>,
+}
+
+impl Consumer {
+    /// A heartbeat that it sent at `asked_us` was taken.
+    fn go_on(&mut self, given: Option<BTreeSet<i32>>, asked_us: u64, now_us: u64) {
+        self.reads.retain(|_| now_us < self.lease_ends_us);
+        if let Some(given) = given {
+            self.given = given;
+        }
+        self.reads.extend(&self.given);
+        self.lease_ends_us = asked_us + LEASE_US;
+    }
 }
 
 /// What is asked of the group's coordinator.
@@ -68,7 +91,8 @@ impl World {
     pub(super) fn consumer_step(&mut self) {
         let Some(topic_id) = self.queue_id() else { return };
         let (place, now_us) = (self.rng.random_range(0..self.consumers.all.len()), self.now_us());
-        let whim = if self.phase == Phase::Work { self.rng.random_range(0..30) } else { u32::MAX };
+        let has_whims = self.phase == Phase::Work && now_us / CALM_US % 3 < 2;
+        let whim = if has_whims { self.rng.random_range(0..30) } else { u32::MAX };
         let member = &mut self.consumers.all[place];
         if member.is_asking || (now_us < member.sleeps_until_us && self.phase == Phase::Work) {
             return;
@@ -77,19 +101,27 @@ impl World {
             member_epoch: member.epoch,
             ..joining(GROUP, &format!("{place}-{}", member.life), TOPIC)
         };
-        let successor = Consumer { life: member.life + 1, ..Consumer::default() };
+        let classic =
+            (self.plan.migrates && self.rng.random_ratio(2, 3)).then(|| Classic::new(self.rng.random()));
+        let successor = Consumer { life: member.life + 1, classic, ..Consumer::default() };
         let ask = match whim {
+            // One that is waited for keeps the group as it is for a whole session.
+            0 if self.plan.migrates && self.rng.random_ratio(29, 30) => return,
             0 if self.rng.random() => return *member = successor,
             0 => return member.sleeps_until_us = now_us + self.rng.random_range(0..2 * SESSION_US),
             1..5 => {
-                (*member, beat.member_epoch) = (successor, -1);
+                if let Some(classic) = std::mem::replace(member, successor).classic {
+                    return self.ask_classic(ConsumerAsk::Leave, classic.leave());
+                }
+                beat.member_epoch = -1;
                 ConsumerAsk::Leave
             }
             5 => {
                 beat.member_epoch += 1_000;
                 ConsumerAsk::Lie
             }
-            6..10 => {
+            // A group that becomes a classic one does forget its epoch.
+            6..10 if !self.plan.migrates => {
                 let ask = Asked::Consumer(ConsumerAsk::Describe(self.consumers.epoch));
                 return self.ask_modern(ask, ModernRequest::ConsumerGroupDescribe(about(GROUP)));
             }
@@ -98,13 +130,20 @@ impl World {
                 member.reads.retain(|number| {
                     now_us < member.lease_ends_us && (whim < 16 || member.given.contains(number))
                 });
+                member.is_asking = true;
+                if let Some(classic) = &mut member.classic {
+                    let request = classic.request(&mut member.reads);
+                    return self.ask_classic(ConsumerAsk::Beat(place), request);
+                }
+                if member.is_known {
+                    (beat.rebalance_timeout_ms, beat.topic_names) = (-1, None);
+                }
                 let row = Partitions {
                     of: topic_id,
                     partitions: member.reads.iter().copied().collect(),
                     epochs: None,
                 };
-                (beat.owned, member.is_asking) =
-                    (Some(Vec::from_iter((member.epoch > 0).then_some(row))), true);
+                beat.owned = Some(Vec::from_iter((member.epoch > 0).then_some(row)));
                 ConsumerAsk::Beat(place)
             }
         };
@@ -115,19 +154,26 @@ impl World {
     pub(super) fn ask_modern(&mut self, asked: Asked, request: ModernRequest) {
         let request = if self.plan.streams { super::streams::request(request) } else { request };
         let group = request.groups().remove(0);
-        self.ask_coordinator_of(&group, asked, RequestKind::Modern(Arc::new(request), None));
+        self.ask_coordinator_of(&group, asked, RequestKind::Modern(Arc::new(request), None), 1);
     }
 
-    pub(super) fn ask_coordinator_of(&mut self, group: &str, asked: Asked, kind: RequestKind) {
+    fn ask_classic(&mut self, ask: ConsumerAsk, kind: RequestKind) {
+        self.ask_coordinator_of(GROUP, Asked::Consumer(ask), kind, migrants::VERSION);
+    }
+
+    pub(super) fn ask_coordinator_of(&mut self, group: &str, asked: Asked, kind: RequestKind, version: i16) {
         match self.some_snapshot().and_then(|snapshot| self.coordinator(group, &snapshot)) {
-            Some(to) => self.ask(to, vec![to.group], 13, asked, ASK_MS, group_request(to.group, kind, 1)),
+            Some(to) => {
+                self.ask(to, vec![to.group], 13, asked, ASK_MS, group_request(to.group, kind, version))
+            }
             None => self.not_decided(asked),
         }
     }
 
     pub(super) fn consumer_not_decided(&mut self, ask: ConsumerAsk) {
         if let ConsumerAsk::Beat(place) = ask {
-            self.consumers.all[place].is_asking = false;
+            let member = &mut self.consumers.all[place];
+            (member.is_asking, member.is_known) = (false, false);
         }
     }
 
@@ -139,9 +185,28 @@ impl World {
         reply: Reply,
         is_stale: bool,
     ) -> Result<(), String> {
-        self.consumer_not_decided(ask);
+        self.take_answer(ask, asked_us, reply, is_stale)?;
+        // A change of protocol takes many steps.
+        if self.plan.migrates && self.phase == Phase::Work && self.rng.random_ratio(9, 10) {
+            self.consumer_step();
+        }
+        Ok(())
+    }
+
+    fn take_answer(
+        &mut self,
+        ask: ConsumerAsk,
+        asked_us: u64,
+        reply: Reply,
+        is_stale: bool,
+    ) -> Result<(), String> {
         let Reply::Group(response) = reply else { return Err(format!("{reply:?}")) };
-        let GroupResponse::Modern(response) = *response else { return Err(format!("{response:?}")) };
+        let response = match (ask, *response) {
+            (_, GroupResponse::Modern(response)) => response,
+            (ConsumerAsk::Beat(place), response) => return self.classic_heard(place, asked_us, response),
+            (ConsumerAsk::Leave, GroupResponse::LeaveGroup(_)) => return Ok(()),
+            (_, response) => return Err(format!("{response:?}")),
+        };
         match (ask, super::streams::response(response)) {
             (ConsumerAsk::Beat(place), ModernResponse::ConsumerGroupHeartbeat(answer)) => {
                 self.heard(place, asked_us, answer, is_stale)
@@ -171,14 +236,18 @@ impl World {
         self.count(if answer.fault.is_none() { "consumer heard" } else { "consumer refused" });
         let Consumers { all, epoch, .. } = &mut self.consumers;
         let member = &mut all[place];
+        member.is_asking = false;
+        let has_said_all = !std::mem::replace(&mut member.is_known, answer.fault.is_none());
         match answer.fault.code {
+            0 if has_said_all && answer.assignment.is_none() && !self.plan.streams => {
+                return Err(format!("{member:?} may have missed an answer, and is not told its partitions"));
+            }
             0 => {
-                member.reads.retain(|_| now_us < member.lease_ends_us);
-                if let Some(given) = answer.assignment {
-                    member.given = given.topics.into_iter().flat_map(|row| row.partitions).collect();
-                }
-                member.reads.extend(&member.given);
-                (member.epoch, member.lease_ends_us) = (answer.member_epoch, asked_us + LEASE_US);
+                let given = answer
+                    .assignment
+                    .map(|given| given.topics.into_iter().flat_map(|row| row.partitions).collect());
+                member.go_on(given, asked_us, now_us);
+                member.epoch = answer.member_epoch;
                 *epoch = member.epoch.max(*epoch);
             }
             14..=16 => {}
@@ -188,6 +257,27 @@ impl World {
             25 | 69 | 110 => *member = Consumer { life: member.life, ..Consumer::default() },
             _ => return Err(format!("fatal for a client: {:?}", answer.fault)),
         }
+        self.check_owners()
+    }
+
+    fn classic_heard(&mut self, place: usize, asked_us: u64, response: GroupResponse) -> Result<(), String> {
+        if let GroupResponse::JoinGroup(joined) = &response
+            && joined.error_code == 0
+        {
+            self.count(if joined.leader.is_empty() { "classic among new" } else { "classic among classic" });
+        }
+        let now_us = self.now_us();
+        let member = &mut self.consumers.all[place];
+        member.is_asking = false;
+        let classic = member.classic.as_mut().ok_or("a classic answer to a new member")?;
+        if let Word::Heard(given) = classic.told(response, &mut member.reads)? {
+            member.go_on(given, asked_us, now_us);
+        }
+        self.check_owners()
+    }
+
+    fn check_owners(&self) -> Result<(), String> {
+        let (all, now_us) = (&self.consumers.all, self.now_us());
         let read: Vec<&i32> =
             all.iter().filter(|one| now_us < one.lease_ends_us).flat_map(|one| &one.reads).collect();
         if BTreeSet::from_iter(&read).len() < read.len() {
@@ -206,10 +296,19 @@ impl World {
         if *has_rested {
             return Ok(true);
         }
-        if now_us > *troubled_us + REST_US_MAX {
+        if now_us > *troubled_us + REST_US_MAX + if self.plan.migrates { CLASSIC_WAITS_US } else { 0 } {
             return Err(format!("the group does not come to rest: {all:?}"));
         }
         self.consumer_step();
         Ok(false)
     }
+}
+
+/// As a connection's handler does: the answer to a heartbeat at rest, without a turn, and the id of its call.
+pub(super) fn renew(shard: &mut Shard, event: &Event, now_ms: u64) -> Option<(u64, Reply)> {
+    let Event::Request { call, request: Request::Group { partition, request } } = event else { return None };
+    let RequestKind::Modern(beat, _) = &request.kind else { return None };
+    let response =
+        shard.renew(*partition, &Renewal::of(beat, &request.client_id, &request.client_host)?, now_ms)?;
+    Some((call.id, Reply::Group(Box::new(GroupResponse::Modern(response)))))
 }

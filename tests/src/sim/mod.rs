@@ -6,7 +6,7 @@
 //! what links are is `network`. Clients (`clients`, `asks`, `admin`) produce with and without producer ids,
 //! repeat what was not answered and what was, fetch, from followers too, search by time, ask where leader
 //! epochs ended (`followers`), delete records, commit offsets as members of groups and without (`groups`),
-//! come and go in consumer, share and streams groups (`consumers`, `sharers`, `streams`),
+//! come and go in consumer, share and streams groups (`consumers`, `sharers`, `streams`), change their protocol (`migrants`),
 //! make, grow, configure and delete topics and move their replicas, give rights and take them away (`rights`,
 //! `door`); a fourth node joins. Meanwhile (`faults`)
 //! processes are killed, the power fails, at any write and during recovery too, writes and syncs fail, disks
@@ -36,6 +36,7 @@ mod finish;
 mod followers;
 mod groups;
 mod members;
+mod migrants;
 mod model;
 mod moved;
 mod movers;

@@ -23,6 +23,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 use uuid::Uuid;
 
+use super::consumers::renew;
 use super::disk::NodeDisk;
 use super::door::Door;
 use super::queue::Queue;
@@ -296,7 +297,13 @@ impl Node {
     pub fn step(&mut self, step: Step, rng: &mut SmallRng, told: &mut Vec<Told>) {
         match step {
             Step::Arrive(shard, event) => {
+                let now_ms = self.now(self.queue.now_us()).mono_ms;
                 let Some(host) = self.hosts.get_mut(shard) else { return };
+                if host.inbox.is_empty()
+                    && let Some((id, reply)) = renew(&mut host.shard, &event, now_ms)
+                {
+                    return told.push(Told::Reply(id, reply));
+                }
                 host.inbox.push_back(event);
                 let at_us = self.queue.now_us() + rng.random_range(0..60);
                 self.plan_turn(shard, at_us);

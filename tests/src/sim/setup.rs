@@ -109,6 +109,8 @@ pub struct RunPlan {
     pub groups: bool,
     /// That consumer group is a streams group.
     pub streams: bool,
+    /// Or some of its members speak the classic protocol.
+    pub migrates: bool,
     /// Crash at this writing step of the disk, counted from the start, and at that one of the recovery after
     /// it.
     pub crash_at_steps: Option<(u64, Option<u64>)>,
@@ -141,6 +143,7 @@ impl RunPlan {
             rights: false,
             groups: false,
             streams: false,
+            migrates: false,
             crash_at_steps: None,
             planted: None,
         }

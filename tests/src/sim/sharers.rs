@@ -42,6 +42,11 @@ const WRITE_TIMEOUT_US: u64 = 1_000_000;
 pub fn configs() -> impl Iterator<Item = (String, String)> {
     let session_ms = SESSION_US / 1_000;
     let own = [
+        ("group.min.session.timeout.ms", session_ms),
+        // Groups change and come to rest many times in a run.
+        ("group.consumer.min.heartbeat.interval.ms", 5),
+        ("group.consumer.heartbeat.interval.ms", 5),
+        ("group.consumer.assignment.interval.ms", 5),
         ("group.consumer.min.session.timeout.ms", session_ms),
         ("group.consumer.session.timeout.ms", session_ms),
         ("group.streams.min.session.timeout.ms", session_ms),
@@ -346,6 +351,7 @@ impl World {
                 TOPIC,
                 Asked::Sharer(SharerAsk::Group),
                 RequestKind::DeleteGroups(request),
+                1,
             );
         }
         self.sharers.is_deleted

@@ -5,6 +5,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use chronik_net::codec::{ErrorCode, Fault};
+use chronik_wal::planted::{Bug, is_planted};
 use kafka_protocol::ResponseError;
 
 use super::Kind;
@@ -71,7 +72,7 @@ impl GroupCoordinator {
             claims.push((id, claimed));
         }
         // A cooperative member goes on reading in a rebalance: what it has claimed is free once it has joined without it.
-        for (id, claimed) in claims {
+        for (id, claimed) in claims.into_iter().filter(|_| !is_planted(Bug::ClaimsForgotten)) {
             let mut current = group.members[id].current.clone();
             current.assigned.extend(
                 claimed.into_iter().filter(|unit| !group.is_taken(id, unit)).map(|unit| (unit, epoch)),

@@ -1,0 +1,177 @@
+//! Members of `consumers` that speak the classic protocol, eagerly or cooperatively. Each new member draws its protocol,
+//! so the group changes its kind there and back in the midst of all faults; no partition may have two owners then.
+
+use std::collections::BTreeSet;
+
+use bytes::{Bytes, BytesMut};
+use chronik_core::coordinator::{GroupResponse, RequestKind};
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
+use kafka_protocol::messages::leave_group_request::MemberIdentity;
+use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka_protocol::messages::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, HeartbeatRequest, JoinGroupRequest,
+    LeaveGroupRequest, SyncGroupRequest, consumer_protocol_assignment, consumer_protocol_subscription,
+};
+use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
+
+use super::consumers::{GROUP, SESSION_US};
+use super::sharers::{PARTITIONS, TOPIC};
+use crate::topics::text;
+
+/// Of all their requests.
+pub const VERSION: i16 = 4;
+/// Of subscriptions and assignments.
+const EMBEDDED_VERSION: i16 = 1;
+
+/// What a classic member knows.
+#[derive(Debug, Default)]
+pub struct Classic {
+    is_cooperative: bool,
+    id: StrBytes,
+    generation: i32,
+    /// What it had when it joined.
+    claimed: BTreeSet<i32>,
+    next: Next,
+}
+
+#[derive(Debug, Default)]
+enum Next {
+    #[default]
+    Join,
+    Sync(Vec<SyncGroupRequestAssignment>),
+    Heartbeat,
+}
+
+/// What an answer means for the partitions of a member.
+pub enum Word {
+    /// It may go on, with these from now on.
+    Heard(Option<BTreeSet<i32>>),
+    /// It has to ask more.
+    Nothing,
+}
+
+impl Classic {
+    pub fn new(is_cooperative: bool) -> Self {
+        Self { is_cooperative, ..Self::default() }
+    }
+
+    /// Its next request. An eager member stops reading before it joins.
+    pub fn request(&mut self, reads: &mut BTreeSet<i32>) -> RequestKind {
+        let (group, id) = (text(GROUP).into(), self.id.clone());
+        match &mut self.next {
+            Next::Join => {
+                reads.retain(|_| self.is_cooperative);
+                self.claimed = reads.clone();
+                let protocol = JoinGroupRequestProtocol::default()
+                    .with_name(text("in-turn"))
+                    .with_metadata(subscription(reads));
+                let timeout_ms = (SESSION_US / 1_000) as i32;
+                RequestKind::JoinGroup(
+                    JoinGroupRequest::default()
+                        .with_group_id(group)
+                        .with_member_id(id)
+                        .with_session_timeout_ms(timeout_ms)
+                        .with_rebalance_timeout_ms(timeout_ms)
+                        .with_protocol_type(text("consumer"))
+                        .with_protocols(vec![protocol]),
+                )
+            }
+            Next::Sync(assignments) => {
+                let request = SyncGroupRequest::default().with_assignments(std::mem::take(assignments));
+                // Unless this succeeds.
+                self.next = Next::Join;
+                RequestKind::SyncGroup(
+                    request.with_group_id(group).with_member_id(id).with_generation_id(self.generation),
+                )
+            }
+            Next::Heartbeat => RequestKind::Heartbeat(
+                HeartbeatRequest::default()
+                    .with_group_id(group)
+                    .with_member_id(id)
+                    .with_generation_id(self.generation),
+            ),
+        }
+    }
+
+    pub fn leave(self) -> RequestKind {
+        let members = vec![MemberIdentity::default().with_member_id(self.id)];
+        RequestKind::LeaveGroup(
+            LeaveGroupRequest::default().with_group_id(text(GROUP).into()).with_members(members),
+        )
+    }
+
+    /// Takes the answer to its request. One that has been removed loses what it reads.
+    pub fn told(&mut self, response: GroupResponse, reads: &mut BTreeSet<i32>) -> Result<Word, String> {
+        let code = match response {
+            GroupResponse::JoinGroup(answer) if [0, 79].contains(&answer.error_code) => {
+                (self.id, self.generation) = (answer.member_id, answer.generation_id);
+                if answer.error_code == 0 {
+                    self.next = Next::Sync(assign(answer.members));
+                }
+                return Ok(Word::Nothing);
+            }
+            GroupResponse::SyncGroup(answer) if answer.error_code == 0 => {
+                let rows = read::<ConsumerProtocolAssignment>(&answer.assignment).assigned_partitions;
+                let given: BTreeSet<i32> = rows.into_iter().flat_map(|row| row.partitions).collect();
+                self.next = if self.claimed.is_subset(&given) { Next::Heartbeat } else { Next::Join };
+                return Ok(Word::Heard(Some(given)));
+            }
+            GroupResponse::JoinGroup(answer) => answer.error_code,
+            GroupResponse::SyncGroup(answer) => answer.error_code,
+            GroupResponse::Heartbeat(answer) => answer.error_code,
+            other => return Err(format!("{other:?}")),
+        };
+        match code {
+            0 => return Ok(Word::Heard(None)),
+            14..=16 => {}
+            27 => self.next = Next::Join,
+            22 => (self.next, *reads) = Default::default(),
+            25 => (self.next, *reads, self.id) = Default::default(),
+            _ => return Err(format!("fatal for a classic client: {code}")),
+        }
+        Ok(Word::Nothing)
+    }
+}
+
+/// The leader deals the partitions out in turn. What another member claims is nobody's until that one has joined again.
+fn assign(mut members: Vec<JoinGroupResponseMember>) -> Vec<SyncGroupRequestAssignment> {
+    members.sort_by(|one, other| one.member_id.cmp(&other.member_id));
+    let claims = |member: &JoinGroupResponseMember, number: &i32| {
+        let rows = read::<ConsumerProtocolSubscription>(&member.metadata).owned_partitions;
+        rows.iter().any(|row| row.partitions.contains(number))
+    };
+    let share = |(place, member): (usize, &JoinGroupResponseMember)| {
+        let is_free = |number: &i32| !members.iter().any(|other| other != member && claims(other, number));
+        let row = consumer_protocol_assignment::TopicPartition::default()
+            .with_topic(text(TOPIC).into())
+            .with_partitions(
+                (0..PARTITIONS as i32).skip(place).step_by(members.len()).filter(is_free).collect(),
+            );
+        SyncGroupRequestAssignment::default().with_member_id(member.member_id.clone()).with_assignment(
+            written(&ConsumerProtocolAssignment::default().with_assigned_partitions(vec![row])),
+        )
+    };
+    members.iter().enumerate().map(share).collect()
+}
+
+fn subscription(owned: &BTreeSet<i32>) -> Bytes {
+    let row = consumer_protocol_subscription::TopicPartition::default()
+        .with_topic(text(TOPIC).into())
+        .with_partitions(owned.iter().copied().collect());
+    written(
+        &ConsumerProtocolSubscription::default()
+            .with_topics(vec![text(TOPIC)])
+            .with_owned_partitions(vec![row]),
+    )
+}
+
+fn written(message: &impl Encodable) -> Bytes {
+    let mut bytes = BytesMut::from(&EMBEDDED_VERSION.to_be_bytes()[..]);
+    message.encode(&mut bytes, EMBEDDED_VERSION).expect("it is of that version");
+    bytes.freeze()
+}
+
+fn read<T: Decodable>(bytes: &Bytes) -> T {
+    T::decode(&mut bytes.slice(2..), EMBEDDED_VERSION).expect("a client can read it")
+}
