@@ -1,7 +1,7 @@
 //! Consumer groups of the new protocol and share groups, with the brokers' default configs.
 //!
 //! Members send their heartbeats when they are told to, and at once when they have been given something else, as Java's
-//! consumer does. They share 100 connections. Each scenario is run several times before the run that counts.
+//! consumer does. They share 100 connections, or have one each. Each scenario is run several times before the run that counts.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
@@ -19,7 +19,7 @@ use crate::transactions::find_coordinator;
 use crate::wire::Connection;
 use crate::{records, report};
 
-const CONNECTIONS: usize = 100;
+const THREADS: usize = 100;
 const HEARTBEAT: Duration = Duration::from_secs(5);
 /// After so long without a change chronik's members send no more heartbeats than Kafka's.
 const REST: Duration = Duration::from_secs(16);
@@ -42,6 +42,7 @@ impl Crowd {
         address: &str,
         topic: &'static str,
         (count, group_size): (usize, usize),
+        connections: usize,
         watch: impl FnOnce(&Self) -> T,
     ) -> T {
         find_coordinator(&mut Connection::open(address), 0, "any");
@@ -52,9 +53,11 @@ impl Crowd {
             away: 0.into(),
             has_ended: false.into(),
         };
+        let of_thread = |_| (0..connections / THREADS).map(|_| Connection::open(address)).collect();
+        let connections: Vec<Vec<Connection>> = (0..THREADS).map(of_thread).collect();
         scope(|scope| {
-            for first in 0..CONNECTIONS {
-                scope.spawn(move || crowd.beat(Connection::open(address), first));
+            for (first, own) in connections.into_iter().enumerate() {
+                scope.spawn(move || crowd.beat(own, first));
             }
             let seen = watch(crowd);
             crowd.has_ended.store(true, Relaxed);
@@ -62,8 +65,8 @@ impl Crowd {
         })
     }
 
-    /// The members of one connection. They begin evenly over one interval.
-    fn beat(&self, mut connection: Connection, first: usize) {
+    /// The members of one thread. They begin evenly over one interval.
+    fn beat(&self, mut connections: Vec<Connection>, first: usize) {
         let join = |number: usize| {
             joining(
                 &format!("{}-{}", self.topic, number / self.group_size),
@@ -73,7 +76,7 @@ impl Crowd {
         };
         let begins = |number: usize| Instant::now() + HEARTBEAT * number as u32 / self.shares.len() as u32;
         let mut members: Vec<_> = (first..self.shares.len())
-            .step_by(CONNECTIONS)
+            .step_by(THREADS)
             .map(|number| (number, join(number), begins(number)))
             .collect();
         while !self.has_ended.load(Relaxed) {
@@ -81,12 +84,13 @@ impl Crowd {
             for (number, beat, due) in &mut members {
                 let leaves = *number < self.away.load(Relaxed);
                 while if leaves { beat.member_epoch > 0 } else { *due <= Instant::now() } {
+                    let place = *number / THREADS % connections.len();
                     let request = ConsumerHeartbeat {
                         member_epoch: if leaves { -1 } else { beat.member_epoch },
                         ..beat.clone()
                     };
                     let ModernResponse::ConsumerGroupHeartbeat(answer) =
-                        connection.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(request))
+                        connections[place].ask_modern(&ModernRequest::ConsumerGroupHeartbeat(request))
                     else {
                         unreachable!("it is read as one")
                     };
@@ -124,7 +128,7 @@ impl Crowd {
 pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
     const SCENARIO: &str = "1,000 members at rest, 5,000 partitions: until every partition is owned";
     side.create("wide", 5_000, &[]);
-    let [gone, back] = Crowd::watch(&side.addresses()[0], "wide", (1_000, 1_000), |crowd| {
+    let [gone, back] = Crowd::watch(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |crowd| {
         for away in [0, 100, 0, 100, 0] {
             crowd.settle(away, 5_000);
         }
@@ -140,18 +144,24 @@ pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
 
 /// Many groups do not.
 pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
-    side.create("narrow", 100, &[]);
-    let percent = Crowd::watch(&side.addresses()[0], "narrow", (10_000, 100), |crowd| {
-        crowd.settle(0, 10_000);
-        for _ in 0..3 {
-            report(&format!("warming up: {:.1} %", side.idle_percent(REST)));
-        }
-        side.idle_percent(plan.idle)
-    });
-    vec![
-        Figure::new("10,000 members at rest in 100 groups", "broker CPU", "% of a core", percent)
-            .aims(Target::AtMost(0.3)),
-    ]
+    let ways = [
+        ("narrow", THREADS, "broker CPU, 100 connections"),
+        ("apart", 10_000, "broker CPU, a connection each"),
+    ];
+    let measure = |(topic, connections, what)| {
+        side.create(topic, 100, &[]);
+        let percent = Crowd::watch(&side.addresses()[0], topic, (10_000, 100), connections, |crowd| {
+            crowd.settle(0, 10_000);
+            // Longer than a session: the crowd before is gone then.
+            for _ in 0..3 {
+                report(&format!("warming up: {:.1} %", side.idle_percent(REST)));
+            }
+            side.idle_percent(plan.idle)
+        });
+        Figure::new("10,000 members at rest in 100 groups", what, "% of a core", percent)
+            .aims(Target::AtMost(0.3))
+    };
+    ways.map(measure).into()
 }
 
 /// A share group works a backlog off.
