@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_net::rt::disk::{Begun, DirectFile, NotDurable};
-use chronik_net::rt::executor::{sleep, spawn};
-use chronik_wal::disk::{AlignedBuffer, TurnDevice};
+use chronik_net::rt::executor::{sleep, spawn, yield_now};
+use chronik_wal::disk::{AlignedBuffer, BLOCK_BYTES, TurnDevice};
 use chronik_wal::placing::PlacedFile;
 use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError};
 use chronik_wal::types::TurnNumber;
@@ -76,7 +76,7 @@ impl TurnDevice for TurnFile {
             let file = self.placed_file(&write.file).await;
             placed_into.push(file.map_err(WalError::io(OPENING, &write.file.path))?);
         }
-        let bytes = self.encode(turn).map_err(WalError::io(WRITE, path))?;
+        let bytes = self.encode(turn).await.map_err(WalError::io(WRITE, path))?;
         let frames = bytes.slice(..turn.padded_len);
         if turn.placed.is_empty() {
             let written = file.write_durably(frames, turn.position).end().await;
@@ -151,10 +151,10 @@ impl TurnFile {
     }
 
     /// The turn in aligned memory, then what it places: the one copy of record bytes.
-    fn encode(&self, turn: &TurnWrite) -> io::Result<Bytes> {
+    async fn encode(&self, turn: &TurnWrite) -> io::Result<Bytes> {
         let len = turn.written_len();
         if len > BUFFER_BYTES_MAX {
-            return Ok(fill(&mut Arc::new(AlignedBuffer::new(len)?), turn));
+            return Ok(fill(&mut Arc::new(long_buffer(len).await?), turn));
         }
         let mut common = self.buffer.borrow_mut();
         let at_hand = common.bytes.take_if(|buffer| buffer.as_bytes().len() >= len);
@@ -171,6 +171,17 @@ impl TurnFile {
         }
         Ok(bytes)
     }
+}
+
+/// Fresh memory, got in steps. For 100 MiB the system may take longer than an election timeout, and the shard has to
+/// send its heartbeats meanwhile.
+async fn long_buffer(len: usize) -> io::Result<AlignedBuffer> {
+    let mut buffer = AlignedBuffer::new(len)?;
+    for step in buffer.as_mut_bytes().chunks_mut(BUFFER_BYTES) {
+        step.iter_mut().step_by(BLOCK_BYTES).for_each(|byte| *byte = 0);
+        yield_now().await;
+    }
+    Ok(buffer)
 }
 
 /// Writes a turn into a buffer of which no earlier turn has a part any more.
@@ -221,6 +232,9 @@ mod tests {
     use chronik_wal::shard_wal::{ShardWal, WalConfig};
     use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, ShardId, Term};
 
+    use futures_lite::future::poll_once;
+    use std::pin::pin;
+
     use super::*;
 
     const GROUP: RaftGroupId = RaftGroupId(4);
@@ -237,6 +251,16 @@ mod tests {
                 wal.job_done(job.run(&OsDisk), 0).unwrap();
             }
             while let Some(turn) = wal.start_turn() {
+                if turn.written_len() > BUFFER_BYTES_MAX {
+                    let (mut encoding, mut pauses) = (pin!(file.encode(&turn)), 0);
+                    while poll_once(&mut encoding).await.is_none() {
+                        pauses += 1;
+                    }
+                    assert!(
+                        pauses >= turn.written_len() >> 20,
+                        "other tasks run after each MiB of fresh memory"
+                    );
+                }
                 let done = file.write_turn(&turn).await.unwrap();
                 wal.turn_done(done);
             }
