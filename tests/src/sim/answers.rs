@@ -94,7 +94,9 @@ impl World {
                 self.committed_told(&group, place, floor, &response)
             }
             (Asked::Member(ask), Reply::Group(response)) => self.member_told(ask, &response),
-            (Asked::Consumer(ask), reply) => self.consumer_told(ask, asked_us, reply, !stale.is_empty()),
+            (Asked::Consumer(ask), reply) => self
+                .consumer_told(ask, asked_us, reply, !stale.is_empty())
+                .map(|()| self.consumers_follow_up()),
             (Asked::Sharer(ask), reply) => self.sharer_told(ask, asked_us, reply),
             (Asked::Mover(ask), reply) => self.mover_told(ask, reply),
             (Asked::Moved(partition, stable), Reply::Fetch(outcomes)) => {

@@ -185,21 +185,6 @@ impl World {
         reply: Reply,
         is_stale: bool,
     ) -> Result<(), String> {
-        self.take_answer(ask, asked_us, reply, is_stale)?;
-        // A change of protocol takes many steps.
-        if self.plan.migrates && self.phase == Phase::Work && self.rng.random_ratio(9, 10) {
-            self.consumer_step();
-        }
-        Ok(())
-    }
-
-    fn take_answer(
-        &mut self,
-        ask: ConsumerAsk,
-        asked_us: u64,
-        reply: Reply,
-        is_stale: bool,
-    ) -> Result<(), String> {
         let Reply::Group(response) = reply else { return Err(format!("{reply:?}")) };
         let response = match (ask, *response) {
             (_, GroupResponse::Modern(response)) => response,
@@ -222,6 +207,13 @@ impl World {
                 _ => Ok(()),
             },
             _ => Ok(()),
+        }
+    }
+
+    /// After an answer: a change of protocol takes many steps.
+    pub(super) fn consumers_follow_up(&mut self) {
+        if self.plan.migrates && self.phase == Phase::Work && self.rng.random_ratio(9, 10) {
+            self.consumer_step();
         }
     }
 
