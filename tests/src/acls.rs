@@ -5,8 +5,6 @@ use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::{CreateAclsRequest, CreateAclsResponse};
 
-use crate::cluster::FORM_TIMEOUT;
-use crate::process::eventually;
 use crate::topics::text;
 use crate::wire::Connection;
 
@@ -35,11 +33,12 @@ pub fn rule(
         .with_permission_type(permission.code())
 }
 
-/// Sends rules until all are taken.
-pub fn create(connection: &mut Connection, rules: &[AclCreation]) {
+/// Sends rules once.
+///
+/// # Errors
+/// The answer, unless all are taken.
+pub fn create(connection: &mut Connection, rules: &[AclCreation]) -> Result<(), CreateAclsResponse> {
     let request = CreateAclsRequest::default().with_creations(rules.to_vec());
-    eventually("the rules are taken", FORM_TIMEOUT, || {
-        let answer: CreateAclsResponse = connection.ask(ApiKey::CreateAcls, 3, &request).expect("an answer");
-        answer.results.iter().all(|result| result.error_code == 0)
-    });
+    let answer: CreateAclsResponse = connection.ask(ApiKey::CreateAcls, 3, &request).expect("an answer");
+    if answer.results.iter().all(|result| result.error_code == 0) { Ok(()) } else { Err(answer) }
 }

@@ -175,5 +175,5 @@ pub(super) fn make_rules(connection: &mut Connection) {
             .with_resource_pattern_type(pattern.code())
     });
     let rules: Vec<_> = std::iter::once(rule("*", "ANONYMOUS", Operation::All)).chain(of_others).collect();
-    rules.chunks(RULES_AT_ONCE).for_each(|some| acls::create(connection, some));
+    rules.chunks(RULES_AT_ONCE).for_each(|some| acls::create(connection, some).expect("the rules are taken"));
 }

@@ -85,6 +85,6 @@ fn a_member_comes_to_rest_from_either_shard_and_loses_its_right_there() {
     let mut send_all = || members.each_mut().map(|(connection, beat)| send(connection, beat));
     come_to_rest(&broker, "both", || _ = send_all());
     let rule = acls::rule(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
-    acls::create(&mut broker.connect(), &[rule]);
+    acls::create(&mut broker.connect(), &[rule]).expect("the rule is taken");
     assert_eq!(send_all(), [30; 2]);
 }

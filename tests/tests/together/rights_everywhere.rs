@@ -27,10 +27,8 @@ fn options() -> Options {
 
 /// Gives a topic a list, by which this user may describe it or not.
 fn rule(connection: &mut Connection, topic: &str, user: &str, permission: Permission) {
-    acls::create(
-        connection,
-        &[acls::rule(ResourceType::Topic, topic, user, Operation::Describe, permission)],
-    );
+    let rules = [acls::rule(ResourceType::Topic, topic, user, Operation::Describe, permission)];
+    eventually("the rule is taken", FORM_TIMEOUT, || acls::create(connection, &rules).is_ok());
 }
 
 fn listed(connection: &mut Connection) -> usize {
