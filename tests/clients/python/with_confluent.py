@@ -151,10 +151,10 @@ def groups(bootstrap):
         second.stop()
         eventually(lambda: len(first.partitions) == 4, "the partitions come back")
         first.stop()
-        wanted = [ConsumerGroupTopicPartitions(group)]
-        found = patiently(lambda: admin.list_consumer_group_offsets(wanted)[group].result(20)).topic_partitions
+        wanted = ConsumerGroupTopicPartitions(group)
+        found = patiently(lambda: ask_coordinator(bootstrap, "list_consumer_group_offsets", wanted)).topic_partitions
         check_equal({p.partition: p.offset for p in found}, {n: 100 for n in range(4)}, "committed offsets")
-        static_member(bootstrap, topic, group, admin, options)
+        static_member(bootstrap, topic, group, options)
         step(f"groups with {strategy}")
 
 
@@ -181,13 +181,25 @@ def patiently(call, done=None):
     return eventually(attempt, "an answer that is not retriable")[0]
 
 
-def static_member(bootstrap, topic, group, admin, options):
+def ask_coordinator(bootstrap, method, argument):
+    """Asks about one group, with a client of its own: librdkafka's AdminClient keeps to the coordinator that it has found for a
+    group, however often that one answers NOT_COORDINATOR."""
+    client = AdminClient({"bootstrap.servers": bootstrap})
+    (answer,) = getattr(client, method)([argument]).values()
+    return answer.result(20)
+
+
+def describe_group(bootstrap, group):
+    return patiently(lambda: ask_coordinator(bootstrap, "describe_consumer_groups", group))
+
+
+def static_member(bootstrap, topic, group, options):
     member = Member(bootstrap, topic, group, **{"group.instance.id": "one", **options})
     eventually(lambda: len(member.partitions) == 4, "a static member joins")
-    described = patiently(lambda: admin.describe_consumer_groups([group])[group].result(20))
+    described = describe_group(bootstrap, group)
     check_equal([m.group_instance_id for m in described.members], ["one"], "the described member")
     member.stop()
-    described = patiently(lambda: admin.describe_consumer_groups([group])[group].result(20))
+    described = describe_group(bootstrap, group)
     check_equal([m.group_instance_id for m in described.members], ["one"], "a static member stays when it closes")
 
 
@@ -199,13 +211,11 @@ def former_coordinator(bootstrap, topic):
     check_equal(producer.flush(30), 0, "records left in the producer")
     client = AdminClient({"bootstrap.servers": bootstrap})
 
-    def coordinator(name):
-        return patiently(lambda: client.describe_consumer_groups([name])[name].result(20)).coordinator.id
-
     def coordinators():
-        return [coordinator(name) for name in names]
+        return [describe_group(bootstrap, name).coordinator.id for name in names]
 
-    names = [unique("ck-former") for _ in range(12)]
+    # No more than an AdminClient remembers the coordinators of: one that is asked twice fails always, not now and then.
+    names = [unique("ck-former") for _ in range(11)]
     consumers = [Consumer({"bootstrap.servers": bootstrap, "group.id": name, "auto.offset.reset": "earliest",
                            "enable.auto.commit": False}) for name in names]
     for consumer in consumers:
@@ -322,9 +332,9 @@ def groups_listed(bootstrap, client):
 
     eventually(lambda: group in listed(), "the group is listed")
     consumer.close()
-    patiently(lambda: client.delete_consumer_groups([group])[group].result(20), done=KafkaError.GROUP_ID_NOT_FOUND)
+    patiently(lambda: ask_coordinator(bootstrap, "delete_consumer_groups", group), done=KafkaError.GROUP_ID_NOT_FOUND)
     eventually(lambda: group not in listed(), "the group is deleted")
-    refused(KafkaError.GROUP_ID_NOT_FOUND, lambda: client.delete_consumer_groups([group])[group].result(20))
+    refused(KafkaError.GROUP_ID_NOT_FOUND, lambda: ask_coordinator(bootstrap, "delete_consumer_groups", group))
     step("groups listed and deleted")
 
 
