@@ -21,7 +21,7 @@ use super::{Call, CloseReason, Service};
 use crate::rt::clock;
 use crate::rt::executor::{sleep, spawn, yield_now};
 use crate::rt::scratch::Scratch;
-use crate::rt::transport::{TlsFailure, Transport};
+use crate::rt::transport::{BYTES_PER_TURN, TlsFailure, Transport};
 
 /// Reads in a row after which a connection lets the others of its shard go first.
 const READS_PER_TURN: usize = 16;
@@ -49,8 +49,9 @@ pub(super) struct Reader<'a, S: Service> {
     charged_bytes: usize,
     /// What it has of the memory for strangers.
     stranger_bytes: usize,
-    /// Receives since the connection last waited.
+    /// Receives since the connection last waited, and their bytes.
     reads: usize,
+    read_bytes: usize,
 }
 
 impl<'a, S: Service> Reader<'a, S> {
@@ -75,6 +76,7 @@ impl<'a, S: Service> Reader<'a, S> {
             charged_bytes: 0,
             stranger_bytes: 0,
             reads: 0,
+            read_bytes: 0,
         };
         reader.look_at_client();
         reader.settle();
@@ -117,8 +119,8 @@ impl<'a, S: Service> Reader<'a, S> {
             self.wait_for_memory().await;
             poll_fn(|context| self.poll_receive(context)).await?;
             self.reads += 1;
-            if self.reads == READS_PER_TURN {
-                self.reads = 0;
+            if self.reads == READS_PER_TURN || self.read_bytes >= BYTES_PER_TURN {
+                (self.reads, self.read_bytes) = (0, 0);
                 yield_now().await;
             }
         }
@@ -145,7 +147,7 @@ impl<'a, S: Service> Reader<'a, S> {
             Poll::Pending => {
                 // The end of a handshake brings no data.
                 self.meet_client()?;
-                self.reads = 0;
+                (self.reads, self.read_bytes) = (0, 0);
                 Poll::Pending
             }
             Poll::Ready(Ok(0)) => Poll::Ready(Err(CloseReason::Client)),
@@ -305,7 +307,8 @@ impl<'a, S: Service> Reader<'a, S> {
         }
     }
 
-    fn note_received(&self, count: usize) {
+    fn note_received(&mut self, count: usize) {
+        self.read_bytes += count;
         self.counters.count_received(count);
         self.shared.last_activity_ms.set(clock::monotonic_ms());
     }

@@ -30,7 +30,7 @@ use crate::rt::executor::{sleep, spawn, yield_now};
 use crate::rt::mailbox::{Receiver, Sender};
 use crate::rt::scratch::Scratch;
 use crate::rt::socket::Socket;
-use crate::rt::transport::Transport;
+use crate::rt::transport::{BYTES_PER_TURN, Transport};
 
 /// Connections on the raft port: sixteen nodes of 256 shards. A connection that does not greet in time gives
 /// its place back.
@@ -39,8 +39,6 @@ const CONNECTIONS_MAX: usize = 4_096;
 const SINK_RETRY: Duration = Duration::from_millis(10);
 /// Frames in a row after which a connection lets the rest of its shard go first.
 const FRAMES_PER_TURN: usize = 256;
-/// Bytes of frames in a row after which it does the same.
-const BYTES_PER_TURN: usize = 1 << 20;
 
 /// Takes the frames that arrive on a shard.
 pub trait FrameSink: 'static {

@@ -1,6 +1,7 @@
 //! Connections over real sockets on a real shard, with a service whose requests say how they want to be
 //! treated.
 
+mod fairness;
 mod moving;
 mod secured;
 
@@ -220,6 +221,7 @@ impl Service for TestService {
 enum Command {
     Drain(Duration, mpsc::Sender<bool>),
     Stats(mpsc::Sender<ConnectionStats>),
+    LongestTurn(mpsc::Sender<usize>),
     /// Reports that it runs, then blocks the shard until the other end of the channel is dropped.
     Block(mpsc::Sender<()>, mpsc::Receiver<()>),
 }
@@ -249,6 +251,9 @@ impl Seed {
             loop {
                 match commands.recv().await {
                     Command::Stats(reply) => reply.send(connections.stats()).unwrap(),
+                    Command::LongestTurn(reply) => {
+                        reply.send(fairness::longest_turn(|| connections.stats()).await).unwrap();
+                    }
                     Command::Drain(grace, reply) => {
                         reply.send(connections.drain(grace).await).unwrap();
                         return;

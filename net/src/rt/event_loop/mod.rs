@@ -46,6 +46,9 @@ const TASKS_PER_PASS: usize = 64;
 /// After so many passes with tasks ready, the loop calls the kernel all the same, to hand over questions that
 /// are not urgent.
 const PASSES_PER_CALL: u32 = 8;
+/// Or after so long. Until then a socket that was read dry is not heard, and it may be the one on which the followers
+/// answer their leader.
+const NS_PER_CALL: u64 = 1_000_000;
 /// How long a loop that ends waits for an answer of the kernel before it looks again, and how often.
 const LAST_ANSWERS_WAIT: Duration = Duration::from_millis(100);
 const LAST_ANSWERS_LOOKS: usize = 100;
@@ -60,7 +63,9 @@ pub(super) struct EventLoop {
     completed: Cell<Vec<(u64, i32)>>,
     /// The disk was asked for something since the last call of the kernel.
     is_urgent: Cell<bool>,
+    /// Passes since that call, and when it returned.
     passes: Cell<u32>,
+    called_ns: Cell<u64>,
     worst_late_ns: Cell<u64>,
 }
 
@@ -113,6 +118,7 @@ impl Prepared {
             completed: Cell::default(),
             is_urgent: Cell::new(false),
             passes: Cell::new(0),
+            called_ns: Cell::new(0),
             worst_late_ns: Cell::new(0),
         });
         CURRENT.set(Some(event_loop.clone()));
@@ -151,23 +157,20 @@ impl EventLoop {
     /// Wakes the tasks whose time has come or whose question has been answered; waits for one if none is
     /// ready.
     fn look(&self) {
-        let until_next = self.wake_due();
-        let passes = self.passes.get() + 1;
+        let now_ns = clock::monotonic_ns();
+        let until_next = self.wake_due(now_ns);
+        self.passes.set(self.passes.get() + 1);
+        let is_due = self.passes.get() >= PASSES_PER_CALL || now_ns - self.called_ns.get() >= NS_PER_CALL;
         let wait = match self.tasks.is_idle() {
             true => Wait::AtMost(until_next),
-            false if self.is_urgent.get() || passes >= PASSES_PER_CALL => Wait::Not,
+            false if self.is_urgent.get() || is_due => Wait::Not,
             false => Wait::NotEvenAsk,
         };
-        self.passes.set(if matches!(wait, Wait::NotEvenAsk) { passes } else { 0 });
         self.enter(wait);
     }
 
     /// Wakes the timers that are due; returns the time until the next one.
-    fn wake_due(&self) -> Option<Duration> {
-        if self.timers.borrow().is_empty() {
-            return None;
-        }
-        let now_ns = clock::monotonic_ns();
+    fn wake_due(&self, now_ns: u64) -> Option<Duration> {
         loop {
             // Given back before the waker is called.
             let due = self.timers.borrow_mut().take_due(now_ns);
@@ -181,13 +184,15 @@ impl EventLoop {
 
     /// Hands over what was asked for, waits if it may, takes what has been answered.
     fn enter(&self, wait: Wait) {
-        if !matches!(wait, Wait::NotEvenAsk) {
-            self.is_urgent.set(false);
-        }
         let mut completed = self.completed.take();
         let entered = self.kernel.borrow_mut().enter(wait, &mut completed);
         // Only a broken ring fails here, and then no socket and no file could ever answer.
         entered.expect("the kernel answers a shard");
+        if !matches!(wait, Wait::NotEvenAsk) {
+            self.is_urgent.set(false);
+            self.passes.set(0);
+            self.called_ns.set(clock::monotonic_ns());
+        }
         for (number, result) in completed.drain(..) {
             let waker = self.operations.borrow_mut().complete(number, result);
             if let Some(waker) = waker {

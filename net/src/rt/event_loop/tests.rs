@@ -55,6 +55,24 @@ fn timers_fire_in_time_beside_a_task_that_always_yields() {
     });
 }
 
+#[test]
+fn a_descriptor_is_heard_at_once_beside_a_task_whose_turns_are_long() {
+    on_a_loop(|| async {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        theirs.write_all(b"x").unwrap();
+        let readable = Readiness::new(Direction::Read);
+        for _ in 0..3 {
+            let mut turns = 0;
+            while poll_once(poll_fn(|context| readable.poll(ours.as_fd(), context))).await.is_none() {
+                std::thread::sleep(Duration::from_millis(2));
+                turns += 1;
+                yield_now().await;
+            }
+            assert_eq!(turns, 1);
+        }
+    });
+}
+
 /// Never ends.
 async fn busy_or_never<T>(_: &T) {
     std::future::pending::<()>().await;

@@ -32,8 +32,9 @@ pub(crate) mod authority;
 mod tests;
 mod tls;
 
-/// Encrypted in a row before other connections of the shard get their turn: a quarter of a millisecond.
-const SEAL_BYTES_PER_TURN: usize = 1 << 20;
+/// Received or encrypted in a row before the other tasks of the shard get their turn: a quarter of a millisecond, but
+/// many times that where the memory is fresh and the machine busy.
+pub(crate) const BYTES_PER_TURN: usize = 1 << 20;
 /// Encrypted for one call to the kernel: no more than it takes soon.
 const SEAL_BYTES_PER_CALL: usize = 256 << 10;
 /// Receives in a row that bring no payload. A peer can change its keys for ever: others get their turn.
@@ -147,12 +148,14 @@ impl Transport {
         Poll::Pending
     }
 
-    /// Receives straight into `space` what is there now; none when that is nothing, or where it must be
-    /// decrypted first. 0 at the end.
+    /// Receives straight into `space` what is there now, a turn's worth at most; none when that is nothing, or where
+    /// it must be decrypted first. 0 at the end.
     pub(crate) fn receive_direct(&self, space: &mut [MaybeUninit<u8>]) -> io::Result<Option<usize>> {
         if self.tls.is_some() {
             return Ok(None);
         }
+        let length = space.len().min(BYTES_PER_TURN);
+        let space = &mut space[..length];
         match self.socket.with_descriptor(|descriptor| recv(descriptor, space, RecvFlags::DONTWAIT)) {
             Ok((_, count)) => Ok(Some(count)),
             Err(Errno::AGAIN | Errno::INTR) => Ok(None),
@@ -248,7 +251,7 @@ impl Transport {
                 // Both sides know the peer before they say something: it has failed.
                 return Err(io::ErrorKind::NotConnected.into());
             }
-            if taken >= SEAL_BYTES_PER_TURN {
+            if taken >= BYTES_PER_TURN {
                 return Ok((taken, Sent::Turn));
             }
             taken += self.seal_and_send(&mut tls, queue)?;

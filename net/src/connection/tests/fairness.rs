@@ -1,0 +1,33 @@
+//! A connection leaves its shard to the other tasks again and again, however much its client has to say.
+
+use super::*;
+use crate::rt::executor::yield_now;
+use crate::rt::transport::BYTES_PER_TURN;
+
+const TOTAL_BYTES: usize = 64 << 20;
+
+/// The most that the shard receives between two turns of this task, until all is there.
+pub(super) async fn longest_turn(stats: impl Fn() -> ConnectionStats) -> usize {
+    let (mut received, mut longest) = (0, 0);
+    while received < TOTAL_BYTES {
+        yield_now().await;
+        let now = stats().received_bytes as usize;
+        (received, longest) = (now, longest.max(now - received));
+    }
+    longest
+}
+
+#[test]
+fn other_tasks_run_while_frames_of_any_length_pour_in() {
+    for length in [4 << 10, 1 << 20, TOTAL_BYTES] {
+        let server = Server::start(ConnectionConfig::default());
+        let (reply, longest) = mpsc::channel();
+        server.commands[0].try_send(Command::LongestTurn(reply)).ok().unwrap();
+        server.wait_until("the shard watches", || server.has_taken_commands(0));
+        let mut client = server.client();
+        client.write_all(&response(&vec![kind::NO_REPLY; length]).repeat(TOTAL_BYTES / length)).unwrap();
+        let longest = longest.recv_timeout(Duration::from_secs(60)).unwrap();
+        // A turn ends with the receive that fills it, and the order of the two tasks may change.
+        assert!(longest < 4 * BYTES_PER_TURN, "{longest} bytes in a row, in frames of {length}");
+    }
+}
