@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_net::rt::disk::{Begun, DirectFile, NotDurable};
 use chronik_net::rt::executor::{sleep, spawn, yield_now};
-use chronik_wal::disk::{AlignedBuffer, BLOCK_BYTES, TurnDevice};
+use chronik_wal::disk::{AlignedBuffer, TurnDevice};
 use chronik_wal::placing::PlacedFile;
-use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError};
+use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
 use chronik_wal::types::TurnNumber;
 
 /// The buffer that turns are written from has so many bytes, and grows for longer turns.
@@ -154,15 +154,15 @@ impl TurnFile {
     async fn encode(&self, turn: &TurnWrite) -> io::Result<Bytes> {
         let len = turn.written_len();
         if len > BUFFER_BYTES_MAX {
-            return Ok(fill(&mut Arc::new(long_buffer(len).await?), turn));
+            return Ok(fill(&mut Arc::new(AlignedBuffer::new(len)?), turn).await);
         }
-        let mut common = self.buffer.borrow_mut();
-        let at_hand = common.bytes.take_if(|buffer| buffer.as_bytes().len() >= len);
+        let at_hand = self.buffer.borrow_mut().bytes.take_if(|buffer| buffer.as_bytes().len() >= len);
         let mut buffer = match at_hand {
             Some(buffer) => buffer,
             None => Arc::new(AlignedBuffer::new(len.next_power_of_two().max(BUFFER_BYTES))?),
         };
-        let bytes = fill(&mut buffer, turn);
+        let bytes = fill(&mut buffer, turn).await;
+        let mut common = self.buffer.borrow_mut();
         common.bytes = Some(buffer);
         let is_looked_after = len <= BUFFER_BYTES || common.is_needed.replace(true).is_some();
         drop(common);
@@ -173,25 +173,14 @@ impl TurnFile {
     }
 }
 
-/// Fresh memory, got in steps. For 100 MiB the system may take longer than an election timeout, and the shard has to
-/// send its heartbeats meanwhile.
-async fn long_buffer(len: usize) -> io::Result<AlignedBuffer> {
-    let mut buffer = AlignedBuffer::new(len)?;
-    for step in buffer.as_mut_bytes().chunks_mut(BUFFER_BYTES) {
-        step.iter_mut().step_by(BLOCK_BYTES).for_each(|byte| *byte = 0);
-        yield_now().await;
-    }
-    Ok(buffer)
-}
-
 /// Writes a turn into a buffer of which no earlier turn has a part any more.
-fn fill(buffer: &mut Arc<AlignedBuffer>, turn: &TurnWrite) -> Bytes {
+async fn fill(buffer: &mut Arc<AlignedBuffer>, turn: &TurnWrite) -> Bytes {
     let unshared = Arc::get_mut(buffer).expect("the last turn has been written");
     let (frames, mut rest) = unshared.as_mut_bytes().split_at_mut(turn.padded_len);
-    turn.encode_into(frames);
+    turn.encode_into(frames, &yield_now).await;
     for write in &turn.placed {
         let (blocks, after) = rest.split_at_mut(write.data.len());
-        blocks.copy_from_slice(&write.data);
+        copy_in_steps(blocks, &write.data, &yield_now).await;
         rest = after;
     }
     Bytes::from_owner(Lent(buffer.clone())).slice(..turn.written_len())
@@ -256,10 +245,7 @@ mod tests {
                     while poll_once(&mut encoding).await.is_none() {
                         pauses += 1;
                     }
-                    assert!(
-                        pauses >= turn.written_len() >> 20,
-                        "other tasks run after each MiB of fresh memory"
-                    );
+                    assert!(pauses >= turn.written_len() >> 21, "other tasks run after each 2 MiB");
                 }
                 let done = file.write_turn(&turn).await.unwrap();
                 wal.turn_done(done);

@@ -28,6 +28,7 @@
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
+use std::time::Duration;
 
 use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
@@ -35,7 +36,7 @@ use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
 use super::TurnDevice;
 use crate::frame::BLOCK;
 use crate::placing::PlacedWrite;
-use crate::shard_wal::{OPENING, TurnWrite, WRITE, WalError};
+use crate::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
 use crate::types::TurnNumber;
 
 /// Buffers of up to so many blocks are kept for reuse, one of each size: 64 KiB, the bulk of all turns.
@@ -91,7 +92,7 @@ impl TurnDevice for TurnWriter {
         self.open_slot(turn).await.map_err(WalError::io(OPENING, path))?;
         let Some((_, file)) = &self.open else { unreachable!("just opened") };
         let placed = place(&turn.placed).await?;
-        let buffer = encode(file, &mut self.pool, turn);
+        let buffer = encode(file, &mut self.pool, turn).await;
         // ORDER: the sync starts after the write has ended; the ring alone promises no order.
         write_all(file, &buffer, turn.position).await.map_err(WalError::io(WRITE, path))?;
         for (path, file) in placed {
@@ -116,7 +117,7 @@ async fn place(writes: &[PlacedWrite]) -> Result<Vec<(&Path, DmaFile)>, WalError
         }
         let (_, file) = files.iter().find(|(known, _)| *known == path).expect("it is open");
         let mut buffer = file.alloc_dma_buffer(write.data.len());
-        buffer.as_bytes_mut().copy_from_slice(&write.data);
+        copy_in_steps(buffer.as_bytes_mut(), &write.data, &pause).await;
         write_all(file, &Rc::new(buffer), write.position).await.map_err(WalError::io(WRITE, path))?;
     }
     Ok(files)
@@ -130,13 +131,18 @@ fn of_system(error: GlommioError<()>) -> io::Error {
     }
 }
 
+/// Lets the other tasks run. By a timer: a task that only yields keeps glommio from looking at the sockets.
+async fn pause() {
+    glommio::timer::sleep(Duration::from_micros(10)).await;
+}
+
 fn pool_place(len: usize) -> Option<usize> {
     let blocks = len / BLOCK;
     (1..=POOLED_BLOCKS_MAX).contains(&blocks).then(|| blocks - 1)
 }
 
 /// The turn in an aligned buffer: the one copy of record bytes.
-fn encode(
+async fn encode(
     file: &DmaFile,
     pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
     turn: &TurnWrite,
@@ -144,11 +150,11 @@ fn encode(
     let pooled = pool_place(turn.padded_len).and_then(|place| pool[place].take());
     let mut buffer = pooled.unwrap_or_else(|| Rc::new(file.alloc_dma_buffer(turn.padded_len)));
     match Rc::get_mut(&mut buffer) {
-        Some(unshared) => turn.encode_into(unshared.as_bytes_mut()),
+        Some(unshared) => turn.encode_into(unshared.as_bytes_mut(), &pause).await,
         // The ring still holds it, as it may for a moment after a completion.
         None => {
             let mut fresh = file.alloc_dma_buffer(turn.padded_len);
-            turn.encode_into(fresh.as_bytes_mut());
+            turn.encode_into(fresh.as_bytes_mut(), &pause).await;
             buffer = Rc::new(fresh);
         }
     }

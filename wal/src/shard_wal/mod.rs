@@ -46,7 +46,7 @@ pub use config::{PARTITIONS, PAYLOAD_MAX, WalConfig, WalError, shard_directory, 
 pub use making::WalJob;
 pub use open::write_turn_blocking;
 pub use recycle::{GroupProgress, Needs, StillNeeded};
-pub use turn::TurnWrite;
+pub use turn::{TurnWrite, copy_in_steps};
 
 use ledger::Ledger;
 use recycle::CheckpointMark;

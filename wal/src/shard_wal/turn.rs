@@ -2,6 +2,8 @@
 //! at the edge straight into the aligned buffer. That is the one copy of record bytes on the way in.
 
 use std::path::PathBuf;
+use std::pin::pin;
+use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use zerocopy::IntoBytes;
@@ -11,6 +13,23 @@ use crate::frame::{
 };
 use crate::placing::PlacedWrite;
 use crate::types::{TurnNumber, WalSeq};
+
+/// Longer bytes are copied in steps of so many. For 100 MiB of fresh memory the system may take longer than an
+/// election timeout, and the shard has to send its heartbeats meanwhile.
+const COPY_STEP_BYTES: usize = 2 << 20;
+
+/// Copies `from` to the start of `to`, with a `pause` between any two steps.
+///
+/// # Panics
+/// When `to` is shorter.
+pub async fn copy_in_steps(to: &mut [u8], from: &[u8], pause: &impl AsyncFn()) {
+    for (step, from) in from.chunks(COPY_STEP_BYTES).enumerate() {
+        if step > 0 {
+            pause().await;
+        }
+        to[step * COPY_STEP_BYTES..][..from.len()].copy_from_slice(from);
+    }
+}
 
 /// A frame that waits to be written.
 #[derive(Clone, Debug)]
@@ -48,11 +67,12 @@ pub struct TurnWrite {
 }
 
 impl TurnWrite {
-    /// Writes the turn into the first `padded_len` bytes of `buf`; whatever was there is overwritten.
+    /// Writes the turn into the first `padded_len` bytes of `buf`; whatever was there is overwritten. Within a
+    /// long frame it takes a `pause` now and then.
     ///
     /// # Panics
     /// When `buf` is shorter than `padded_len`.
-    pub fn encode_into(&self, buf: &mut [u8]) {
+    pub async fn encode_into(&self, buf: &mut [u8], pause: &impl AsyncFn()) {
         assert_eq!(
             self.padded_len,
             padded_turn_len(self.body_len),
@@ -67,7 +87,7 @@ impl TurnWrite {
             frames_crc = crc32c::crc32c_append(frames_crc, header.as_bytes());
             buf[at..at + FRAME_HEADER].copy_from_slice(header.as_bytes());
             at += FRAME_HEADER;
-            buf[at..at + frame.payload.len()].copy_from_slice(&frame.payload);
+            copy_in_steps(&mut buf[at..], &frame.payload, pause).await;
             at += frame.payload.len();
         }
         assert_eq!(at, TURN_HEADER + self.body_len, "all frames are in");
@@ -87,7 +107,9 @@ impl TurnWrite {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut buf = vec![0; self.padded_len];
-        self.encode_into(&mut buf);
+        let encoded =
+            pin!(self.encode_into(&mut buf, &async || {})).poll(&mut Context::from_waker(Waker::noop()));
+        assert!(encoded.is_ready(), "nothing is waited for but the pauses");
         buf
     }
 
