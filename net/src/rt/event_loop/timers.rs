@@ -11,6 +11,7 @@ pub(super) struct Timers {
 }
 
 impl Timers {
+    #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
