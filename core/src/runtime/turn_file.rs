@@ -245,7 +245,10 @@ mod tests {
                     while poll_once(&mut encoding).await.is_none() {
                         pauses += 1;
                     }
-                    assert!(pauses >= turn.written_len() >> 21, "other tasks run after each 2 MiB");
+                    assert!(
+                        pauses >= turn.written_len() >> 20,
+                        "other tasks run after each MiB of fresh memory"
+                    );
                 }
                 let done = file.write_turn(&turn).await.unwrap();
                 wal.turn_done(done);

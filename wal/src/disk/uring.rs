@@ -148,16 +148,11 @@ async fn encode(
     turn: &TurnWrite,
 ) -> Rc<DmaBuffer> {
     let pooled = pool_place(turn.padded_len).and_then(|place| pool[place].take());
-    let mut buffer = pooled.unwrap_or_else(|| Rc::new(file.alloc_dma_buffer(turn.padded_len)));
-    match Rc::get_mut(&mut buffer) {
-        Some(unshared) => turn.encode_into(unshared.as_bytes_mut(), &pause).await,
-        // The ring still holds it, as it may for a moment after a completion.
-        None => {
-            let mut fresh = file.alloc_dma_buffer(turn.padded_len);
-            turn.encode_into(fresh.as_bytes_mut(), &pause).await;
-            buffer = Rc::new(fresh);
-        }
-    }
+    // The ring may still hold it for a moment after a completion.
+    let free = pooled.filter(|buffer| Rc::strong_count(buffer) == 1);
+    let mut buffer = free.unwrap_or_else(|| Rc::new(file.alloc_dma_buffer(turn.padded_len)));
+    let unshared = Rc::get_mut(&mut buffer).expect("nothing else holds it");
+    turn.encode_into(unshared.as_bytes_mut(), &pause).await;
     assert_eq!(buffer.len(), turn.padded_len, "what is written is the turn, no more and no less");
     buffer
 }

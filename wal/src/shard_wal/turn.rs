@@ -16,18 +16,18 @@ use crate::types::{TurnNumber, WalSeq};
 
 /// Longer bytes are copied in steps of so many. For 100 MiB of fresh memory the system may take longer than an
 /// election timeout, and the shard has to send its heartbeats meanwhile.
-const COPY_STEP_BYTES: usize = 2 << 20;
+const COPY_STEP_BYTES: usize = 1 << 20;
 
-/// Copies `from` to the start of `to`, with a `pause` between any two steps.
+/// Copies `from` to the start of `to`, with a `pause` after each whole step.
 ///
 /// # Panics
 /// When `to` is shorter.
 pub async fn copy_in_steps(to: &mut [u8], from: &[u8], pause: &impl AsyncFn()) {
-    for (step, from) in from.chunks(COPY_STEP_BYTES).enumerate() {
-        if step > 0 {
+    for (to, from) in to[..from.len()].chunks_mut(COPY_STEP_BYTES).zip(from.chunks(COPY_STEP_BYTES)) {
+        to.copy_from_slice(from);
+        if from.len() == COPY_STEP_BYTES {
             pause().await;
         }
-        to[step * COPY_STEP_BYTES..][..from.len()].copy_from_slice(from);
     }
 }
 
