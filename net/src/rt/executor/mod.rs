@@ -368,16 +368,30 @@ pub async fn sleep(pause: Duration) {
 
 /// Lets the executor take what has completed (sockets, timers, mailboxes) before the calling task goes on.
 ///
-/// For glommio `yield_if_needed` alone does not: it looks at the latency ring only, while sockets and
-/// mailboxes are on the main ring. Nor does a pause of nothing: its timer is ready at its first poll when its
-/// time has come by then, and the reactor is not entered. This one is still ahead at its first poll and past
-/// when the reactor looks, which hence does not park.
+/// For glommio `yield_if_needed` does not: it looks at the latency ring only, while sockets and mailboxes are on
+/// the main ring. A timer does, in a task of its own: the calling one may be woken by others, and would find the
+/// time over without the reactor having been entered.
 pub async fn yield_now() {
-    const AHEAD: Duration = Duration::from_micros(10);
     if event_loop::is_current() {
         futures_lite::future::yield_now().await;
     } else {
-        glommio::timer::Timer::new(AHEAD).await;
+        glommio::spawn_local(until_reactor_has_looked()).await;
+    }
+}
+
+/// Waits for a timer of glommio that is still ahead at its first poll, and past when the reactor looks, which hence
+/// does not park. Where the thread is so slow that it is past at its first poll too, a longer one follows.
+async fn until_reactor_has_looked() {
+    let (mut ahead, mut has_waited) = (Duration::from_micros(10), false);
+    while !has_waited {
+        let mut timer = std::pin::pin!(glommio::timer::Timer::new(ahead));
+        std::future::poll_fn(|context| {
+            let polled = timer.as_mut().poll(context);
+            has_waited |= polled.is_pending();
+            polled
+        })
+        .await;
+        ahead *= 2;
     }
 }
 

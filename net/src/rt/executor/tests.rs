@@ -49,6 +49,35 @@ fn a_task_that_breathes_lets_timers_and_mailboxes_of_its_shard_in() {
     shards.unwrap().join();
 }
 
+/// A connection's task is woken by each of its answers, also while its reading side gives way.
+#[test]
+fn a_task_gives_way_however_often_it_is_woken_meanwhile() {
+    const PAUSE: Duration = Duration::from_millis(1);
+    let shards = run_shards(&ShardsConfig::new(1), vec![()], |_, ()| async move {
+        for _ in 0..5 {
+            let has_rung = std::rc::Rc::new(std::cell::Cell::new(false));
+            let rings = has_rung.clone();
+            spawn(async move {
+                sleep(PAUSE).await;
+                rings.set(true);
+            });
+            thread::sleep(2 * PAUSE);
+            let restless = std::future::poll_fn(|context| {
+                context.waker().wake_by_ref();
+                std::task::Poll::Pending
+            });
+            // Twice: the task whose timer is due may be behind this one in the queue.
+            let giving_way = async {
+                yield_now().await;
+                yield_now().await;
+            };
+            futures_lite::future::or(giving_way, restless).await;
+            assert!(has_rung.get(), "the timer that was due has been looked at");
+        }
+    });
+    shards.unwrap().join();
+}
+
 #[test]
 fn shards_are_pinned_only_when_there_are_cores_enough() {
     let cores = available_cpus().len();
