@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use chronik_net::rt::clock;
 use chronik_net::rt::event::LocalQueue;
-use chronik_net::rt::executor::{Runtime, Task, sleep, spawn_task};
+use chronik_net::rt::executor::{Runtime, Task, sleep, spawn_task, yield_now};
 use chronik_net::rt::seldom::Seldom;
 use chronik_wal::disk::TurnDevice;
 use chronik_wal::disk::uring::TurnWriter;
@@ -34,7 +34,9 @@ pub(crate) fn start(
     files: Arc<FileCache>,
 ) -> Task {
     match Runtime::current() {
-        Runtime::Glommio => spawn_task(write_turns(TurnWriter::new(), turns, router, metrics, files)),
+        Runtime::Glommio => {
+            spawn_task(write_turns(TurnWriter::new(yield_now), turns, router, metrics, files))
+        }
         _ => spawn_task(write_turns(TurnFile::default(), turns, router, metrics, files)),
     }
 }

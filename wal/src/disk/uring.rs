@@ -28,7 +28,6 @@
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::Duration;
 
 use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
@@ -43,19 +42,20 @@ use crate::types::TurnNumber;
 const POOLED_BLOCKS_MAX: usize = 16;
 
 /// Writes the turns of one shard.
-#[derive(Default)]
-pub struct TurnWriter {
+pub struct TurnWriter<P> {
+    /// Lets the other tasks run, between the steps of a long copy.
+    pause: P,
     /// The slot that is being written. A turn of another one closes it: that happens once a segment.
     open: Option<(u32, DmaFile)>,
     /// By number of blocks, less one.
     pool: [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
 }
 
-impl TurnWriter {
+impl<P: AsyncFn()> TurnWriter<P> {
     /// A writer with no file open.
     #[must_use]
-    pub fn new() -> Self {
-        Self::default()
+    pub fn new(pause: P) -> Self {
+        Self { pause, open: None, pool: Default::default() }
     }
 
     async fn open_slot(&mut self, turn: &TurnWrite) -> io::Result<()> {
@@ -86,13 +86,13 @@ impl TurnWriter {
     }
 }
 
-impl TurnDevice for TurnWriter {
+impl<P: AsyncFn()> TurnDevice for TurnWriter<P> {
     async fn write_turn(&mut self, turn: &TurnWrite) -> Result<TurnNumber, WalError> {
         let path = &turn.path;
         self.open_slot(turn).await.map_err(WalError::io(OPENING, path))?;
         let Some((_, file)) = &self.open else { unreachable!("just opened") };
-        let placed = place(&turn.placed).await?;
-        let buffer = encode(file, &mut self.pool, turn).await;
+        let placed = place(&turn.placed, &self.pause).await?;
+        let buffer = encode(file, &mut self.pool, turn, &self.pause).await;
         // ORDER: the sync starts after the write has ended; the ring alone promises no order.
         write_all(file, &buffer, turn.position).await.map_err(WalError::io(WRITE, path))?;
         for (path, file) in placed {
@@ -107,7 +107,10 @@ impl TurnDevice for TurnWriter {
 }
 
 /// Writes what a turn places into partitions' files, and gives these, for their sync.
-async fn place(writes: &[PlacedWrite]) -> Result<Vec<(&Path, DmaFile)>, WalError> {
+async fn place<'a>(
+    writes: &'a [PlacedWrite],
+    pause: &impl AsyncFn(),
+) -> Result<Vec<(&'a Path, DmaFile)>, WalError> {
     let mut files: Vec<(&Path, DmaFile)> = Vec::new();
     for write in writes {
         let path = &*write.file.path;
@@ -117,7 +120,7 @@ async fn place(writes: &[PlacedWrite]) -> Result<Vec<(&Path, DmaFile)>, WalError
         }
         let (_, file) = files.iter().find(|(known, _)| *known == path).expect("it is open");
         let mut buffer = file.alloc_dma_buffer(write.data.len());
-        copy_in_steps(buffer.as_bytes_mut(), &write.data, &pause).await;
+        copy_in_steps(buffer.as_bytes_mut(), &write.data, pause).await;
         write_all(file, &Rc::new(buffer), write.position).await.map_err(WalError::io(WRITE, path))?;
     }
     Ok(files)
@@ -131,11 +134,6 @@ fn of_system(error: GlommioError<()>) -> io::Error {
     }
 }
 
-/// Lets the other tasks run. By a timer: a task that only yields keeps glommio from looking at the sockets.
-async fn pause() {
-    glommio::timer::sleep(Duration::from_micros(10)).await;
-}
-
 fn pool_place(len: usize) -> Option<usize> {
     let blocks = len / BLOCK;
     (1..=POOLED_BLOCKS_MAX).contains(&blocks).then(|| blocks - 1)
@@ -146,13 +144,14 @@ async fn encode(
     file: &DmaFile,
     pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
     turn: &TurnWrite,
+    pause: &impl AsyncFn(),
 ) -> Rc<DmaBuffer> {
     let pooled = pool_place(turn.padded_len).and_then(|place| pool[place].take());
     // The ring may still hold it for a moment after a completion.
     let free = pooled.filter(|buffer| Rc::strong_count(buffer) == 1);
     let mut buffer = free.unwrap_or_else(|| Rc::new(file.alloc_dma_buffer(turn.padded_len)));
     let unshared = Rc::get_mut(&mut buffer).expect("nothing else holds it");
-    turn.encode_into(unshared.as_bytes_mut(), &pause).await;
+    turn.encode_into(unshared.as_bytes_mut(), pause).await;
     assert_eq!(buffer.len(), turn.padded_len, "what is written is the turn, no more and no less");
     buffer
 }
@@ -214,7 +213,7 @@ mod tests {
         tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
     }
 
-    async fn write_all_turns(wal: &mut ShardWal, writer: &mut TurnWriter) {
+    async fn write_all_turns(wal: &mut ShardWal, writer: &mut impl TurnDevice) {
         while wal.has_pending() {
             if let Some(job) = wal.next_job(0) {
                 wal.job_done(job.run(&OsDisk), 0).unwrap();
@@ -237,7 +236,7 @@ mod tests {
             .spawn(move || async move {
                 let mut recovered = recover(&OsDisk, &written).unwrap();
                 let mut wal = ShardWal::open(&OsDisk, written, &mut recovered).unwrap();
-                let mut writer = TurnWriter::new();
+                let mut writer = TurnWriter::new(glommio::yield_if_needed);
                 for (index, &bytes) in (1..).zip(&sizes) {
                     wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));
                     write_all_turns(&mut wal, &mut writer).await;
@@ -270,7 +269,10 @@ mod tests {
                 wal.put_entry(GROUP, RaftIndex(0), &entry(1, 10));
                 let mut turn = wal.start_turn().unwrap();
                 turn.path = Path::new("/nowhere/0000.wal").to_path_buf();
-                assert!(matches!(TurnWriter::new().write_turn(&turn).await, Err(WalError::Io { .. })));
+                assert!(matches!(
+                    TurnWriter::new(glommio::yield_if_needed).write_turn(&turn).await,
+                    Err(WalError::Io { .. })
+                ));
             })
             .unwrap()
             .join()
