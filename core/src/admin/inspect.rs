@@ -1,4 +1,4 @@
-//! Requests a report from every shard, with one deadline.
+//! Requests a report from every shard, with one deadline; and through shard 0 what only other nodes know.
 //!
 //! Called on the endpoint's threads. A shard that does not answer in time is missing from the answers.
 
@@ -7,12 +7,14 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use chronik_net::codec::Uuid;
 use chronik_net::rt::mailbox::{Full, Sender};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, ShardId};
 
 use super::NodeView;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::pump::Mail;
+use crate::shard::message::{Reply, Request};
 use crate::shard::report::{Inquiry, ReportScope, ShardReport};
 
 /// A shard that has not answered after this long does not live.
@@ -35,7 +37,7 @@ pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Answers {
     let deadline = Instant::now() + ANSWER_DEADLINE;
     let (answer, answers) = mpsc::channel();
     for shard in &view.shards {
-        post(shard, Inquiry { scope: scope.clone(), answer: answer.clone() }, deadline);
+        post(shard, Mail::Inspect(Inquiry { scope: scope.clone(), answer: answer.clone() }), deadline);
     }
     drop(answer);
     let mut reports = BTreeMap::new();
@@ -50,36 +52,30 @@ pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Answers {
     Answers { reports: reports.into_values().collect(), silent }
 }
 
-fn post(shard: &Sender<Mail>, inquiry: Inquiry, deadline: Instant) {
-    let mut mail = Mail::Inspect(inquiry);
+/// The high watermarks of partitions that other nodes lead, in their order; empty where shard 0 does not answer.
+pub(super) fn watermarks_elsewhere(
+    view: &NodeView,
+    answers: &Answers,
+    partitions: Vec<(Uuid, i32)>,
+) -> Vec<Option<KafkaOffset>> {
+    let is_worth_it = !partitions.is_empty() && !answers.silent.contains(&ShardId(0));
+    let Some(shard) = view.shards.first().filter(|_| is_worth_it) else { return Vec::new() };
+    let deadline = Instant::now() + ANSWER_DEADLINE;
+    let (answer, reply) = mpsc::channel();
+    post(shard, Mail::Ask(Request::Watermarks(partitions), answer), deadline);
+    match reply.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        Ok(Reply::Watermarks(found)) => found,
+        _ => Vec::new(),
+    }
+}
+
+fn post(shard: &Sender<Mail>, mut mail: Mail, deadline: Instant) {
     while let Err(Full(back)) = shard.try_send(mail) {
         if Instant::now() >= deadline || shard.is_closed() {
             return;
         }
         mail = back;
         thread::sleep(RETRY_PAUSE);
-    }
-}
-
-/// The high watermarks of all partitions that have a replica here.
-#[derive(Debug)]
-pub(super) struct Watermarks<'a> {
-    snapshot: &'a Snapshot,
-    by_group: BTreeMap<RaftGroupId, KafkaOffset>,
-}
-
-impl<'a> Watermarks<'a> {
-    pub(super) fn new(snapshot: &'a Snapshot, reports: &[ShardReport]) -> Self {
-        let by_group = reports.iter().flat_map(|report| report.high_watermarks.iter().copied()).collect();
-        Self { snapshot, by_group }
-    }
-
-    /// The number of records that a group that has committed `offset` has not read yet; none when the
-    /// partition is gone or not here.
-    pub(super) fn lag(&self, topic: &str, partition: i32, offset: i64) -> Option<i64> {
-        let group = self.snapshot.topic(topic)?.partition(partition)?.group;
-        let end = self.by_group.get(&group)?;
-        Some((end.0 - offset).max(0))
     }
 }
 

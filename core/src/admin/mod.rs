@@ -16,7 +16,7 @@
 //! endpoint hang.
 //!
 //! Reading order: `http.rs` (the server; `channel.rs` has its connections), this file (the paths and their
-//! answers), `protection.rs`, `inspect.rs`, then one file an answer; the `cluster` commands find the endpoint by
+//! answers), `protection.rs`, `inspect.rs`, `lag.rs`, then one file an answer; the `cluster` commands find the endpoint by
 //! `signpost.rs`.
 //!
 //! Invariants: a scrape never blocks a shard; every answer is bounded by a named limit; the endpoint serves
@@ -30,6 +30,7 @@ mod credentials;
 mod health;
 mod http;
 mod inspect;
+mod lag;
 mod process;
 mod prometheus;
 mod protection;

@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering;
 use chronik_net::codec::{ApiKey, SUPPORTED};
 
 use super::collector::{Families, Labels};
-use super::inspect::{Answers, Watermarks, inspect};
+use super::inspect::{Answers, inspect};
+use super::lag::Watermarks;
 use super::process::{Process, disk};
 use super::request::Response;
 use super::{NodeView, State, raft_metrics, security_metrics, transactions};
@@ -430,11 +431,10 @@ fn groups(families: &mut Families, view: &NodeView, answers: &Answers) -> (usize
     for (row, at) in listed() {
         families.set(labels(&row.id, &at.topic, at.partition), at.offset);
     }
-    let snapshot = view.snapshot.load();
-    let watermarks = Watermarks::new(&snapshot, &answers.reports);
+    let watermarks = Watermarks::find(view, answers, listed().map(|(_, at)| at));
     families.gauge("chronik_group_lag", "Records between the committed offset and the high watermark.");
     for (row, at) in listed() {
-        if let Some(lag) = watermarks.lag(&at.topic, at.partition, at.offset) {
+        if let Some(lag) = watermarks.lag(at) {
             families.set(labels(&row.id, &at.topic, at.partition), lag);
         }
     }

@@ -6,7 +6,8 @@ use chronik_net::rt::clock;
 use chronik_wal::types::{NodeId, RaftGroupId};
 use serde_json::{Value, json};
 
-use super::inspect::{Answers, Watermarks, inspect};
+use super::inspect::{Answers, inspect};
+use super::lag::Watermarks;
 use super::process::{Process, disk};
 use super::request::{Get, Response};
 use super::{NodeView, State, certificates, health};
@@ -191,15 +192,13 @@ pub(super) fn groups(view: &NodeView, get: &Get) -> Response {
     let after = get.parameter("after").map(str::to_owned);
     let page = GroupPage { after, limit: limit + 1, offsets_max: PAGE_OFFSETS_MAX };
     let answers = inspect(view, &ReportScope { groups: Some(page), ..ReportScope::default() });
-    let snapshot = view.snapshot.load();
-    let watermarks = Watermarks::new(&snapshot, &answers.reports);
-    let rows = answers.reports.iter().flat_map(|report| &report.groups).collect();
+    let mut rows: Vec<&GroupReport> = answers.reports.iter().flat_map(|report| &report.groups).collect();
+    rows.sort_unstable_by_key(|row| &row.id);
+    let watermarks = Watermarks::find(view, &answers, rows.iter().take(limit).flat_map(|row| &row.offsets));
     paged("groups", rows, limit, |row: &GroupReport| &row.id, |row| group(row, &watermarks), &answers)
 }
 
-fn group(row: &GroupReport, watermarks: &Watermarks<'_>) -> Value {
-    let lags = row.offsets.iter().filter_map(|at| watermarks.lag(&at.topic, at.partition, at.offset));
-    let lag: i64 = lags.sum();
+fn group(row: &GroupReport, watermarks: &Watermarks) -> Value {
     json!({
         "group": &*row.id,
         "type": row.kind,
@@ -207,6 +206,6 @@ fn group(row: &GroupReport, watermarks: &Watermarks<'_>) -> Value {
         "protocol_type": row.protocol_type.as_deref(),
         "members": row.member_count,
         "committed_partitions": row.offsets.len() + row.offsets_left_out,
-        "lag": (row.offsets_left_out == 0).then_some(lag),
+        "lag": watermarks.total_lag(row),
     })
 }

@@ -11,8 +11,8 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -32,7 +32,7 @@ use super::wal_task;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::pauses::{Cause, PAUSE_MS};
 use crate::runtime::links::Peers;
-use crate::shard::message::Message;
+use crate::shard::message::{Message, Reply, Request};
 use crate::shard::report::Inquiry;
 use crate::shard::{Event, Job, JobDone, JobId, Now, Outputs, Shard};
 
@@ -72,6 +72,8 @@ pub enum Mail {
     Done(JobId, JobDone),
     /// From the admin endpoint: asks for a report.
     Inspect(Inquiry),
+    /// From the admin endpoint: asks as a connection would; sending the answer never blocks.
+    Ask(Request, mpsc::Sender<Reply>),
     /// A node has dialled this one: it can be dialled now, at this address if it said so.
     Heard(NodeId, Option<Arc<str>>),
     /// Stop: no new connections, answer what is in flight, then write everything out.
@@ -348,6 +350,10 @@ pub async fn take_mail(mut mailbox: Receiver<Mail>, router: Rc<Router>, peers: R
                 Mail::Messages(messages) => messages.into_iter().for_each(|message| router.take_in(message)),
                 Mail::Done(id, done) => router.receive(Inbound::Event(Event::JobDone(id, done))),
                 Mail::Inspect(inquiry) => router.receive(Inbound::Inspect(inquiry)),
+                Mail::Ask(request, answer) => {
+                    // The admin endpoint may have given up.
+                    router.ask_then(router.shard(), request, Box::new(move |reply| drop(answer.send(reply))));
+                }
                 Mail::Heard(node, address) => peers.heard(node, address),
                 Mail::Stop => {
                     router.receive(Inbound::Event(Event::Stop));

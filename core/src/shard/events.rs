@@ -225,6 +225,8 @@ pub(crate) enum Timer {
     Coordinator(RaftGroupId),
     /// A share group's window, or a request that waits for some, by its number.
     Share(u64),
+    /// Other nodes have had their time to tell high watermarks.
+    Watermarks(u32),
     /// Time to give leaderships back to the preferred replicas.
     Balance,
     /// Time for the next steps towards other placements.

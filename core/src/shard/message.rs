@@ -272,13 +272,15 @@ pub enum Request {
     },
     /// A new producer id; shard 0 only.
     ProducerId,
+    /// The high watermarks of partitions that other nodes lead, by topic id and number; shard 0 only.
+    Watermarks(Vec<(Uuid, i32)>),
 }
 
 impl Request {
     /// Whether only shard 0 can serve it.
     #[must_use]
     pub fn is_for_controller(&self) -> bool {
-        matches!(self, Self::Elect { .. } | Self::Controller { .. } | Self::ProducerId)
+        matches!(self, Self::Elect { .. } | Self::Controller { .. } | Self::ProducerId | Self::Watermarks(_))
     }
 }
 
@@ -320,6 +322,8 @@ pub enum Reply {
     Controller(Box<ControllerReply>),
     /// A producer id that was never given before.
     ProducerId(Result<i64, ErrorCode>),
+    /// In the order of the partitions; none where no leader has told it in time.
+    Watermarks(Vec<Option<KafkaOffset>>),
     /// The shard cannot answer: it is full or stopping. Retriable.
     Unavailable,
 }

@@ -13,6 +13,7 @@
 //! | `coordinators/` | consumer groups and transactions on the partitions that are led here |
 //! | `shares/` | which member of a share group has which records of the partitions that are led here |
 //! | `creation.rs` | new partitions, a few at a time |
+//! | `watermarks.rs` | shard 0 only: questions to leaders on other nodes, for the lag of groups |
 //! | `controller/` | shard 0 only: the metadata group |
 //!
 //! 1. The fields of a part are private to its folder.
@@ -46,6 +47,7 @@ pub(crate) mod storage;
 mod to_controller;
 pub(crate) mod topics;
 pub(crate) mod turn;
+mod watermarks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,6 +70,7 @@ use self::partition::Partition;
 use self::replication::Replication;
 use self::shares::ShareLeaders;
 use self::storage::{Storage, files_deleted};
+use self::watermarks::WatermarkQueries;
 use crate::coordinator::GroupRequest;
 use crate::coordinator::modern::Renewal;
 use crate::coordinator::share::{Operation, ShareMessage};
@@ -81,6 +84,7 @@ pub struct Shard {
     storage: Storage,
     coordinators: AllCoordinators,
     shares: ShareLeaders,
+    watermarks: WatermarkQueries,
     creation: PartitionCreation,
     /// On shard 0: the metadata group.
     controller: Option<ControllerHost>,
@@ -205,6 +209,7 @@ impl Shard {
             Request::ProducerId => {
                 self.on_controller(|controller, context| controller.producer_id(context, call))
             }
+            Request::Watermarks(partitions) => self.watermarks.request(&mut self.context, call, &partitions),
         }
     }
 
@@ -259,6 +264,7 @@ impl Shard {
         let context = &mut self.context;
         match (message.is_answer, message.operation) {
             (true, Operation::Read | Operation::Write) => self.shares.answered(context, group, message),
+            (true, _) if group == RaftGroupId::METADATA => self.watermarks.answered(context, from, &message),
             (true, _) => self.coordinators.groups.share_answered(context, group, &message),
             (false, Operation::End) => ShareLeaders::tell_end(context, from, group, &message),
             (false, _) => {

@@ -148,6 +148,7 @@ impl Shard {
                 }
                 Timer::Coordinator(group) => self.coordinators.timer_due(&self.context, group),
                 Timer::Share(number) => self.shares.timer_due(&mut self.context, number),
+                Timer::Watermarks(number) => self.watermarks.finish(&mut self.context, number),
                 Timer::Balance => self.replication.balance(&mut self.context),
                 // A stop goes on in this very turn; requests for a transfer are answered when their time is
                 // up.

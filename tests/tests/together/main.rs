@@ -25,6 +25,7 @@ mod field_report_001;
 mod first_release;
 mod group_assignors;
 mod group_clients;
+mod group_lag;
 mod group_records;
 mod heartbeats;
 mod large_batches;

@@ -88,7 +88,7 @@ pub enum Operation {
     Read,
     /// Replace it.
     Write,
-    /// Of the partition's leader: where does the partition end?
+    /// Of the partition's leader: where does the partition end? The lag of any group rests on it.
     End,
 }
 

@@ -213,6 +213,7 @@ impl Shard {
             storage: Storage::default(),
             coordinators: AllCoordinators::default(),
             shares: Default::default(),
+            watermarks: Default::default(),
             creation: PartitionCreation::default(),
             controller: None,
             start_seed: seed.seed,

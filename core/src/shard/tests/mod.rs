@@ -32,6 +32,7 @@ mod stop;
 mod throttle;
 mod topics;
 mod upgrade;
+mod watermarks;
 mod write_behind;
 
 pub(super) use cluster_rig::*;

@@ -1,0 +1,63 @@
+//! The lag of groups: how far their offsets are behind the high watermarks of their partitions.
+//!
+//! Called on the endpoint's threads. A high watermark is that of the partition's leader, on whichever node; where
+//! that does not answer, that of a replica here. Without either the lag is not known, and is never shown as 0.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use super::NodeView;
+use super::inspect::{Answers, watermarks_elsewhere};
+use crate::coordinator::report::{CommittedOffset, GroupReport};
+use crate::metadata::snapshot::Snapshot;
+
+/// The high watermarks of the partitions that some groups read.
+#[derive(Debug)]
+pub(super) struct Watermarks {
+    snapshot: Arc<Snapshot>,
+    by_group: BTreeMap<RaftGroupId, KafkaOffset>,
+}
+
+impl Watermarks {
+    /// Of the partitions of these offsets. Waits for other nodes where they lead some.
+    pub(super) fn find<'a>(
+        view: &NodeView,
+        answers: &Answers,
+        offsets: impl Iterator<Item = &'a CommittedOffset>,
+    ) -> Self {
+        let snapshot = view.snapshot.load_full();
+        let here = answers.reports.iter().flat_map(|report| report.high_watermarks.iter().copied());
+        let mut by_group: BTreeMap<_, _> = here.collect();
+        let led_elsewhere: BTreeSet<_> = offsets
+            .filter_map(|at| {
+                let topic = snapshot.topic(&at.topic)?;
+                let partition = topic.partition(at.partition)?;
+                (partition.leader?.node != view.node).then_some((partition.group, (topic.id, at.partition)))
+            })
+            .collect();
+        let (groups, partitions): (Vec<_>, Vec<_>) = led_elsewhere.into_iter().unzip();
+        let told = groups.into_iter().zip(watermarks_elsewhere(view, answers, partitions));
+        by_group.extend(told.filter_map(|(group, end)| Some((group, end?))));
+        Self { snapshot, by_group }
+    }
+
+    /// The number of records that a group has not read yet in one partition; none when that is gone, or its end is
+    /// not known.
+    pub(super) fn lag(&self, at: &CommittedOffset) -> Option<i64> {
+        let end = self.by_group.get(&self.group_of(at)?)?;
+        Some(end.0.saturating_sub(at.offset).max(0))
+    }
+
+    /// The same of all its partitions that exist; none unless it is known of each.
+    pub(super) fn total_lag(&self, group: &GroupReport) -> Option<i64> {
+        let mut existing = group.offsets.iter().filter(|at| self.group_of(at).is_some());
+        let total = existing.try_fold(0, |sum: i64, at| Some(sum.saturating_add(self.lag(at)?)));
+        total.filter(|_| group.offsets_left_out == 0)
+    }
+
+    fn group_of(&self, at: &CommittedOffset) -> Option<RaftGroupId> {
+        Some(self.snapshot.topic(&at.topic)?.partition(at.partition)?.group)
+    }
+}

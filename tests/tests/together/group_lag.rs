@@ -1,0 +1,133 @@
+//! The lag of each kind of group in `/metrics` and `/v1/groups`, where its coordinator's node has few of the partitions
+//! that it reads.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chronik_net::codec::ApiKey;
+use chronik_net::codec::modern::{AlterShareOffsets, ModernRequest, ModernResponse, NewStart, NewStarts};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::groups::about;
+use chronik_tests::process::{eventually, soon};
+use chronik_tests::topics::{create, text};
+use chronik_tests::transactions::find_coordinator;
+use chronik_tests::{http, lock};
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
+use serde_json::Value;
+
+use crate::group_records::{CONFIGS, make_groups};
+
+const OFFSETS: &str = "__consumer_offsets";
+const PARTITIONS: i32 = 4;
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Each group, its kind, and where it stands in each partition.
+const GROUPS: [(&str, &str, i64); 4] = [
+    ("late-classic", "classic", 1),
+    ("late-consumer", "consumer", 2),
+    ("late-queue", "share", 3),
+    ("late-streams", "streams", 4),
+];
+
+/// Partition n has 10 + n records.
+fn lag(partition: i32, offset: i64) -> i64 {
+    10 + i64::from(partition) - offset
+}
+
+fn ask(cluster: &mut Cluster, request: &ModernRequest) -> ModernResponse {
+    let coordinator = cluster.leader(OFFSETS, 0);
+    cluster.connect(coordinator).ask_modern(request)
+}
+
+/// Puts a group at an offset, as its member `a` where it has members. Gives whether that was taken.
+fn put(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) -> bool {
+    let start = |partition| NewStart { partition, start_offset: offset };
+    let topics = vec![NewStarts { topic_name: "t".into(), partitions: (0..PARTITIONS).map(start).collect() }];
+    let request = match kind {
+        "share" => {
+            ModernRequest::AlterShareGroupOffsets(AlterShareOffsets { group_id: group.into(), topics })
+        }
+        "streams" => ModernRequest::StreamsGroupDescribe(about(group)),
+        _ => ModernRequest::ConsumerGroupDescribe(about(group)),
+    };
+    let epoch = match ask(cluster, &request) {
+        ModernResponse::AlterShareGroupOffsets(answer) => return answer.fault.is_none(),
+        ModernResponse::StreamsGroupDescribe(all) => all.groups[0].members.first().map(|a| a.member_epoch),
+        ModernResponse::ConsumerGroupDescribe(all) => all.groups[0].members.first().map(|a| a.member_epoch),
+        other => panic!("{other:?}"),
+    };
+    let row = |partition| {
+        OffsetCommitRequestPartition::default().with_partition_index(partition).with_committed_offset(offset)
+    };
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(text("t").into())
+        .with_partitions((0..PARTITIONS).map(row).collect());
+    let request = OffsetCommitRequest::default()
+        .with_group_id(text(group).into())
+        .with_member_id(text(epoch.map_or("", |_| "a")))
+        .with_generation_id_or_member_epoch(epoch.unwrap_or(-1))
+        .with_topics(vec![topic]);
+    let coordinator = cluster.leader(OFFSETS, 0);
+    let answer: OffsetCommitResponse =
+        cluster.connect(coordinator).ask(ApiKey::OffsetCommit, 9, &request).expect("an answer");
+    answer.topics[0].partitions.iter().all(|row| row.error_code == 0)
+}
+
+/// What the coordinator's node shows: the series of lag, and kind and lag of each group that has offsets.
+fn shown(cluster: &mut Cluster) -> (Vec<String>, Vec<(Value, Value)>) {
+    let coordinator = cluster.leader(OFFSETS, 0);
+    let get = |path| http::get(&cluster.admin_address(coordinator), path).expect("an answer").1;
+    let mut series: Vec<String> = get("/metrics")
+        .lines()
+        .filter(|line| line.starts_with("chronik_group_lag{"))
+        .map(Into::into)
+        .collect();
+    series.sort();
+    let page: Value = serde_json::from_str(&get("/v1/groups")).expect("JSON");
+    let groups =
+        page["groups"].as_array().expect("a list").iter().filter(|row| row["committed_partitions"] != 0);
+    (series, groups.map(|row| (row["type"].clone(), row["lag"].clone())).collect())
+}
+
+/// Waits until the lag of just these partitions is shown, and a sum only where they are all.
+fn shows(cluster: &mut Cluster, known: &[i32]) {
+    let line = |(group, _, offset): (&str, &str, i64), partition: i32| {
+        let labels = format!("group=\"{group}\",topic=\"t\",partition=\"{partition}\"");
+        format!("chronik_group_lag{{{labels}}} {}", lag(partition, offset))
+    };
+    let series = GROUPS.iter().flat_map(|group| known.iter().map(|partition| line(*group, *partition)));
+    let sum = |offset| known.iter().map(|partition| lag(*partition, offset)).sum::<i64>();
+    let sums = GROUPS.map(|(_, kind, offset)| {
+        (kind.into(), (known.len() == PARTITIONS as usize).then(|| sum(offset)).into())
+    });
+    let expected = (series.collect(), sums.to_vec());
+    assert!(soon(TIMEOUT, || shown(cluster) == expected), "{:#?}\nand not {expected:#?}", shown(cluster));
+}
+
+#[test]
+fn lag_is_counted_wherever_the_partitions_are_and_is_unknown_while_one_is_down() {
+    let _machine = lock::beside_others();
+    let options =
+        CONFIGS.iter().fold(Options::default(), |options, (name, value)| options.kafka(name, value));
+    let mut cluster = Cluster::start_with("group-lag", options.shards(&[2, 2, 2]));
+    ["t", "changes"].into_iter().for_each(|topic| create(&mut cluster.connect(1), topic, PARTITIONS, &[]));
+    find_coordinator(&mut cluster.connect(1), 0, "any");
+    let leaders: BTreeMap<i32, i32> = cluster.wait_led("t", FORM_TIMEOUT);
+    for partition in 0..PARTITIONS {
+        cluster.produce("t", partition, &vec!["job"; lag(partition, 0) as usize]);
+    }
+    make_groups("late", |request| ask(&mut cluster, request));
+    for group in GROUPS {
+        eventually(group.0, TIMEOUT, || put(&mut cluster, group));
+    }
+    shows(&mut cluster, &Vec::from_iter(0..PARTITIONS));
+
+    let victim = cluster.leader(OFFSETS, 0) % 3 + 1;
+    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.kill(victim);
+    shows(&mut cluster, &Vec::from_iter((0..PARTITIONS).filter(|partition| leaders[partition] != victim)));
+    cluster.restart(victim);
+    shows(&mut cluster, &Vec::from_iter(0..PARTITIONS));
+}
