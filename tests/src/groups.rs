@@ -162,14 +162,20 @@ impl Sharer {
         self.exchange(said, 0).acknowledge_fault.code
     }
 
-    /// Asks until it gets records: first offset, last offset and count of deliveries.
+    /// Asks once for records: first offset, last offset and count of deliveries.
+    pub fn take_once(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
+        let acquired = self.exchange(&[], max_records).acquired;
+        acquired.iter().map(|range| (range.first_offset, range.last_offset, range.delivery_count)).collect()
+    }
+
+    /// The same, until it gets some.
     pub fn take(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
         let mut acquired = Vec::new();
         eventually("records are acquired", TIMEOUT, || {
-            acquired = self.exchange(&[], max_records).acquired;
+            acquired = self.take_once(max_records);
             !acquired.is_empty()
         });
-        acquired.iter().map(|range| (range.first_offset, range.last_offset, range.delivery_count)).collect()
+        acquired
     }
 
     /// Asks once, and gets neither records nor an error.

@@ -1,4 +1,4 @@
-//! Kafka Streams with `exactly_once_v2` counts numbers while the brokers and the application are killed in
+//! Kafka Streams with `exactly_once_v2` counts numbers while the brokers and the application's instances are killed in
 //! turn: each number is counted once, by either group protocol.
 //! What is checked is in `tests/clients/java/ExactlyOnce.java`.
 
@@ -9,11 +9,11 @@ use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::{alter_group, create_replicated};
 use chronik_tests::{lock, report};
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Rounds in which each broker is killed, and then the application.
+const PROTOCOLS: [&str; 2] = ["classic", "streams"];
+/// Rounds in which each broker is killed, and then one of the two instances.
 const ROUNDS: usize = 2;
 /// Between two kills: long enough for some commits.
 const STAY: Duration = Duration::from_secs(3);
@@ -26,10 +26,12 @@ fn program(cluster: &Cluster, scenario: &str) -> Command {
     command
 }
 
-fn application(cluster: &Cluster, directory: &Path) -> Process {
+/// The first instance runs both applications; the second shares the tasks of the streams group with it.
+fn instance(cluster: &Cluster, number: usize) -> Process {
     let mut command = program(cluster, "count");
-    let log = directory.join("application.log");
-    Process::start("streams", command.arg(directory.join("state")), &log).expect("java starts")
+    command.arg(cluster.directory().join(format!("state-{number}"))).args(&PROTOCOLS[number..]);
+    let log = cluster.directory().join(format!("application-{number}.log"));
+    Process::start("streams", &mut command, &log).expect("java starts")
 }
 
 #[test]
@@ -54,10 +56,9 @@ fn streams_count_each_record_once_while_all_are_killed() {
         lines.filter_map(|line| line.strip_prefix("sent ")?.parse::<u64>().ok()).last()
     });
 
-    let directory = cluster.directory().to_owned();
-    let mut streams = application(&cluster, &directory);
+    let mut instances = [0, 1].map(|number| instance(&cluster, number));
     std::thread::sleep(FIRST_STAY);
-    for _ in 0..ROUNDS {
+    for round in 0..ROUNDS {
         for id in cluster.ids() {
             cluster.kill(id);
             std::thread::sleep(STAY / 3);
@@ -65,8 +66,8 @@ fn streams_count_each_record_once_while_all_are_killed() {
             cluster.wait_formed(FORM_TIMEOUT);
             std::thread::sleep(STAY);
         }
-        streams.kill();
-        streams = application(&cluster, &directory);
+        instances[round % 2].kill();
+        instances[round % 2] = instance(&cluster, round % 2);
         std::thread::sleep(FIRST_STAY);
     }
     let input = feeder.child().stdin.as_mut().expect("standard input is a pipe");
@@ -75,10 +76,10 @@ fn streams_count_each_record_once_while_all_are_killed() {
     assert!(status.success(), "the producer left with {status}");
     let sent = sent.join().expect("the reader ends").expect("the producer says how many it sent");
     assert!(sent > 10_000, "only {sent} numbers were sent: this tested nothing");
-    for protocol in ["classic", "streams"] {
+    for protocol in PROTOCOLS {
         run(protocol, program(&cluster, "counted").args([&sent.to_string(), protocol]));
     }
-    streams.kill();
+    instances.iter_mut().for_each(Process::kill);
     let kills = ROUNDS * (cluster.ids().len() + 1);
     report(&format!("{sent} numbers, each counted once, over {kills} kills"));
 }

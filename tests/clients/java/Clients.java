@@ -29,6 +29,7 @@ public final class Clients {
         scenarios.put("provider", Tokens::provider);
         scenarios.put("tokens", Tokens::run);
         scenarios.put("consumer-groups", ConsumerGroups::run);
+        scenarios.put("migration", ConsumerGroups::migration);
         scenarios.put("share-groups", ShareGroups::run);
         scenarios.put("members", ShareGroups::members);
         scenarios.put("streams-groups", StreamsGroups::run);

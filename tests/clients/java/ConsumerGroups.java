@@ -1,3 +1,5 @@
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collection;
@@ -37,6 +39,8 @@ final class ConsumerGroups {
     private final Set<String> read = ConcurrentHashMap.newKeySet();
     private final List<String> wrongs = new CopyOnWriteArrayList<>();
     private int sent;
+    /** Where the coordinator is killed: the file that asks for that. */
+    private Path killOrder;
 
     private ConsumerGroups(String bootstrap, Admin admin, Producer<byte[], byte[]> producer) throws Exception {
         this.bootstrap = bootstrap;
@@ -54,6 +58,15 @@ final class ConsumerGroups {
         }
     }
 
+    /** {@code migration HOST:PORT FILE}: makes the file after each step. Who removes it has killed the coordinator. */
+    static void migration(String bootstrap, String[] arguments) throws Exception {
+        try (Admin admin = Admin.create(Checks.configs(bootstrap)); var producer = RoundTrip.producer(Checks.configs(bootstrap))) {
+            var groups = new ConsumerGroups(bootstrap, admin, producer);
+            groups.killOrder = Path.of(arguments[2]);
+            groups.thereAndBack(CooperativeStickyAssignor.class);
+        }
+    }
+
     /** A consumer as applications have it: it commits by itself, also before it gives partitions up. */
     private final class Member extends Thread implements ConsumerRebalanceListener {
         private final KafkaConsumer<byte[], byte[]> consumer;
@@ -66,6 +79,7 @@ final class ConsumerGroups {
             var configs = Checks.configs(bootstrap, options);
             isClassic = configs.putIfAbsent("group.protocol", "consumer") != null;
             configs.putAll(Map.of("group.id", name, "auto.offset.reset", "earliest", "fetch.max.wait.ms", 100));
+            configs.put("auto.commit.interval.ms", killOrder == null ? 5_000 : 300);
             consumer = RoundTrip.consumer(configs);
             if (pattern == null) {
                 consumer.subscribe(List.of(name), this);
@@ -135,6 +149,17 @@ final class ConsumerGroups {
         Checks.equal(wrongs, List.of(), "what went wrong");
     }
 
+    /** Each member reads on, and commits to the next coordinator. */
+    private void outliveCoordinator() throws Exception {
+        Files.createFile(killOrder);
+        Checks.eventually("the coordinator is killed", () -> !Files.exists(killOrder));
+        for (int partition = 0; partition < 6; partition++, sent++) {
+            producer.send(new ProducerRecord<>(name, partition, null, RoundTrip.bytes("record"))).get();
+        }
+        Checks.eventually("all is committed", () -> admin.listConsumerGroupOffsets(name).partitionsToOffsetAndMetadata().get()
+                .values().stream().mapToLong(committed -> committed.offset()).sum() == sent);
+    }
+
     private void comeAndGo() throws Exception {
         Member first = new Member(null, "client.rack", "north");
         settle(6, List.of(first));
@@ -153,11 +178,18 @@ final class ConsumerGroups {
         Tools.contains(tools.ok(TOOL, "--describe", "--group", name, "--members", "--verbose"), name + ":0,1,2,3,4,5,6,7");
         Tools.contains(tools.ok(TOOL, "--list", "--type", "consumer", "--state", "stable"), name);
         Tools.contains(tools.ok("GroupsCommand", "--list", "--group-type", "consumer"), name);
+        Tools.contains(tools.ok("GroupsCommand", "--list", "--consumer"), name);
+        Checks.check(!tools.ok("GroupsCommand", "--list", "--protocol", "share").contains(name), "it is no share group");
+        Tools.contains(tools.ok(TOOL, "--describe", "--group", name), describe().members().iterator().next().consumerId());
+        Tools.contains(tools.ok(TOOL, "--delete-offsets", "--group", name, "--topic", name), "actively subscribed");
         Tools.contains(tools.ok(TOOL, "--delete", "--group", name), "not empty");
         first.leave();
         tools.ok(TOOL, "--reset-offsets", "--group", name, "--topic", name, "--to-earliest", "--execute");
         var offsets = admin.listConsumerGroupOffsets(name).partitionsToOffsetAndMetadata().get();
         Checks.equal(offsets.get(new TopicPartition(name, 0)).offset(), 0L, "an offset that was reset");
+        tools.hasLag(name, sent);
+        Tools.contains(tools.ok(TOOL, "--delete-offsets", "--group", name, "--topic", name), "Successful");
+        Checks.equal(admin.listConsumerGroupOffsets(name).partitionsToOffsetAndMetadata().get(), Map.of(), "offsets that were deleted");
         Tools.contains(tools.ok(TOOL, "--delete", "--group", name), "successful");
         Checks.check(!tools.ok("GroupsCommand", "--list").contains(name), "the group is gone");
         Checks.step("members come and go; kafka-consumer-groups, kafka-groups");
@@ -191,6 +223,10 @@ final class ConsumerGroups {
             settle(3, members);
             members.add(step <= 3 ? new Member(null) : new Member(null, classic));
             settle(2, members);
+            if (killOrder != null) {
+                outliveCoordinator();
+                settle(2, members);
+            }
             long upgraded = describe().members().stream().filter(member -> member.upgraded().orElse(false)).count();
             Checks.equal((int) upgraded, Math.min(step, 6 - step), "members of the new protocol after step " + step);
             Checks.equal(describe().type(), step < 6 ? GroupType.CONSUMER : GroupType.CLASSIC, "the group's type");

@@ -25,10 +25,12 @@ final class ExactlyOnce {
     private ExactlyOnce() {
     }
 
-    /** {@code count HOST:PORT STATE_DIRECTORY}: an application of each group protocol works until it is killed. */
+    /** {@code count HOST:PORT STATE_DIRECTORY PROTOCOL…}: an instance of the application of each protocol works until it is killed. */
     static void count(String bootstrap, String[] arguments) throws Exception {
-        start(bootstrap, arguments[2], "classic", "session.timeout.ms", 6_000, "heartbeat.interval.ms", 1_000);
-        start(bootstrap, arguments[2], "streams", "num.stream.threads", 2);
+        for (String protocol : List.of(arguments).subList(3, arguments.length)) {
+            Object[] classic = {"session.timeout.ms", 6_000, "heartbeat.interval.ms", 1_000};
+            start(bootstrap, arguments[2], protocol, protocol.equals("classic") ? classic : new Object[]{"num.stream.threads", 2});
+        }
         Thread.sleep(Long.MAX_VALUE);
     }
 

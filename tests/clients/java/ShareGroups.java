@@ -113,6 +113,8 @@ final class ShareGroups {
                 Tools.contains(tools.ok(TOOL, "--describe", "--group", name, "--members"), name + ":0");
                 Tools.contains(tools.ok(TOOL, "--describe", "--group", name, "--state"), "Stable");
                 Checks.refused(GroupNotEmptyException.class, () -> admin.deleteShareGroups(List.of(name)).all().get());
+                Checks.refused(GroupNotEmptyException.class, () -> admin.alterShareGroupOffsets(name, nearEnd).all().get());
+                Tools.contains(tools.ok(TOOL, "--delete-offsets", "--group", name, "--topic", name), "not empty");
             }
             admin.alterShareGroupOffsets(name, nearEnd).all().get();
             standsAt(990, 10);

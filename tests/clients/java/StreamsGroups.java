@@ -53,6 +53,9 @@ final class StreamsGroups {
             Checks.eventually("one asks, all stop", () -> one.state() == KafkaStreams.State.ERROR && other.state() == KafkaStreams.State.ERROR);
             Checks.eventually("the group is empty", () -> tools.ok(TOOL, "--list", "--state", "empty").contains(NAME));
             Tools.contains(tools.ok(TOOL, "--reset-offsets", "--group", NAME, "--input-topic", NAME, "--to-latest", "--execute"), NAME);
+            Tools.contains(tools.ok(TOOL, "--delete-offsets", "--group", NAME, "--input-topic", NAME), "Successful");
+            var offsets = admin.listConsumerGroupOffsets(NAME).partitionsToOffsetAndMetadata().get();
+            Checks.check(offsets.keySet().stream().noneMatch(partition -> partition.topic().equals(NAME)), "offsets that were deleted: " + offsets);
             Tools.contains(tools.ok(TOOL, "--delete", "--group", NAME, "--delete-all-internal-topics"), "successful");
             Checks.eventually("its topics are gone", () -> !admin.listTopics().names().get().contains(internal.get(0)));
             Checks.step("shutdown, kafka-streams-groups");

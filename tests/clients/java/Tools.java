@@ -234,19 +234,21 @@ final class Tools {
         Checks.step("kafka-console-producer, kafka-console-consumer with a group");
     }
 
+    /** kafka-consumer-groups shows this lag over all partitions of a group. */
+    void hasLag(String name, long expected) throws Exception {
+        String described = ok("consumer.group.ConsumerGroupCommand", "--describe", "--group", name);
+        long lag = described.lines().map(String::strip).filter(line -> line.startsWith(name))
+                .mapToLong(line -> Long.parseLong(line.split("\\s+")[5])).sum();
+        Checks.equal(lag, expected, "lag in\n" + described);
+    }
+
     private void consumerGroups() throws Exception {
         String tool = "consumer.group.ConsumerGroupCommand";
         contains(ok(tool, "--list"), group);
-        String described = ok(tool, "--describe", "--group", group);
-        long lag = described.lines().map(String::strip).filter(line -> line.startsWith(group))
-                .mapToLong(line -> Long.parseLong(line.split("\\s+")[5])).sum();
-        Checks.equal(lag, 0L, "lag in\n" + described);
+        hasLag(group, 0);
         contains(ok(tool, "--describe", "--group", group, "--state"), "Empty");
         contains(ok(tool, "--reset-offsets", "--group", group, "--topic", topic, "--to-earliest", "--execute"), topic);
-        described = ok(tool, "--describe", "--group", group);
-        lag = described.lines().map(String::strip).filter(line -> line.startsWith(group))
-                .mapToLong(line -> Long.parseLong(line.split("\\s+")[5])).sum();
-        Checks.equal(lag, 100L, "lag after the reset in\n" + described);
+        hasLag(group, 100);
         ok(tool, "--delete-offsets", "--group", group, "--topic", topic);
         ok(tool, "--delete", "--group", group);
         Checks.check(!ok(tool, "--list").contains(group), "the group is deleted");

@@ -1,5 +1,5 @@
-//! Consumer, share and streams groups with real clients: Java's and Kafka's tools against one node; Java, librdkafka and
-//! franz-go in the same groups while three nodes restart.
+//! Consumer, share and streams groups with real clients: Java's and Kafka's tools against one node; on three nodes
+//! that restart, a change of protocol, and Java, librdkafka and franz-go in the same groups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,6 +21,34 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 #[test]
 fn consumers_of_both_protocols() {
     scenario(Toolchain::Java, java, "consumer-groups");
+}
+
+#[test]
+fn consumers_go_from_classic_and_back_while_their_coordinator_is_killed_after_each_step() {
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let _machine = lock::beside_others();
+    let options = Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1");
+    let mut cluster =
+        Cluster::start_with("groups-migration", options.kafka("auto.leader.rebalance.enable", "false"));
+    let (order, mut command, mut kills) = (cluster.directory().join("kill"), java(), 0);
+    command.args(["migration", &cluster.bootstrap()]).arg(&order).env("CHRONIK_TEST_REPLICAS", "3");
+    std::thread::scope(|scope| {
+        let program = scope.spawn(|| run("migration", &mut command));
+        while !program.is_finished() {
+            if order.exists() {
+                let coordinator = cluster.leader("__consumer_offsets", 0);
+                cluster.kill(coordinator);
+                cluster.restart(coordinator);
+                cluster.wait_healthy(FORM_TIMEOUT);
+                std::fs::remove_file(&order).expect("it can be removed");
+                kills += 1;
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    });
+    assert_eq!(kills, 6);
 }
 
 #[test]

@@ -16,13 +16,13 @@ use chronik_net::codec::modern::{
     Subtopology, Topology, UserEndpoint,
 };
 use chronik_tests::broker::{Broker, Options, server_binary};
-use chronik_tests::groups::{about, joining, topic_id};
+use chronik_tests::groups::{ACCEPT, FROM_START, Sharer, about, begin_sharing, joining, topic_id};
 use chronik_tests::process::eventually;
 use chronik_tests::process::soon;
 use chronik_tests::program::run;
 use chronik_tests::reference::ReferenceKafka;
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{create, text};
+use chronik_tests::topics::{alter_group, create, text};
 use chronik_tests::transactions::find_coordinator;
 use chronik_tests::wire::{Connection, newest_version};
 use chronik_tests::{lock, records};
@@ -239,6 +239,11 @@ fn kafka_dump_log_prints_every_record() {
     let mut connection = broker.connect();
     make_topics(&mut connection);
     make_groups("dumped", |request| connection.ask_modern(request));
+    connection.produce("t", 0, records::batch(&["job"; 10])).expect("an answer");
+    alter_group(&mut connection, "t", &[FROM_START]);
+    begin_sharing(&[broker.address()], "t", "t", 4);
+    let mut member = Sharer::new(&broker.address(), "t", "one");
+    assert_eq!((member.take(8), member.say(&[(0, 1, ACCEPT), (3, 5, ACCEPT)])), (vec![(0, 7, 1)], 0));
     // Files get their records a while after the log, and a stop does not wait for that.
     let files = |topic| all_files(&broker.data_dir().join("data"), topic, ".log");
     let is_on_disk = |topic: &'static str| {
@@ -261,10 +266,14 @@ fn kafka_dump_log_prints_every_record() {
     for record_type in (3..=23).filter(|number| ![4, 9, 18].contains(number)) {
         assert!(groups.contains(&format!("{{\"type\":\"{record_type}\"")), "type {record_type} in\n{groups}");
     }
-    assert!(
-        states.contains("\"groupId\":\"dumped-share\"") && states.contains("\"startOffset\":-1"),
-        "{states}"
-    );
+    for part in [
+        r#""groupId":"dumped-share""#,
+        r#""startOffset":-1"#,
+        r#""startOffset":2"#,
+        r#"{"firstOffset":3,"lastOffset":5,"deliveryState":2,"deliveryCount":1}"#,
+    ] {
+        assert!(states.contains(part), "{part} in\n{states}");
+    }
     assert!(!(groups + &states).contains("skipping"));
 }
 

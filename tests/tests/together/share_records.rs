@@ -73,7 +73,7 @@ fn locks_end_with_their_time_or_their_session() {
     waiting.gets_nothing();
     drop(killed);
     waiting.request.max_wait_ms = 10_000;
-    assert_eq!(waiting.exchange(&[], 10).acquired[0].delivery_count, 2);
+    assert_eq!(waiting.take_once(10), [(0, 9, 2)]);
     for wrong in [
         &[(3, 2, ACCEPT)][..],
         &[(0, 0, 9)],
@@ -88,7 +88,8 @@ fn locks_end_with_their_time_or_their_session() {
         assert_eq!(waiting.say(&[(0, 3, ACCEPT)]), error, "epoch {epoch}");
     }
     let mut last = Sharer::new(&broker.address(), "ended", "last");
-    assert_eq!(last.take(10), [(4, 9, 3)]);
+    last.request.max_wait_ms = 10_000;
+    assert_eq!(last.take_once(10), [(4, 9, 3)], "the end of a session releases, long before the lock would");
     assert_eq!(last.say(&[(8, 9, ACCEPT)]), 0);
 
     let shown = |path| http::get(&broker.admin_address(), path).expect("an answer").1;
@@ -98,7 +99,20 @@ fn locks_end_with_their_time_or_their_session() {
             .any(|line| line.contains("_lag") && line.contains("group=\"ended\"") && line.ends_with(" 4"))
     });
     assert!(shown("/metrics").contains("chronik_share_acknowledged_records_total{type=\"accept\"} 6"));
-    assert!(shown("/v1/groups").replace(' ', "").contains("\"type\":\"share\""));
+}
+
+#[test]
+fn a_member_that_connects_again_keeps_its_records_when_its_old_connection_ends() {
+    let _machine = lock::beside_others();
+    let broker = broker("share-reconnect");
+    let mut old = queue(&broker, "jobs", 10, &[FROM_START, ("share.record.lock.duration.ms", "60000")]);
+    assert_eq!(old.take(5), [(0, 4, 1)]);
+    let mut new = Sharer::new(&broker.address(), "jobs", "one");
+    assert_eq!(new.take(5), [(5, 9, 1)]);
+    drop(old);
+    let mut other = Sharer::new(&broker.address(), "jobs", "other");
+    (0..3).for_each(|_| other.gets_nothing());
+    assert_eq!(new.say(&[(0, 9, ACCEPT)]), 0);
 }
 
 #[test]

@@ -1,28 +1,35 @@
 //! ListGroups, DescribeGroups, DeleteGroups, as Kafka answers them.
 
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
+use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest};
 
 use super::*;
 
-fn listed(bench: &mut Bench, states: &[&str], types: &[&str]) -> Vec<(String, String, String)> {
+/// Something of each group that passes these filters.
+pub(super) fn listed_as<T>(
+    bench: &mut Bench,
+    states: &[&str],
+    types: &[&str],
+    row: impl Fn(&ListedGroup) -> T,
+) -> Vec<T> {
     let request = ListGroupsRequest::default()
         .with_states_filter(states.iter().map(|state| text(state)).collect())
         .with_types_filter(types.iter().map(|name| text(name)).collect());
     match bench.ask(5, RequestKind::ListGroups(request)) {
-        GroupResponse::ListGroups(response) => response
-            .groups
-            .iter()
-            .map(|group| {
-                assert_eq!(group.group_type.as_str(), "classic");
-                (group.group_id.to_string(), group.protocol_type.to_string(), group.group_state.to_string())
-            })
-            .collect(),
+        GroupResponse::ListGroups(response) => response.groups.iter().map(row).collect(),
         other => panic!("not a ListGroups answer: {other:?}"),
     }
 }
 
-fn described(bench: &mut Bench, version: i16, group: &str) -> DescribedGroup {
+fn listed(bench: &mut Bench, states: &[&str], types: &[&str]) -> Vec<(String, String, String)> {
+    listed_as(bench, states, types, |group| {
+        assert_eq!(group.group_type.as_str(), "classic");
+        (group.group_id.to_string(), group.protocol_type.to_string(), group.group_state.to_string())
+    })
+}
+
+pub(super) fn described(bench: &mut Bench, version: i16, group: &str) -> DescribedGroup {
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
     match bench.ask(version, RequestKind::DescribeGroups(request)) {
         GroupResponse::DescribeGroups(mut response) => response.groups.remove(0),
@@ -30,12 +37,12 @@ fn described(bench: &mut Bench, version: i16, group: &str) -> DescribedGroup {
     }
 }
 
-fn delete_request(groups: &[&str]) -> RequestKind {
+pub(super) fn delete_request(groups: &[&str]) -> RequestKind {
     let names = groups.iter().map(|group| GroupId(text(group))).collect();
     RequestKind::DeleteGroups(DeleteGroupsRequest::default().with_groups_names(names))
 }
 
-fn delete_codes(response: Option<GroupResponse>) -> Vec<i16> {
+pub(super) fn delete_codes(response: Option<GroupResponse>) -> Vec<i16> {
     match response {
         Some(GroupResponse::DeleteGroups(response)) => {
             response.results.iter().map(|result| result.error_code).collect()

@@ -365,7 +365,7 @@ fn delete(cluster: &mut Cluster, topic: &str) {
 }
 
 /// Hands a group's leadership to a node.
-fn move_leader(cluster: &mut Cluster, partition: RaftGroupId, to: i32) {
+pub(super) fn move_leader(cluster: &mut Cluster, partition: RaftGroupId, to: i32) {
     let from = cluster.leader(partition);
     cluster.wait_until("it is in sync", |cluster| cluster.in_sync(from, partition).contains(&to));
     if from != to {
@@ -373,6 +373,18 @@ fn move_leader(cluster: &mut Cluster, partition: RaftGroupId, to: i32) {
         let moved = cluster.answer(from, Request::TransferLeader { group: partition, to });
         assert!(matches!(moved, Reply::Transferred(Ok(()))), "{moved:?}");
     }
+}
+
+#[test]
+fn coordinators_end_when_their_topic_is_deleted() {
+    let (mut cluster, partition) = cluster();
+    let coordinator = cluster.leader(partition);
+    let member = join_and_sync(&mut cluster, coordinator, partition);
+    delete(&mut cluster, CONSUMER_OFFSETS);
+    cluster.advance(100);
+    assert_eq!(heartbeat(&mut cluster, coordinator, partition, &member), 16, "NOT_COORDINATOR");
+    assert_eq!(commit_code(Some(cluster.answer(coordinator, commit(partition, "h", 5)))), 16);
+    assert!(cluster[coordinator].shard.coordinators.groups.group_counts().values().all(|count| *count == 0));
 }
 
 #[test]

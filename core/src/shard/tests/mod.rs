@@ -28,6 +28,7 @@ mod renewals;
 mod requests;
 mod resets;
 mod rig;
+mod shares;
 mod stop;
 mod throttle;
 mod topics;

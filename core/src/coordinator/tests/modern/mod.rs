@@ -1,7 +1,9 @@
 //! Consumer, share and streams groups. The group is `g`, and its topic `t` has six partitions.
 
+mod assignors;
 mod commits;
 mod consumer;
+mod listing;
 mod migration;
 mod share;
 mod streams;

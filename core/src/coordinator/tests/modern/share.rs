@@ -4,6 +4,7 @@ use chronik_net::codec::ErrorCode;
 
 use super::*;
 use crate::coordinator::share::Operation;
+use crate::coordinator::tests::group_listing::delete_request;
 
 fn join(bench: &mut Bench, member: &str) -> Result<Vec<i32>, i16> {
     let beat = ShareHeartbeat {
@@ -53,11 +54,12 @@ fn partitions_are_assigned_once_they_have_states_and_these_go_before_the_group()
             .code,
         68
     );
+    let deletion =
+        DeleteShareOffsets { group_id: "g".into(), topics: vec![NamedTopic { topic_name: "t".into() }] };
+    assert_eq!(ask!(bench, DeleteShareGroupOffsets, deletion).fault.code, 68);
 
     bench.advance(45_001);
-    let request =
-        kafka_protocol::messages::DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text("g"))]);
-    let call = bench.send(2, RequestKind::DeleteGroups(request));
+    let call = bench.send(2, delete_request(&["g"]));
     assert!(bench.answer(call).is_none());
     assert_eq!(serve(&mut bench, ErrorCode::None), [(Operation::Delete, 0, -1), (Operation::Delete, 1, -1)]);
     assert!(bench.answer(call).is_some() && bench.coordinator.live_records().count() == 0);

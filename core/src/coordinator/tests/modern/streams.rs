@@ -3,7 +3,7 @@
 use super::*;
 
 /// A member joins; the first letter of its id is its process.
-fn joining(member: &str) -> StreamsHeartbeat {
+pub(super) fn joining(member: &str) -> StreamsHeartbeat {
     let internal = |name: &str| vec![InternalTopic { name: name.into(), ..Default::default() }];
     let copartitions = vec![Copartition { sources: vec![0, 1], ..Default::default() }];
     let subtopologies = vec![
