@@ -45,7 +45,6 @@ impl Crowd {
         connections: usize,
         watch: impl FnOnce(&Self) -> T,
     ) -> T {
-        find_coordinator(&mut Connection::open(address), 0, "any");
         let crowd = &Self {
             topic,
             group_size,
@@ -124,10 +123,16 @@ impl Crowd {
     }
 }
 
+/// The topic of offsets comes first: Kafka would make it only after the directories of all these partitions.
+fn create_after_offsets(side: &Side, topic: &str, partitions: i32) {
+    find_coordinator(&mut Connection::open(&side.addresses()[0]), 0, "any");
+    side.create(topic, partitions, &[]);
+}
+
 /// A large group changes.
 pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
     const SCENARIO: &str = "1,000 members at rest, 5,000 partitions: until every partition is owned";
-    side.create("wide", 5_000, &[]);
+    create_after_offsets(side, "wide", 5_000);
     let [gone, back] = Crowd::watch(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |crowd| {
         for away in [0, 100, 0, 100, 0] {
             crowd.settle(away, 5_000);
@@ -149,7 +154,7 @@ pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         ("apart", 10_000, "broker CPU, a connection each"),
     ];
     let measure = |(topic, connections, what)| {
-        side.create(topic, 100, &[]);
+        create_after_offsets(side, topic, 100);
         let percent = Crowd::watch(&side.addresses()[0], topic, (10_000, 100), connections, |crowd| {
             crowd.settle(0, 10_000);
             // Longer than a session: the crowd before is gone then.
