@@ -69,8 +69,9 @@ impl Partition {
             }
         }
         let producers = &mut self.producers;
+        // They count as used now: a batch's own time is its client's choice, and compaction may have taken it away.
         replay_files(disk, &self.files, from, &mut |info, batch| {
-            producers.apply_any(info, batch, RaftIndex(0), info.max_timestamp.min(wall_ms));
+            producers.apply_any(info, batch, RaftIndex(0), wall_ms);
         })?;
         self.settle_compacted();
         Ok(())

@@ -70,6 +70,29 @@ fn a_batch_sent_again_is_stored_once() {
     assert_eq!(rig.read_all(group, 0), [0, 1, 2, 3]);
 }
 
+/// Mirrors and stream processors write the times of old events, and what compaction leaves of a batch has none.
+#[test]
+fn a_producer_that_a_start_finds_in_the_files_is_kept_whatever_time_its_records_have() {
+    const DAY_MS: u64 = 86_400_000;
+    for timestamp in [WALL_MS, WALL_MS - 30 * DAY_MS as i64, -1] {
+        let mut rig = Rig::new();
+        let group = rig.topic(TOPIC, 1, &[("retention.ms", "-1")]);
+        let send = |rig: &mut Rig| {
+            let mut batch = chronik_wal::records::BatchBuilder::new().producer(5, 0, 0);
+            batch.push(timestamp, None, Some(b"value"));
+            rig.produce(group, batch.build().expect("a batch")).base_offset.0
+        };
+        assert_eq!(send(&mut rig), 0);
+        rig.checkpoint(group);
+        let mut rig = rig.crash();
+        rig.advance(DAY_MS / 24);
+        assert_eq!(send(&mut rig), 0, "the first answer again, with records of {timestamp}");
+        rig.now.wall_ms += DAY_MS as i64;
+        rig.advance(DAY_MS / 24);
+        assert_eq!(send(&mut rig), 1, "after producer.id.expiration.ms it is forgotten");
+    }
+}
+
 #[test]
 fn a_batch_sent_again_while_it_is_in_flight_waits_for_the_very_entry() {
     let mut rig = Rig::new();
