@@ -110,7 +110,7 @@ fn fresh_seeds() {
 #[test]
 fn fresh_seeds_of_clusters() {
     fresh(FRESH_CLUSTERS, |seed| RunPlan {
-        compacts: !places(seed),
+        compacts: true,
         transacts: true,
         places: places(seed),
         rights: rights(seed),
