@@ -75,7 +75,7 @@ impl ShardContext {
         // Whatever its size, one entry passes where there is room for a large one.
         let passes_beyond =
             !self.disk_is_full() && self.passes_beyond(budget, in_memory) && self.has_wal_room(1);
-        Room { bytes, takes_one: passes_beyond || !self.waits_for_disk() }
+        Room { bytes, takes_one: passes_beyond || !(self.waits_for_disk() || self.wal.is_overdrawn()) }
     }
 
     /// Whether so many bytes may exceed the budget. What is larger than half of it would hardly ever find the

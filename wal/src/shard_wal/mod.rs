@@ -213,7 +213,7 @@ impl ShardWal {
     /// 5). To be asked before propose. States, deletes and metadata need not ask.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
-        if self.refused {
+        if self.refused || self.is_overdrawn() {
             return false;
         }
         let need = padded_turn_len(bytes + FRAME_HEADER) as u64 + self.config.reserve_bytes;

@@ -207,6 +207,7 @@ impl Segments {
     fn at_bound(&self, config: &WalConfig, urgency: Urgency) -> bool {
         let kept_back = match urgency {
             Urgency::Ahead => config.segment_bytes,
+            Urgency::FramesWait if self.pinned => return false,
             Urgency::FramesWait => 0,
             Urgency::CheckpointWaits => return false,
         };
@@ -238,10 +239,17 @@ pub(super) fn segment_len_for(frames_len: usize) -> u64 {
 
 impl ShardWal {
     /// Whether nothing is released for now, because the oldest segments prove that something is damaged.
-    /// Meanwhile the WAL may grow to twice its bound: a fresh replica ends this state, and it is announced
-    /// through this very log.
+    /// Meanwhile the WAL may grow to twice its bound, and beyond that by frames that need not ask for room: a
+    /// fresh replica ends this state, and it is announced through this very log.
     pub fn pin(&mut self, pinned: bool) {
         self.segments.pinned = pinned;
+    }
+
+    /// Whether it is pinned and beyond twice its bound. Then it has room for no record, whatever is left of
+    /// its segments.
+    #[must_use]
+    pub fn is_overdrawn(&self) -> bool {
+        self.segments.pinned && self.segments.staying_bytes(&self.config) > self.config.wal_max_bytes << 1
     }
 
     /// Work for a helper thread, if a segment should be prepared: less than one is ready beyond the current

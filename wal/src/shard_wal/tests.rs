@@ -315,6 +315,24 @@ fn while_nothing_may_be_released_the_bound_is_twice_as_far() {
     assert!(rig.wal.has_room(9100), "what was freed is used again");
 }
 
+/// That the damaged replica goes is an entry of the metadata, which has to get into this log.
+#[test]
+fn while_nothing_may_be_released_what_needs_no_room_is_written_beyond_the_bound() {
+    let mut rig = Rig::fresh(7);
+    rig.wal.pin(true);
+    while rig.wal.usage().1 <= 3 * small_config().wal_max_bytes {
+        assert!(rig.wal.usage().1 <= 2 * small_config().wal_max_bytes || !rig.wal.has_room(1));
+        rig.append(A, 3000);
+        rig.drain().unwrap();
+        assert!(!rig.wal.has_pending(), "it waits for a release that cannot come");
+    }
+    rig.wal.pin(false);
+    while rig.wal.recycle_wanted() {
+        rig.recycle().unwrap();
+    }
+    assert!(rig.wal.has_room(9100), "what was freed is used again");
+}
+
 /// Each start begins a short segment. When all of them are released at once, the retired segments must not
 /// count against the new one.
 #[test]
