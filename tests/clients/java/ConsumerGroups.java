@@ -23,6 +23,7 @@ import org.apache.kafka.common.GroupState;
 import org.apache.kafka.common.GroupType;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.InvalidRegularExpression;
+import org.apache.kafka.common.errors.RebalanceInProgressException;
 import org.apache.kafka.common.errors.UnreleasedInstanceIdException;
 import org.apache.kafka.common.errors.UnsupportedAssignorException;
 
@@ -92,7 +93,7 @@ final class ConsumerGroups {
         @Override
         public void run() {
             try (consumer) {
-                while (!stopping) {
+                while (!stopping || !commits()) {
                     for (var record : consumer.poll(Duration.ofMillis(100))) {
                         if (!read.add(record.partition() + "/" + record.offset())) {
                             wrongs.add("read twice: " + record.partition() + "/" + record.offset());
@@ -104,6 +105,18 @@ final class ConsumerGroups {
             }
         }
 
+        /** A classic consumer cannot commit in a rebalance, and loses its partitions if it closes then: it polls on. */
+        private boolean commits() {
+            try {
+                if (isClassic) {
+                    consumer.commitSync();
+                }
+                return true;
+            } catch (RebalanceInProgressException rebalancing) {
+                return false;
+            }
+        }
+
         long count() {
             return owners.values().stream().filter(this::equals).count();
         }
@@ -111,7 +124,10 @@ final class ConsumerGroups {
         void leave() throws Exception {
             stopping = true;
             join();
-            Checks.equal(failure, null, "what a consumer threw");
+            if (failure != null) {
+                throw failure;
+            }
+            Checks.equal(wrongs, List.of(), "what went wrong");
         }
 
         void isRefused(Class<?> kind) throws Exception {
@@ -132,6 +148,11 @@ final class ConsumerGroups {
             }
             revoked += partitions.size();
             partitions.forEach(one -> owners.remove(one, this));
+        }
+
+        @Override
+        public void onPartitionsLost(Collection<TopicPartition> partitions) {
+            partitions.stream().filter(one -> owners.remove(one, this)).forEach(one -> wrongs.add("lost: " + one));
         }
     }
 
