@@ -121,14 +121,6 @@ fn fresh_seeds_of_clusters() {
     });
 }
 
-/// A node with damage in its WAL fills that to twice its bound before it hears that the replica is replaced.
-#[test]
-fn a_full_wal_with_damage_in_it_still_takes_the_metadata() {
-    let plan = RunPlan { compacts: true, transacts: true, places: true, ..RunPlan::cluster(600_227, 3) };
-    let report = run(&plan).unwrap_or_else(|why| panic!("{why}"));
-    assert!(report.acknowledged > 100, "{report:?}");
-}
-
 /// The same seed gives the same run, step by step.
 #[test]
 fn a_seed_is_a_run() {

@@ -8,8 +8,8 @@
 //!
 //! A batch larger than half the budget may exceed it, one at a time (`passes_beyond`).
 //!
-//! Never refused: entries of the metadata group, what coordinators and the controller write, heartbeats,
-//! votes, snapshots. All are small.
+//! Never refused: entries of the metadata group from its leader, heartbeats, votes, snapshots. All are small.
+//! What coordinators and the controller write needs room like a produced batch, but see `has_room_for_plan`.
 //!
 //! **Nothing gets stuck.** What is in memory waits either for this node's disk, or for others to commit it.
 //! As long as anything waits for the disk there is no more than the budget; when the disk has done its part,
@@ -54,6 +54,12 @@ impl ShardContext {
             self.wal.hurry();
         }
         (fits || self.passes_beyond(bytes, in_memory)) && has_wal_room
+    }
+
+    /// Whether the controller may propose so many bytes. A WAL that is pinned by damage gets no room but by a plan of
+    /// the controller, so none waits for that.
+    pub(super) fn has_room_for_plan(&self, bytes: u64) -> bool {
+        self.has_room(bytes) || (self.wal.is_pinned() && !self.wal.disk_is_full())
     }
 
     pub(super) fn disk_is_full(&self) -> bool {

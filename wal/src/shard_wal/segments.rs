@@ -203,6 +203,11 @@ impl Segments {
         made + being_made + self.free.len() as u64 * config.segment_bytes + self.quarantined
     }
 
+    /// What they may take: twice the usual while none can be released.
+    fn bound(&self, config: &WalConfig) -> u64 {
+        config.wal_max_bytes << u32::from(self.pinned)
+    }
+
     /// Whether no further segment can be made before one is released.
     fn at_bound(&self, config: &WalConfig, urgency: Urgency) -> bool {
         let kept_back = match urgency {
@@ -211,9 +216,8 @@ impl Segments {
             Urgency::FramesWait => 0,
             Urgency::CheckpointWaits => return false,
         };
-        let bound = config.wal_max_bytes << u32::from(self.pinned);
         let next = self.wanted.unwrap_or(0).max(config.segment_bytes);
-        let room = bound.saturating_sub(kept_back + next);
+        let room = self.bound(config).saturating_sub(kept_back + next);
         self.free.is_empty() && self.staying_bytes(config) > room
     }
 
@@ -245,11 +249,17 @@ impl ShardWal {
         self.segments.pinned = pinned;
     }
 
+    /// What [`ShardWal::pin`] was told last.
+    #[must_use]
+    pub fn is_pinned(&self) -> bool {
+        self.segments.pinned
+    }
+
     /// Whether it is pinned and beyond twice its bound. Then it has room for no record, whatever is left of
     /// its segments.
     #[must_use]
     pub fn is_overdrawn(&self) -> bool {
-        self.segments.pinned && self.segments.staying_bytes(&self.config) > self.config.wal_max_bytes << 1
+        self.segments.pinned && self.segments.staying_bytes(&self.config) > self.segments.bound(&self.config)
     }
 
     /// Work for a helper thread, if a segment should be prepared: less than one is ready beyond the current

@@ -165,7 +165,7 @@ impl ControllerHost {
                 return false;
             }
         };
-        if !context.has_room(data.len() as u64) {
+        if !context.has_room_for_plan(data.len() as u64) {
             return false;
         }
         let offset = context.driver.log_end_offset(group).unwrap_or_default();

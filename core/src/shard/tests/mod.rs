@@ -21,6 +21,7 @@ mod membership;
 mod memory;
 mod offsets;
 mod opening;
+mod pinned;
 mod produce;
 mod recency;
 mod recycle;

@@ -1,0 +1,104 @@
+//! A WAL with damage in it releases nothing and fills up. What ends that, a fresh replica or a deleted topic, is an
+//! entry of the metadata, which has to get into this very log: on a follower, on the controller, on a node alone.
+
+use bytes::BytesMut;
+use chronik_net::codec::ErrorCode;
+use chronik_wal::partition::PartitionIdentity;
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+
+use super::*;
+use crate::shard::message::*;
+use crate::shard::open::Damaged;
+
+const WAL_MAX: u64 = 5 << 20;
+/// Larger batches would go straight to their files.
+const VALUE: usize = 30 << 10;
+/// Enough for three times the bound.
+const BATCHES: i64 = 520;
+
+fn setup() -> Setup {
+    Setup { segments_kept: 1, wal_max_bytes: WAL_MAX, ..Setup::default() }
+}
+
+fn batch(bytes: usize) -> BytesMut {
+    records_of(&[&vec![7; bytes]], WALL_MS)
+}
+
+/// Of a replica that no topic has, so that it stays until the test takes it away.
+fn damage(rig: &mut Rig) {
+    let group = RaftGroupId(u64::from(u32::MAX));
+    let damaged = Damaged {
+        identity: PartitionIdentity { topic: "torn".into(), partition: 0, topic_id: [1; 16], group },
+        reason: "a turn has a wrong checksum".into(),
+        peer: PeerId(1),
+        state: None,
+        flushed: None,
+        entries: Vec::new(),
+        in_wal: true,
+    };
+    rig.shard.context.damaged.insert(group, damaged);
+}
+
+fn assert_full(rig: &Rig) {
+    let (_, bytes) = rig.shard.context.wal.usage();
+    assert!(bytes.abs_diff(2 * WAL_MAX) <= 2 << 20, "{bytes}");
+}
+
+fn lead(cluster: &mut Cluster, group: RaftGroupId, node: i32) {
+    cluster.advance(500);
+    let leader = cluster.leader(group);
+    if leader != node {
+        cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(node)) });
+    }
+    assert_eq!(cluster.leader(group), node);
+}
+
+#[test]
+fn a_full_node_takes_metadata_and_no_more_records_whoever_is_controller() {
+    let (full, leader) = (1, 2);
+    for controller in [leader, full] {
+        let mut cluster = Cluster::with(&setup());
+        let group = cluster.topic(TOPIC, 1, &[]);
+        lead(&mut cluster, group, leader);
+        lead(&mut cluster, RaftGroupId::METADATA, controller);
+        damage(&mut cluster[full]);
+        for _ in 0..BATCHES {
+            assert_eq!(cluster.produce(leader, group, batch(VALUE), Acks::All).error, ErrorCode::None);
+            cluster.advance(20);
+        }
+        cluster.advance(2_000);
+        let taken = cluster.high_watermark(full, group);
+        assert_eq!(cluster.leader(RaftGroupId::METADATA), controller);
+
+        cluster.topic("later", 1, &[]);
+        cluster.advance(2_000);
+        assert!(cluster[full].shard.context.snapshot.topic("later").is_some());
+        assert_full(&cluster[full]);
+        assert!(taken < BATCHES && cluster.high_watermark(full, group) == taken, "{taken}");
+
+        cluster[full].shard.context.damaged.clear();
+        cluster.wait_until("it has caught up", |cluster| cluster.high_watermark(full, group) == BATCHES);
+    }
+}
+
+#[test]
+fn a_full_node_alone_still_deletes_topics() {
+    let mut rig = Rig::with(setup());
+    rig.topic(TOPIC, 1, &[]);
+    let group = rig.topic("busy", 1, &[]);
+    damage(&mut rig);
+    // Large ones first, then small ones for the room that is left.
+    for bytes in [VALUE, 1] {
+        let waits = (0..BATCHES).any(|_| {
+            let call = rig.ask(Request::Produce(slice(vec![(group, batch(bytes))], Acks::All)));
+            rig.advance(10_000);
+            !matches!(rig.take(call), Some(Reply::Produce(all)) if all[0].error == ErrorCode::None)
+        });
+        assert!(waits, "there is no end of room");
+    }
+    assert_full(&rig);
+    super::topics::delete(&mut rig);
+    rig.shard.context.damaged.clear();
+    rig.advance(100);
+    rig.fill(group, 1, VALUE);
+}
