@@ -133,15 +133,14 @@ pub(super) fn paged<'a, T, K: Ord + ToString>(
     mut rows: Vec<&'a T>,
     limit: usize,
     key: impl Fn(&'a T) -> K,
-    row: impl Fn(&'a T) -> Value,
+    show: impl FnOnce(Vec<&'a T>) -> Value,
     answers: &Answers,
 ) -> Response {
     rows.sort_unstable_by_key(|row| key(row));
     let more = rows.len() > limit;
     rows.truncate(limit);
     let next = rows.last().filter(|_| more).map(|row| key(row).to_string());
-    let rows: Vec<Value> = rows.into_iter().map(row).collect();
-    Response::json(200, &json!({ name: rows, "next": next, "silent_shards": silent(answers) }))
+    Response::json(200, &json!({ name: show(rows), "next": next, "silent_shards": silent(answers) }))
 }
 
 /// `/v1/partitions`: pages in the order of Raft groups, `after` is a group's number.
@@ -157,7 +156,8 @@ pub(super) fn partitions(view: &NodeView, get: &Get) -> Response {
     let page = PartitionPage { after, limit: limit + 1 };
     let answers = inspect(view, &ReportScope { partitions: Some(page), ..ReportScope::default() });
     let rows = answers.reports.iter().flat_map(|report| &report.partitions).collect();
-    paged("partitions", rows, limit, |row: &PartitionReport| row.group.0, partition, &answers)
+    let show = |rows: Vec<_>| rows.into_iter().map(partition).collect();
+    paged("partitions", rows, limit, |row: &PartitionReport| row.group.0, show, &answers)
 }
 
 fn partition(row: &PartitionReport) -> Value {
@@ -192,10 +192,12 @@ pub(super) fn groups(view: &NodeView, get: &Get) -> Response {
     let after = get.parameter("after").map(str::to_owned);
     let page = GroupPage { after, limit: limit + 1, offsets_max: PAGE_OFFSETS_MAX };
     let answers = inspect(view, &ReportScope { groups: Some(page), ..ReportScope::default() });
-    let mut rows: Vec<&GroupReport> = answers.reports.iter().flat_map(|report| &report.groups).collect();
-    rows.sort_unstable_by_key(|row| &row.id);
-    let watermarks = Watermarks::find(view, &answers, rows.iter().take(limit).flat_map(|row| &row.offsets));
-    paged("groups", rows, limit, |row: &GroupReport| &row.id, |row| group(row, &watermarks), &answers)
+    let rows = answers.reports.iter().flat_map(|report| &report.groups).collect();
+    let show = |rows: Vec<&GroupReport>| {
+        let watermarks = Watermarks::find(view, &answers, rows.iter().flat_map(|row| &row.offsets));
+        rows.into_iter().map(|row| group(row, &watermarks)).collect()
+    };
+    paged("groups", rows, limit, |row: &GroupReport| &row.id, show, &answers)
 }
 
 fn group(row: &GroupReport, watermarks: &Watermarks) -> Value {

@@ -20,7 +20,8 @@ pub(super) fn transactions(view: &NodeView, get: &Get) -> Response {
     let page = TransactionPage { after, limit: limit + 1 };
     let answers = inspect(view, &ReportScope { transactions: Some(page), ..ReportScope::default() });
     let rows = answers.reports.iter().flat_map(|report| &report.transactions).collect();
-    status::paged("transactions", rows, limit, |row: &TransactionView| &row.id, transaction, &answers)
+    let show = |rows: Vec<_>| rows.into_iter().map(transaction).collect();
+    status::paged("transactions", rows, limit, |row: &TransactionView| &row.id, show, &answers)
 }
 
 fn transaction(row: &TransactionView) -> Value {
