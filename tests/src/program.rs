@@ -89,7 +89,12 @@ pub fn run(name: &str, command: &mut Command) -> String {
     let seconds = started.elapsed().as_secs_f64();
     match status {
         Some(status) if status.success() => eprintln!("{name}: passed in {seconds:.1} s\n{output}"),
-        Some(status) => panic!("{name} failed with {status} after {seconds:.1} s:\n{output}\n{errors}"),
+        Some(status) => {
+            // Programs end with their reason, but for the indented lines of a trace. It goes first: logs get cut.
+            let reason =
+                errors.lines().rfind(|line| line.starts_with(char::is_alphanumeric)).unwrap_or_default();
+            panic!("{name} failed with {status} after {seconds:.1} s: {reason}\n{output}\n{errors}")
+        }
         None => panic!("{name} did not end within {TIMEOUT:?}:\n{output}\n{errors}"),
     }
     output

@@ -39,8 +39,8 @@ public final class Clients {
         try {
             scenarios.get(arguments[0]).run(arguments[1], arguments);
         } catch (Throwable failure) {
-            failure.printStackTrace(System.out);
             System.out.flush();
+            failure.printStackTrace();
             Runtime.getRuntime().halt(1);
         }
         System.out.println("passed " + arguments[0]);
