@@ -1,6 +1,10 @@
 //! Where the tests find and put things. Nothing here changes after it was made.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+/// Where the scratch directories of this process are, if it keeps them apart from those of others.
+static OWN_SCRATCH: OnceLock<PathBuf> = OnceLock::new();
 
 /// Root of the repository.
 #[must_use]
@@ -38,12 +42,22 @@ pub fn profile_directory() -> PathBuf {
 /// tmpfs, which has no direct IO.
 #[must_use]
 pub fn scratch(name: &str) -> tempfile::TempDir {
-    let parent =
-        make(profile_directory().parent().expect("a profile is in the target directory").join("scratch"));
+    let parent = make(OWN_SCRATCH.get().cloned().unwrap_or_else(shared_scratch));
     tempfile::Builder::new()
         .prefix(&format!("{name}-"))
         .tempdir_in(parent)
         .expect("a scratch directory can be made")
+}
+
+/// From now on the scratch directories of this process are in one of this name, which is given: a program that does
+/// not unwind can remove them all at once.
+#[must_use]
+pub fn own_scratch(name: &str) -> &'static Path {
+    OWN_SCRATCH.get_or_init(|| shared_scratch().join(name))
+}
+
+fn shared_scratch() -> PathBuf {
+    profile_directory().parent().expect("a profile is in the target directory").join("scratch")
 }
 
 fn make(directory: PathBuf) -> PathBuf {

@@ -1,7 +1,7 @@
 //! `bench/compare`: chronik against Apache Kafka on this machine. See [`chronik_tests::compare`].
 
 use chronik_tests::compare::{Plan, carry_out, groups};
-use chronik_tests::{lock, report};
+use chronik_tests::{lock, paths, report};
 use clap::Parser;
 use std::io::Write;
 use std::time::Duration;
@@ -57,9 +57,25 @@ fn main() {
         refuse("no group of scenarios has such a name: see --help");
     }
     let _machine = lock::alone();
+    leave_nothing_behind();
     let table = carry_out(&plan, report);
     // If standard output is closed, no table is wanted.
     let _ = std::io::stdout().write_all(format!("\n{}", table.markdown()).as_bytes());
+}
+
+/// A side that fails ends the run by a panic, and a release build does not unwind. The brokers die with this process;
+/// their data, gigabytes of it, go here, or at the next start if this one is interrupted.
+fn leave_nothing_behind() {
+    let scratch = paths::own_scratch("compare");
+    let clear = move || drop(std::fs::remove_dir_all(scratch));
+    clear();
+    std::panic::set_hook(Box::new(move |failure| {
+        let payload = failure.payload();
+        let text = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref().copied());
+        report(&format!("bench/compare: {}", text.unwrap_or("a scenario has failed")));
+        clear();
+        std::process::exit(1);
+    }));
 }
 
 fn refuse(text: &str) -> ! {
