@@ -1,7 +1,7 @@
 //! `bench/compare`: chronik against Apache Kafka on this machine. See [`chronik_tests::compare`].
 
 use chronik_tests::compare::{Plan, carry_out, groups};
-use chronik_tests::{lock, paths, report};
+use chronik_tests::{lock, panic_text, paths, report};
 use clap::Parser;
 use std::io::Write;
 use std::time::Duration;
@@ -70,9 +70,7 @@ fn leave_nothing_behind() {
     let clear = move || drop(std::fs::remove_dir_all(scratch));
     clear();
     std::panic::set_hook(Box::new(move |failure| {
-        let payload = failure.payload();
-        let text = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref().copied());
-        report(&format!("bench/compare: {}", text.unwrap_or("a scenario has failed")));
+        report(&format!("bench/compare: {}", panic_text(failure.payload())));
         clear();
         std::process::exit(1);
     }));

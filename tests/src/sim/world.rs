@@ -166,11 +166,7 @@ pub fn run(plan: &RunPlan) -> Result<Report, String> {
     plant(None);
     match outcome {
         Ok(outcome) => outcome.map_err(|why| format!("seed {seed}: {why}")),
-        Err(panic) => {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
-            Err(format!("seed {seed}: panic: {text}"))
-        }
+        Err(panic) => Err(format!("seed {seed}: panic: {}", crate::panic_text(&*panic))),
     }
 }
 

@@ -46,7 +46,7 @@ fn slow() -> Slow {
     Slow { cluster, slow, leader, followed, led }
 }
 
-fn transfer(cluster: &mut Cluster, from: i32, group: RaftGroupId, to: i32) {
+pub(super) fn transfer(cluster: &mut Cluster, from: i32, group: RaftGroupId, to: i32) {
     cluster.advance(500);
     let request = Request::TransferLeader { group, to: Some(NodeId(to)) };
     assert!(matches!(cluster.answer(from, request), Reply::Transferred(Ok(()))));

@@ -4,7 +4,7 @@
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
 use chronik_wal::partition::PartitionIdentity;
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+use chronik_wal::types::{PeerId, RaftGroupId};
 
 use super::*;
 use crate::shard::message::*;
@@ -44,23 +44,18 @@ fn assert_full(rig: &Rig) {
     assert!(bytes.abs_diff(2 * WAL_MAX) <= 2 << 20, "{bytes}");
 }
 
-fn lead(cluster: &mut Cluster, group: RaftGroupId, node: i32) {
-    cluster.advance(500);
-    let leader = cluster.leader(group);
-    if leader != node {
-        cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(node)) });
-    }
-    assert_eq!(cluster.leader(group), node);
-}
-
 #[test]
 fn a_full_node_takes_metadata_and_no_more_records_whoever_is_controller() {
     let (full, leader) = (1, 2);
     for controller in [leader, full] {
         let mut cluster = Cluster::with(&setup());
         let group = cluster.topic(TOPIC, 1, &[]);
-        lead(&mut cluster, group, leader);
-        lead(&mut cluster, RaftGroupId::METADATA, controller);
+        for (group, to) in [(group, leader), (RaftGroupId::METADATA, controller)] {
+            let from = cluster.leader(group);
+            if from != to {
+                super::memory::transfer(&mut cluster, from, group, to);
+            }
+        }
         damage(&mut cluster[full]);
         for _ in 0..BATCHES {
             assert_eq!(cluster.produce(leader, group, batch(VALUE), Acks::All).error, ErrorCode::None);
