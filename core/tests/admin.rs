@@ -492,8 +492,12 @@ fn bad_http_is_refused_and_slow_clients_block_no_other() {
     let begun = Instant::now();
     assert_eq!(node.get("/health/live").0, 200);
     assert!(begun.elapsed() < Duration::from_secs(4), "nobody waits for a slow client");
-    let more: Vec<TcpStream> = (0..8).map(half).collect();
-    assert_eq!(node.get("/health/live").0, 503, "there is a bound");
+    let mut more: Vec<TcpStream> = (0..8).map(half).collect();
+    // An earlier request may have released its slot only after these arrived.
+    while node.get("/health/live").0 != 503 {
+        assert!(more.len() < 14, "there is a bound");
+        more.push(half(0));
+    }
     drop((slow, more));
     until(|| node.get("/health/live").0 == 200);
     let _held = TcpStream::connect(admin).unwrap();

@@ -117,6 +117,15 @@ impl Nodes {
         serde_json::from_str(&self.done(node, &["status", "--json"])).unwrap()
     }
 
+    /// Waits until a node's view includes a change that another node has confirmed.
+    fn wait_for_status(&self, node: usize, holds: impl Fn(&Value) -> bool) {
+        let begun = Instant::now();
+        while !holds(&self.status(node)) {
+            assert!(begun.elapsed() < PATIENCE, "{}\n{}", self.status(node), self.logs());
+            sleep(Duration::from_millis(50));
+        }
+    }
+
     fn wait_until_healthy(&self, node: usize) {
         let begun = Instant::now();
         while !self.cluster(node, &["health"]).status.success() {
@@ -304,8 +313,9 @@ fn a_node_of_three_is_drained_taken_out_and_let_in_again() {
 
     nodes.done(1, &["drain", "3"]);
     assert_eq!(holds(&nodes.status(1), 3), 0);
+    nodes.wait_for_status(2, |status| holds(status, 3) == 0);
     nodes.done(2, &["remove", "3"]);
-    assert_eq!(nodes.status(1)["nodes"].as_array().unwrap().len(), 2);
+    nodes.wait_for_status(1, |status| status["nodes"].as_array().unwrap().len() == 2);
 
     // Started again on what it has, it is not let in, though it stands in the lists of peers; it says so once
     // for all nodes.
@@ -327,5 +337,6 @@ fn a_node_of_three_is_drained_taken_out_and_let_in_again() {
     nodes.done(1, &["add", "3", "--rebalance"]);
     nodes.wait_until_healthy(3);
     assert_eq!((1..=3).map(|node| holds(&nodes.status(1), node)).collect::<Vec<_>>(), [4, 4, 4]);
+    nodes.wait_for_status(2, |status| (1..=3).all(|node| holds(status, node) == 4));
     assert_eq!(nodes.done(2, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
 }

@@ -211,8 +211,7 @@ func saramaResume(ctx context.Context, bootstrap, topic string, producer sarama.
 	check(record.Partition == 2 && record.Offset == 100 || isCluster(), "resumed at %d/%d", record.Partition, record.Offset)
 	again.leave()
 	insist("delete a committed offset", func() error { return admin.DeleteConsumerGroupOffset(group, topic, 0) })
-	listed := saramaList(admin)
-	check(listed[group] == "consumer", "the group is listed: %q", listed[group])
+	eventually("the group is listed", func() bool { return saramaList(admin)[group] == "consumer" })
 	insist("delete the group", func() error {
 		err := admin.DeleteConsumerGroup(group)
 		if isCluster() && errors.Is(err, sarama.ErrGroupIDNotFound) {

@@ -3,7 +3,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
-import java.util.concurrent.ExecutionException;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.Config;
@@ -67,8 +66,9 @@ final class Administration {
         Checks.check(!id.equals(Uuid.ZERO_UUID), "topic id in the answer");
         Checks.equal(created.numPartitions(topic).get(), 3, "partitions in the answer");
         Checks.equal(created.config(topic).get().get("retention.ms").value(), "3600000", "config in the answer");
-        Checks.check(admin.listTopics().names().get().contains(topic), "listed");
-        TopicDescription byId = admin.describeTopics(TopicCollection.ofTopicIds(List.of(id))).allTopicIds().get().get(id);
+        Checks.eventually("listed", () -> admin.listTopics().names().get().contains(topic));
+        TopicDescription byId = Checks.known("described by id",
+                () -> admin.describeTopics(TopicCollection.ofTopicIds(List.of(id))).allTopicIds().get().get(id));
         Checks.equal(byId.name(), topic, "described by id");
         admin.createPartitions(Map.of(topic, NewPartitions.increaseTo(5))).all().get();
         Checks.eventually("five partitions", () -> describe(admin, topic).partitions().size() == 5);
@@ -87,15 +87,7 @@ final class Administration {
 
     /** Describes a topic that is there. Kafka's brokers hear of a topic a little after it was made: that is waited out. */
     private static TopicDescription describe(Admin admin, String topic) throws Exception {
-        Checks.eventually(topic + " is described", () -> {
-            try {
-                return admin.describeTopics(List.of(topic)).allTopicNames().get() != null;
-            } catch (ExecutionException error) {
-                Checks.check(error.getCause() instanceof UnknownTopicOrPartitionException, "describe: " + error.getCause());
-                return false;
-            }
-        });
-        return admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic);
+        return Checks.known(topic + " is described", () -> admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic));
     }
 
     private static void refusals(Admin admin, String topic) throws Exception {
@@ -122,7 +114,7 @@ final class Administration {
     }
 
     private static Config config(Admin admin, ConfigResource resource) throws Exception {
-        return admin.describeConfigs(List.of(resource)).all().get().get(resource);
+        return Checks.known(resource + " is described", () -> admin.describeConfigs(List.of(resource)).all().get().get(resource));
     }
 
     private static void configs(Admin admin, String topic) throws Exception {
@@ -146,8 +138,16 @@ final class Administration {
         Checks.check(config(admin, broker).entries().size() > 200, "broker configs are listed");
         alter(admin, broker, "log.retention.ms", "7200000", AlterConfigOp.OpType.SET);
         Checks.eventually("a dynamic broker config", () -> "7200000".equals(config(admin, broker).get("log.retention.ms").value()));
-        Checks.eventually("the topic follows it", () -> config(admin, resource).get("retention.ms").value().equals("7200000"));
+        // Only that broker applies its own default, and the client chooses which broker describes a topic.
+        if (Checks.REPLICAS == 1) {
+            Checks.eventually("the topic follows it", () -> config(admin, resource).get("retention.ms").value().equals("7200000"));
+        }
         alter(admin, broker, "log.retention.ms", "", AlterConfigOp.OpType.DELETE);
+        ConfigResource cluster = new ConfigResource(ConfigResource.Type.BROKER, "");
+        alter(admin, cluster, "log.retention.ms", "10800000", AlterConfigOp.OpType.SET);
+        Checks.eventually("the topic follows the cluster-wide default",
+                () -> config(admin, resource).get("retention.ms").value().equals("10800000"));
+        alter(admin, cluster, "log.retention.ms", "", AlterConfigOp.OpType.DELETE);
         Checks.refused(InvalidRequestException.class,
                 () -> alter(admin, broker, "log.retention.ms", "soon", AlterConfigOp.OpType.SET));
         Checks.step("configs of topics and brokers");
@@ -189,9 +189,9 @@ final class Administration {
         Checks.equal(offset(admin, partition, OffsetSpec.earliest()), 10L, "earliest after all was deleted");
         Checks.step("offsets of all kinds, delete records");
         int broker = admin.describeCluster().nodes().get().iterator().next().id();
+        Checks.eventually("the log directory has it", () -> admin.describeLogDirs(Set.of(broker)).allDescriptions().get()
+                .get(broker).values().stream().anyMatch(d -> d.replicaInfos().containsKey(partition)));
         var directories = admin.describeLogDirs(Set.of(broker)).allDescriptions().get().get(broker);
-        Checks.check(directories.values().stream().anyMatch(d -> d.replicaInfos().containsKey(partition)),
-                "the log directory has it");
         var replica = new TopicPartitionReplica(topic, 0, broker);
         admin.alterReplicaLogDirs(Map.of(replica, directories.keySet().iterator().next())).all().get();
         Checks.refused(LogDirNotFoundException.class,
@@ -204,7 +204,8 @@ final class Administration {
             Checks.check(!admin.describeConfigs(List.of(resource)).all().get().get(resource).entries().isEmpty(),
                     "described: " + resource);
         }
-        Checks.check(resources.contains(new ConfigResource(ConfigResource.Type.TOPIC, topic)), "the topic is listed");
+        Checks.eventually("the topic is listed",
+                () -> admin.listConfigResources().all().get().contains(new ConfigResource(ConfigResource.Type.TOPIC, topic)));
         Checks.step("resources with configs");
     }
 
@@ -215,7 +216,7 @@ final class Administration {
         Checks.refused(UnknownTopicIdException.class, () -> admin.deleteTopics(TopicCollection.ofTopicIds(List.of(id))).all().get());
         Checks.refused(UnknownTopicOrPartitionException.class, () -> admin.deleteTopics(List.of(topic)).all().get());
         admin.createTopics(List.of(newTopic(topic, 1, Checks.REPLICAS, Map.of()))).all().get();
-        Checks.check(!describe(admin, topic).topicId().equals(id), "a topic made again has a new id");
+        Checks.eventually("a re-created topic has a new id", () -> !describe(admin, topic).topicId().equals(id));
         Checks.step("delete by id and name, a new id when made again");
     }
 }

@@ -81,4 +81,22 @@ final class Checks {
         }
         return configs;
     }
+
+    /** Returns the first result of {@code read} from a node that knows the topic. */
+    static <T> T known(String what, java.util.concurrent.Callable<T> read) throws Exception {
+        var result = new java.util.concurrent.atomic.AtomicReference<T>();
+        eventually(what, () -> {
+            try {
+                result.set(read.call());
+                return true;
+            } catch (java.util.concurrent.ExecutionException error) {
+                if (error.getCause() instanceof org.apache.kafka.common.errors.UnknownTopicOrPartitionException
+                        || error.getCause() instanceof org.apache.kafka.common.errors.UnknownTopicIdException) {
+                    return false;
+                }
+                throw error;
+            }
+        });
+        return result.get();
+    }
 }

@@ -145,7 +145,7 @@ final class Groups {
         Checks.equal(committed(admin, group).get(zero), 7L, "altered offset");
         admin.deleteConsumerGroupOffsets(group, Set.of(one)).all().get();
         Checks.check(!committed(admin, group).containsKey(one), "deleted offset");
-        Checks.check(listed(admin, group), "the group is listed");
+        Checks.eventually("the group is listed", () -> listed(admin, group));
         admin.deleteConsumerGroups(List.of(group)).all().get();
         Checks.check(!listed(admin, group), "the group is deleted");
         Checks.refused(GroupIdNotFoundException.class, () -> admin.deleteConsumerGroups(List.of(group)).all().get());

@@ -141,8 +141,7 @@ final class Tools {
                 "TopicCommand", "--alter", "--topic", topic, "--partitions", "3") == 0);
         Checks.eventually("its partitions are in sync", () -> !ok("TopicCommand", "--describe",
                 "--under-replicated-partitions").contains("Topic: " + topic));
-        String described = ok("TopicCommand", "--describe", "--topic", topic);
-        contains(described, "PartitionCount: 3");
+        String described = until("three partitions", text -> text.contains("PartitionCount: 3"), "TopicCommand", "--describe", "--topic", topic);
         contains(described, "retention.ms=3600000");
         Checks.equal(described.lines().filter(line -> line.contains("Leader: ")).count(), 3L, "partitions with a leader");
         Checks.step("kafka-topics");
@@ -200,15 +199,14 @@ final class Tools {
         String config = "kafka.admin.ConfigCommand";
         String[] entity = {"--entity-type", "topics", "--entity-name", topic};
         contains(ok(config, with(entity, "--alter", "--add-config", "max.message.bytes=123456")), "Completed updating config");
-        contains(ok(config, with(entity, "--describe")), "max.message.bytes=123456");
+        until("the config is set", text -> text.contains("max.message.bytes=123456"), config, with(entity, "--describe"));
         ok(config, with(entity, "--alter", "--delete-config", "max.message.bytes"));
-        String described = ok(config, with(entity, "--describe"));
-        Checks.check(!described.contains("max.message.bytes"), "the config is gone:\n" + described);
-        contains(ok(config, with(entity, "--describe", "--all")), "max.message.bytes=1048588");
+        until("the config is gone", text -> !text.contains("max.message.bytes"), config, with(entity, "--describe"));
+        until("the default applies", text -> text.contains("max.message.bytes=1048588"), config, with(entity, "--describe", "--all"));
         refused("no.such.config", config, with(entity, "--alter", "--add-config", "no.such.config=1"));
         String[] broker = {"--entity-type", "brokers", "--entity-default"};
         ok(config, with(broker, "--alter", "--add-config", "log.retention.ms=7200000"));
-        contains(ok(config, with(broker, "--describe")), "log.retention.ms=7200000");
+        until("the default is set", text -> text.contains("log.retention.ms=7200000"), config, with(broker, "--describe"));
         ok(config, with(broker, "--alter", "--delete-config", "log.retention.ms"));
         Checks.step("kafka-configs");
     }
@@ -244,7 +242,7 @@ final class Tools {
 
     private void consumerGroups() throws Exception {
         String tool = "consumer.group.ConsumerGroupCommand";
-        contains(ok(tool, "--list"), group);
+        until("the group is listed", text -> text.contains(group), tool, "--list");
         hasLag(group, 0);
         contains(ok(tool, "--describe", "--group", group, "--state"), "Empty");
         contains(ok(tool, "--reset-offsets", "--group", group, "--topic", topic, "--to-earliest", "--execute"), topic);
@@ -335,5 +333,15 @@ final class Tools {
         Checks.eventually("the topic is gone", () -> !ok("TopicCommand", "--list").contains(topic));
         refused("does not exist", "TopicCommand", "--delete", "--topic", topic);
         Checks.step("kafka-topics --delete");
+    }
+
+    /** Runs a read-only tool until it succeeds with the wanted output: the node that answers may be behind. */
+    private String until(String what, java.util.function.Predicate<String> wanted, String name, String... arguments) throws Exception {
+        StringBuilder output = new StringBuilder();
+        Checks.eventually(what, () -> {
+            output.setLength(0);
+            return call(InputStream.nullInputStream(), output, name, arguments) == 0 && wanted.test(output.toString());
+        });
+        return output.toString();
     }
 }

@@ -254,7 +254,7 @@ def admin(bootstrap):
     wanted = [NewTopic(topic, 3, REPLICAS, config={"retention.ms": "3600000"})]
     patiently(lambda: client.create_topics(wanted)[topic].result(20), done=KafkaError.TOPIC_ALREADY_EXISTS)
     eventually(lambda: topic in client.list_topics(timeout=10).topics, "the topic is listed")
-    check_equal(len(client.list_topics(topic, timeout=10).topics[topic].partitions), 3, "its partitions")
+    eventually(lambda: len(client.list_topics(topic, timeout=10).topics[topic].partitions) == 3, "its partitions")
     refused(KafkaError.TOPIC_ALREADY_EXISTS, lambda: client.create_topics([NewTopic(topic, 1, REPLICAS)])[topic].result(20))
     refused(KafkaError.INVALID_CONFIG, lambda: client.create_topics(
         [NewTopic("ck-bad", 1, REPLICAS, config={"no.such.config": "1"})])["ck-bad"].result(20))
@@ -269,8 +269,8 @@ def admin(bootstrap):
     offsets_and_trim(bootstrap, client)
     described = patiently(lambda: client.describe_cluster().result(20))
     check(described.cluster_id and described.nodes and described.controller, "the cluster is described")
-    described = patiently(lambda: client.describe_topics(TopicCollection([topic]))[topic].result(20))
-    check_equal(len(described.partitions), 5, "described partitions")
+    eventually(lambda: len(patiently(lambda: client.describe_topics(TopicCollection([topic]))[topic].result(20)).partitions) == 5,
+               "described partitions")
     groups_listed(bootstrap, client)
     offsets_of_deleted_topics(bootstrap, client)
     patiently(lambda: client.delete_topics([topic])[topic].result(20), done=KafkaError.UNKNOWN_TOPIC_OR_PART)

@@ -227,8 +227,7 @@ def admin(bootstrap):
     client.create_topics([NewTopic(topic, 3, REPLICAS, topic_configs={"retention.ms": "3600000"})],
                          done=errors.TopicAlreadyExistsError)
     listed(client, [topic])
-    described = client.describe_topics([topic])[0]
-    check_equal(len(described["partitions"]), 3, "its partitions")
+    eventually(lambda: len(client.describe_topics([topic])[0]["partitions"]) == 3, "its partitions")
     step("create, list, describe")
     check_raises(errors.TopicAlreadyExistsError, lambda: client.create_topics([NewTopic(topic, 1, REPLICAS)]))
     check_raises(errors.InvalidConfigurationError, lambda: client.create_topics(
@@ -286,9 +285,22 @@ def find_config(response, name):
 
 
 def too_large(bootstrap, topic):
-    producer = KafkaProducer(bootstrap_servers=bootstrap, retries=0)
-    check_raises(errors.MessageSizeTooLargeError, lambda: producer.send(topic, b"x" * 5000).get(timeout=60))
-    producer.close()
+
+    def refused():
+        producer = KafkaProducer(bootstrap_servers=bootstrap, retries=0)
+        try:
+            producer.send(topic, b"x" * 5000).get(timeout=60)
+        except errors.MessageSizeTooLargeError:
+            return True
+        except errors.KafkaError as error:
+            check(REPLICAS > 1, f"MessageSizeTooLargeError expected, not {error!r}")
+        finally:
+            producer.close()
+        # In a cluster the leader may have moved, or may not have the new limit yet.
+        check(REPLICAS > 1, "MessageSizeTooLargeError expected")
+        return False
+
+    eventually(refused, "a record above max.message.bytes is refused")
 
 
 def check_raises(kind, call):

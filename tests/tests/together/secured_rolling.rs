@@ -77,6 +77,9 @@ fn comes_by_the_new_listener(cluster: &Cluster, files: &Path) {
     run("user add", user.arg(password).stdin(Stdio::null()));
     let mut list = Command::new(server_binary());
     list.args(["topic", "list", "--command-config"]).arg(properties);
-    let listed = run("topic list", &mut list);
-    assert!(listed.contains("kept "), "{listed}");
+    // The node that answers may not have the new user yet.
+    chronik_tests::process::eventually("the administrator sees the topic", FORM_TIMEOUT, || {
+        let output = list.output().expect("chronik-server starts");
+        output.status.success() && String::from_utf8_lossy(&output.stdout).contains("kept ")
+    });
 }

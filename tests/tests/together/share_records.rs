@@ -178,11 +178,13 @@ fn what_is_deleted_compacted_or_aborted_is_passed_over() {
         &mut broker.connect(),
         "keyed",
         1,
-        &[("cleanup.policy", "compact"), ("segment.ms", "100"), ("min.cleanable.dirty.ratio", "0.01")],
+        &[("segment.ms", "100"), ("min.cleanable.dirty.ratio", "0.01")],
     );
     ["a", "a", "b", "a", "a"].into_iter().for_each(|key| send_keyed(&broker, "keyed", key, 0));
     let mut member = queue(&broker, "keyed", 0, &[FROM_START]);
     assert_eq!((member.take(2), member.say(&[(0, 1, RELEASE)])), (vec![(0, 1, 1)], 0));
+    // Not earlier: compaction could remove offsets 0 and 1 before they are delivered.
+    alter(&mut broker.connect(), "keyed", &[("cleanup.policy", "compact")]);
     eventually("the topic is compacted", TIMEOUT, || {
         send_keyed(&broker, "keyed", "later", 0);
         std::thread::sleep(Duration::from_millis(200));
@@ -245,9 +247,12 @@ fn what_is_accepted_never_returns_and_all_else_does_whichever_node_fails() {
                 .and_then(|view| view.leaders("jobs"))
                 .is_some_and(|leaders| leaders[&0] == **id)
         };
-        eventually("another node leads", TIMEOUT, || others.iter().any(|id| leads(&id)));
-        let mut new =
-            Sharer::new(&cluster.address(*others.iter().find(leads).expect("a leader")), "jobs", "new");
+        let mut next = None;
+        eventually("another node leads", TIMEOUT, || {
+            next = others.iter().find(leads).copied();
+            next.is_some()
+        });
+        let mut new = Sharer::new(&cluster.address(next.expect("a leader")), "jobs", "new");
         assert_eq!(new.take(100), [(at, at + 1, 2), (at + 6, at + 9, 2)], "{fault}");
         assert_eq!(new.say(&[(at, at + 1, ACCEPT), (at + 6, at + 9, ACCEPT)]), 0);
         match fault {

@@ -89,8 +89,16 @@ fn transactions_go_on_through_a_rolling_restart_and_an_upgrade() {
         let status = writer.wait(Duration::from_secs(60)).expect("the program stops when told to");
         let printed = std::fs::read_to_string(cluster.directory().join(name)).expect("what it printed");
         assert!(status.success(), "{name} left with {status}:\n{printed}");
+    }
+    // EndTxn is answered before the markers are written. The assertions below report what is missing.
+    let total = clients.iter().map(|(_, name)| sent(&cluster, name)).sum::<usize>() * PARTITIONS;
+    let mut lines = Vec::new();
+    chronik_tests::process::soon(Duration::from_secs(30), || {
+        lines = committed_lines(&cluster.bootstrap(), "written");
+        lines.len() >= total
+    });
+    for (_, name) in clients {
         let sent = sent(&cluster, name);
-        let lines = committed_lines(&cluster.bootstrap(), "written");
         for partition in 0..PARTITIONS {
             let prefix = format!("{name} {partition} ");
             let found: Vec<&str> = lines.iter().filter_map(|line| line.strip_prefix(&prefix)).collect();
