@@ -20,14 +20,17 @@ thread_local! {
     static BUFFER: RefCell<Option<AlignedBuffer>> = const { RefCell::new(None) };
 }
 
-/// How many of `total` bytes at `position` lie before the first whole block, and how many in whole blocks.
-pub fn whole_blocks(position: u64, total: usize) -> (usize, usize) {
-    let within = (position % BLOCK_BYTES as u64) as usize;
-    let head = (BLOCK_BYTES - within) % BLOCK_BYTES;
+/// How many of `total` bytes at `position` lie before the first whole memory page, and how many in whole pages.
+///
+/// A direct write must not share a page with a buffered one: if Linux finds that page dirty when the direct write
+/// ends, it fails the file's next fdatasync.
+pub fn whole_pages(position: u64, total: usize, page_bytes: usize) -> (usize, usize) {
+    let within = (position % page_bytes as u64) as usize;
+    let head = (page_bytes - within) % page_bytes;
     if head >= total {
         return (total, 0);
     }
-    (head, (total - head) / BLOCK_BYTES * BLOCK_BYTES)
+    (head, (total - head) / page_bytes * page_bytes)
 }
 
 /// Writes slices that are whole blocks together, at the beginning of a block, to a file that was opened for
@@ -111,13 +114,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_blocks_lie_between_the_first_boundary_and_the_last() {
-        assert_eq!(whole_blocks(0, 4096), (0, 4096));
-        assert_eq!(whole_blocks(0, 4095), (0, 0));
-        assert_eq!(whole_blocks(1, 4095), (4095, 0));
-        assert_eq!(whole_blocks(1, 8191), (4095, 4096));
-        assert_eq!(whole_blocks(4095, 10_000), (1, 8192));
-        assert_eq!(whole_blocks(8_000, 50), (50, 0));
-        assert_eq!(whole_blocks(8_192, 0), (0, 0));
+    fn whole_pages_lie_between_the_first_boundary_and_the_last() {
+        assert_eq!(whole_pages(0, 4096, 4096), (0, 4096));
+        assert_eq!(whole_pages(0, 4095, 4096), (0, 0));
+        assert_eq!(whole_pages(1, 4095, 4096), (4095, 0));
+        assert_eq!(whole_pages(1, 8191, 4096), (4095, 4096));
+        assert_eq!(whole_pages(4095, 10_000, 4096), (1, 8192));
+        assert_eq!(whole_pages(8_000, 50, 4096), (50, 0));
+        assert_eq!(whole_pages(8_192, 0, 4096), (0, 0));
+    }
+
+    #[test]
+    fn a_direct_write_shares_no_page_with_a_buffered_one() {
+        for page in [4 << 10, 16 << 10, 64 << 10] {
+            for (position, total) in (0..300_000).step_by(4_096).zip((70_000..).step_by(3_001)) {
+                let (head, direct) = whole_pages(position as u64, total, page);
+                assert!(
+                    direct == 0 || ((position + head) % page, direct % page) == (0, 0),
+                    "{page}: {position}"
+                );
+                assert!(head < page && total - head - direct < page, "{page}: {position}");
+            }
+        }
     }
 }

@@ -201,7 +201,7 @@ impl DiskFile for OsFile {
 
     fn write_past_cache_at(&self, slices: &[&[u8]], position: u64) -> io::Result<()> {
         let total: usize = slices.iter().map(|slice| slice.len()).sum();
-        let (head, blocks) = direct::whole_blocks(position, total);
+        let (head, blocks) = direct::whole_pages(position, total, rustix::param::page_size());
         if blocks >= direct::BYTES_MIN
             && let Some(file) = self.direct()
         {

@@ -48,6 +48,15 @@ pub struct WalConfig {
     pub retry_ms: u64,
 }
 
+/// The size from which batches are written directly to their partition's file, for a memory page size.
+///
+/// The WAL format divides such a batch at 4 KiB blocks. With larger pages its direct part would share a page with
+/// the buffered writes around it, and Linux would fail the next fdatasync. Every batch goes through the WAL there.
+fn placed_bytes_min(page_bytes: usize) -> usize {
+    // A client's batch of 64 KiB is rarely full.
+    if page_bytes <= BLOCK { 48 << 10 } else { usize::MAX }
+}
+
 impl WalConfig {
     /// The defaults, for a data directory that `wal` lies in, and an owner.
     #[must_use]
@@ -63,8 +72,7 @@ impl WalConfig {
             turn_bytes_max: 4 << 20,
             reserve_bytes: 4 << 20,
             segments_kept: 2,
-            // Clients fill batches of 64 KiB not quite.
-            placed_bytes_min: 48 << 10,
+            placed_bytes_min: placed_bytes_min(rustix::param::page_size()),
             idle_ms: 200,
             retry_ms: 1000,
         }
@@ -201,5 +209,16 @@ impl WalError {
     /// An error of the disk as that of doing `what` with a file.
     pub fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
         move |source| WalError::Io { what, path: path.to_path_buf(), source }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::placed_bytes_min;
+
+    #[test]
+    fn batches_are_written_directly_only_where_a_block_is_a_whole_page() {
+        assert!(placed_bytes_min(4 << 10) < 64 << 10);
+        assert_eq!([16 << 10, 64 << 10].map(placed_bytes_min), [usize::MAX; 2]);
     }
 }
