@@ -70,21 +70,26 @@ pub struct Wish {
 pub struct Budget(Arc<AtomicU64>);
 
 impl Budget {
+    /// The value while a shard holds the budget. No request allows so many records.
+    const HELD: u64 = u64::MAX;
+
     /// So much.
     #[must_use]
     pub fn new(records: u32, bytes: u32) -> Self {
         let budget = Self(Arc::default());
-        budget.put_back(records.into(), bytes as usize);
+        budget.put_back(records.min(u32::MAX - 1).into(), bytes as usize);
         budget
     }
 
-    pub(super) fn take(&self) -> (i64, usize) {
-        let both = self.0.swap(0, Ordering::AcqRel);
-        ((both >> 32).cast_signed(), both as u32 as usize)
+    /// Takes all of it; none while another shard holds it.
+    pub(in crate::shard) fn take(&self) -> Option<(i64, usize)> {
+        let both = self.0.swap(Self::HELD, Ordering::AcqRel);
+        (both != Self::HELD).then(|| ((both >> 32).cast_signed(), both as u32 as usize))
     }
 
-    pub(super) fn put_back(&self, records: i64, bytes: usize) {
-        self.0.fetch_add(records.max(0).cast_unsigned() << 32 | bytes as u64, Ordering::AcqRel);
+    /// Only for the shard that holds it.
+    pub(in crate::shard) fn put_back(&self, records: i64, bytes: usize) {
+        self.0.store(records.max(0).cast_unsigned() << 32 | bytes as u64, Ordering::Release);
     }
 }
 

@@ -206,12 +206,13 @@ impl ShareLeaders {
         wish.min_bytes <= 1 || ready.sum::<usize>() >= wish.min_bytes
     }
 
-    /// Gives whether records are on their way from files, or a window is from its coordinator.
+    /// Returns whether to try again: a file read or a window is pending, or another shard holds the budget.
     fn acquire(&mut self, context: &mut ShardContext, pending: &mut Pending, wish: &Wish) -> bool {
-        let ((mut left, mut bytes_left), mut is_first) = (wish.budget.take(), true);
-        if left == 0 {
+        let Some((mut left, mut bytes_left)) = wish.budget.take() else {
             pending.again_ms = context.now.mono_ms + BUDGET_MS;
-        }
+            return true;
+        };
+        let mut is_first = true;
         let (mut is_reading, mut is_opening) = (false, false);
         for row in pending.rows.iter_mut().filter(|row| row.item.is_fetched && row.outcome.fault.is_none()) {
             let Some(shared) =

@@ -194,3 +194,32 @@ fn a_leader_that_slept_through_the_end_of_locks_takes_no_late_acknowledgement() 
     assert_eq!(queue.say("one", &[(0, 9, ACCEPT)]), 121, "INVALID_RECORD_STATE");
     assert_eq!(queue.take("other"), [(0, 9, 2)]);
 }
+
+#[test]
+fn a_fetch_without_time_to_wait_still_waits_for_the_budget_that_another_shard_holds() {
+    let mut queue = Queue::new(3);
+    assert_eq!(queue.say("one", &[(0, 3, RELEASE)]), 0);
+    let budget = Budget::new(100, 1 << 20);
+    let (records, bytes) = budget.take().expect("nobody holds it");
+    let (partition, acknowledged) = (queue.partition, Vec::new());
+    let wish = Wish {
+        min_bytes: 1,
+        max_wait_ms: 0,
+        only_waits: false,
+        is_exact: true,
+        range_records: 100,
+        budget: budget.clone(),
+    };
+    let slice = ShareSlice {
+        group: "g".into(),
+        holder: Holder { member: "two".into(), session: 1 },
+        items: vec![ShareItem { partition, acknowledged, is_fetched: true, is_new: false }],
+        wish: Some(wish),
+    };
+    let leader = queue.cluster.leader(partition);
+    let call = (leader, queue.cluster[leader].ask(Request::Share(Box::new(ShareRequest::Serve(slice)))));
+    queue.cluster.settle();
+    assert!(queue.is_waiting(call));
+    budget.put_back(records, bytes);
+    assert_eq!(acquired(&queue.outcome(call)), [(0, 3, 2)]);
+}
