@@ -28,6 +28,7 @@ mod member;
 mod membership;
 mod migration;
 mod patterns;
+mod re2;
 mod reconcile;
 mod records;
 mod renewal;

@@ -10,21 +10,12 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use super::TopicSight;
 use super::group::ModernGroup;
+use super::re2;
 use super::records::Part;
 use crate::coordinator::{GroupCoordinator, Name};
 
 /// Bounds the time and memory of compiling, which happens on the shard. Some hundred names as alternatives fit.
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
-/// Names of topics are ASCII, and Unicode's classes take milliseconds each to compile: these stand for the usual ones.
-const ASCII_CLASSES: [(&str, &str); 7] = [
-    ("L", "alpha"),
-    ("{L}", "alpha"),
-    ("{Ll}", "lower"),
-    ("{Lu}", "upper"),
-    ("N", "digit"),
-    ("{N}", "digit"),
-    ("{Nd}", "digit"),
-];
 /// An expression is matched again after a change of the metadata, but rests a millisecond for each topic, up to this.
 const REST_MS_MAX: u64 = 10_000;
 
@@ -41,44 +32,17 @@ pub(super) struct Pattern {
 }
 
 pub(super) fn compile(text: &str) -> Result<Regex, Fault> {
-    let build = |text: &str| {
-        RegexBuilder::new(text)
-            .size_limit(PROGRAM_BYTES_MAX)
-            .dfa_size_limit(PROGRAM_BYTES_MAX)
-            .unicode(false)
-            .build()
-    };
-    let invalid = |why: &str| {
+    let compiled = re2::translate(text).map_err(str::to_owned).and_then(|translated| {
+        let mut builder = RegexBuilder::new(&translated);
+        builder.size_limit(PROGRAM_BYTES_MAX).dfa_size_limit(PROGRAM_BYTES_MAX).unicode(false);
+        builder.build().map_err(|error| error.to_string().lines().last().unwrap_or_default().to_owned())
+    });
+    compiled.map_err(|why| {
         Fault::new(
             ErrorCode::InvalidRegularExpression,
             format!("`{text}` is not a valid regular expression: {why}"),
         )
-    };
-    let plain = ASCII_CLASSES.iter().fold(unquoted(text), |plain, (name, class)| {
-        plain.replace(&format!("\\p{name}"), &format!("[[:{class}:]]"))
-    });
-    if plain
-        .split("(?")
-        .skip(1)
-        .any(|rest| rest.chars().take_while(char::is_ascii_alphabetic).any(|flag| flag == 'u'))
-    {
-        return Err(invalid("there is no flag u"));
-    }
-    // By itself first: within the brackets `a)(b` would pass.
-    build(&plain)
-        .and_then(|_| build(&format!("^(?:{plain})$")))
-        .map_err(|error| invalid(error.to_string().lines().last().unwrap_or_default()))
-}
-
-/// Spells out `\Q…\E`, which RE2 has and Java's `Pattern.quote` writes.
-fn unquoted(mut text: &str) -> String {
-    let mut plain = String::new();
-    while let Some((before, rest)) = text.split_once("\\Q") {
-        let (quoted, after) = rest.split_once("\\E").unwrap_or((rest, ""));
-        plain = plain + before + &regex::escape(quoted);
-        text = after;
-    }
-    plain + text
+    })
 }
 
 impl GroupCoordinator {

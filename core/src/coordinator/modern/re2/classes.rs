@@ -1,0 +1,90 @@
+//! RE2's named character classes, as sets of the ASCII characters that a topic name can have. Pure.
+
+/// A set of ASCII characters: bit n stands for the character n.
+pub(super) type Set = u128;
+
+const DIGITS: Set = range('0' as u32, '9' as u32);
+const UPPER: Set = range('A' as u32, 'Z' as u32);
+const LOWER: Set = range('a' as u32, 'z' as u32);
+const LETTERS: Set = UPPER | LOWER;
+const DASH: Set = 1 << b'-';
+const DOT: Set = 1 << b'.';
+const UNDERSCORE: Set = 1 << b'_';
+const PUNCTUATION: Set = DASH | DOT | UNDERSCORE;
+
+/// The Unicode categories and scripts that RE2/J knows.
+const UNICODE_NAMES: &str = "C Cc Cf Co Cs L Ll Lm Lo Lt Lu M Mc Me Mn N Nd Nl No P Pc Pd Pe Pf Pi Po Ps S Sc Sk Sm So Z Zl Zp Zs \
+    Arabic Armenian Avestan Balinese Bamum Batak Bengali Bopomofo Brahmi Braille Buginese Buhid \
+    Canadian_Aboriginal Carian Cham Cherokee Common Coptic Cuneiform Cypriot Cyrillic Deseret Devanagari \
+    Egyptian_Hieroglyphs Ethiopic Georgian Glagolitic Gothic Greek Gujarati Gurmukhi Han Hangul Hanunoo \
+    Hebrew Hiragana Imperial_Aramaic Inherited Inscriptional_Pahlavi Inscriptional_Parthian Javanese \
+    Kaithi Kannada Katakana Kayah_Li Kharoshthi Khmer Lao Latin Lepcha Limbu Linear_B Lisu Lycian Lydian \
+    Malayalam Mandaic Meetei_Mayek Mongolian Myanmar New_Tai_Lue Nko Ogham Ol_Chiki Old_Italic \
+    Old_Persian Old_South_Arabian Old_Turkic Oriya Osmanya Phags_Pa Phoenician Rejang Runic Samaritan \
+    Saurashtra Shavian Sinhala Sundanese Syloti_Nagri Syriac Tagalog Tagbanwa Tai_Le Tai_Tham Tai_Viet \
+    Tamil Telugu Thaana Thai Tibetan Tifinagh Ugaritic Unknown Vai Yi";
+
+/// The ASCII characters among the code points `low..=high`.
+pub(super) const fn range(low: u32, high: u32) -> Set {
+    if low > 127 {
+        return 0;
+    }
+    let high = if high > 127 { 127 } else { high };
+    (Set::MAX >> (127 - high)) & (Set::MAX << low)
+}
+
+/// As [`range`], with the letters that the Kelvin sign and the long s stand for when case is ignored.
+pub(super) fn folding_range(low: u32, high: u32) -> Set {
+    let also = |code: u32, letter: u8| Set::from((low..=high).contains(&code)) << letter;
+    range(low, high) | also(0x212a, b'k') | also(0x17f, b's')
+}
+
+/// The set with both cases of its letters.
+pub(super) fn fold(set: Set) -> Set {
+    set | (set & UPPER) << 32 | (set & LOWER) >> 32
+}
+
+/// `\d`, `\s` or `\w`.
+pub(super) fn perl(letter: char) -> Option<Set> {
+    match letter {
+        'd' => posix("digit"),
+        's' => posix("space"),
+        'w' => posix("word"),
+        _ => None,
+    }
+}
+
+/// `[:name:]`.
+pub(super) fn posix(name: &str) -> Option<Set> {
+    Some(match name {
+        "alnum" => LETTERS | DIGITS,
+        "alpha" => LETTERS,
+        "ascii" | "graph" | "print" => Set::MAX,
+        "blank" | "cntrl" | "space" => 0,
+        "digit" => DIGITS,
+        "lower" => LOWER,
+        "punct" => PUNCTUATION,
+        "upper" => UPPER,
+        "word" => LETTERS | DIGITS | UNDERSCORE,
+        "xdigit" => DIGITS | fold(range('a'.into(), 'f'.into())),
+        _ => return None,
+    })
+}
+
+/// `\p{name}`.
+pub(super) fn unicode(name: &str) -> Option<Set> {
+    Some(match name {
+        "Any" => Set::MAX,
+        "L" | "Latin" => LETTERS,
+        "Lu" => UPPER,
+        "Ll" => LOWER,
+        "N" | "Nd" => DIGITS,
+        "P" => PUNCTUATION,
+        "Pd" => DASH,
+        "Po" => DOT,
+        "Pc" => UNDERSCORE,
+        "Common" => DIGITS | PUNCTUATION,
+        _ if UNICODE_NAMES.split(' ').any(|known| known == name) => 0,
+        _ => return None,
+    })
+}
