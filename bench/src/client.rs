@@ -82,7 +82,7 @@ pub fn print_log(always: bool, line: &str) {
     let fresh = LOGGED.lock().is_ok_and(|mut lines| lines.len() < LOG_LINES_MAX && lines.insert(identity));
     if always || fresh {
         // A log that cannot be written has no better place to go.
-        let _ = writeln!(std::io::stderr(), "{line}");
+        let _ = writeln!(std::io::stderr(), "{}", chronik_text::terminal::printable(line));
     }
 }
 

@@ -70,7 +70,8 @@ fn main() -> ExitCode {
         Err(error) => {
             // If standard error is closed, the error cannot be shown anywhere.
             let text = format!("{error:#}").replace('\n', " ");
-            let _ = writeln!(std::io::stderr(), "chronik-bench: {text}");
+            let _ =
+                writeln!(std::io::stderr(), "chronik-bench: {}", chronik_text::terminal::printable(&text));
             ExitCode::FAILURE
         }
     }

@@ -43,7 +43,8 @@ pub fn carry_out(options: &Options, live: Option<&Live>) -> Result<Report> {
     }
     if let Some(text) = notes::before(options) {
         // A closed standard error is no reason not to measure.
-        let _ = writeln!(std::io::stderr(), "chronik-bench: {text}");
+        let _ =
+            writeln!(std::io::stderr(), "chronik-bench: {}", chronik_text::terminal::printable_lines(&text));
     }
     if options.mode == Mode::Topics {
         return many_topics(options, live);

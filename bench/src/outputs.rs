@@ -9,6 +9,7 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use chronik_text::terminal::printable_lines;
 
 use crate::cli::Options;
 use crate::report::compare::{Comparison, Earlier, Planned};
@@ -55,7 +56,7 @@ impl<'a> Outputs<'a> {
         if self.is_scenario {
             text.push('\n');
         }
-        std::io::stdout().write_all(text.as_bytes())?;
+        std::io::stdout().write_all(printable_lines(&text).as_bytes())?;
         if let Some(path) = &self.options.csv_output {
             csv::append(&report, path)?;
         }
@@ -67,7 +68,7 @@ impl<'a> Outputs<'a> {
     /// Nothing more will come. True when nothing failed and nothing was found wrong.
     pub fn finish(self) -> Result<bool> {
         if self.is_scenario {
-            std::io::stdout().write_all(table::overview(&self.runs).as_bytes())?;
+            std::io::stdout().write_all(printable_lines(&table::overview(&self.runs)).as_bytes())?;
         }
         if let Some(path) = &self.options.json_output {
             match &self.runs[..] {

@@ -4,6 +4,7 @@
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
+use chronik_text::terminal::printable;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::cli::{Mode, Options};
@@ -50,6 +51,7 @@ impl Progress {
 
     /// Shows a line that stays.
     pub fn say(&self, line: &str) {
+        let line = printable(line);
         match &self.bar {
             Some(bar) => bar.println(line),
             // A closed standard error is no reason to stop measuring.

@@ -16,10 +16,10 @@
 //! and belong on the command line. All runs are read and checked before the first begins.
 
 use std::ffi::OsString;
-use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use chronik_text::file::{self, Latin1};
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, CommandFactory, FromArgMatches};
 use toml::{Table, Value};
@@ -41,7 +41,8 @@ pub struct Planned {
 
 /// The runs of a file, with what the command line says instead.
 pub fn read(path: &Path, command_line: &ArgMatches) -> Result<Vec<Planned>> {
-    let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text =
+        file::read(path, Latin1::InComments).with_context(|| format!("cannot read {}", path.display()))?;
     plan(&text, command_line).with_context(|| format!("in {}", path.display()))
 }
 

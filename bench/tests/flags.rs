@@ -261,3 +261,20 @@ fn too_few_tasks_for_a_linger_are_warned_of() {
         assert!(String::from_utf8_lossy(text).contains(advice), "{output:?}");
     }
 }
+
+/// The name of the run also shows that results reach the terminal as text.
+#[test]
+fn files_saved_on_windows_are_read_from_the_home_directory() {
+    let (cluster, home) = (cluster(), tempfile::tempdir().unwrap());
+    let scenario = b"\xef\xbb\xbf[[run]]\r\n# f\xfcr alle\r\nname = \"a\\u001b[2J\"\r\nconcurrency = 2\r\n";
+    std::fs::write(home.path().join("runs.toml"), scenario).unwrap();
+    let properties = b"\xef\xbb\xbfsecurity.protocol=PLAINTEXT\r\n# f\xfcr alle\r\n";
+    std::fs::write(home.path().join("client.properties"), properties).unwrap();
+    let line =
+        "-m scenario ~/runs.toml -d 200ms --command-config=~/client.properties --json-output=~/run.json";
+    let output = command(&cluster.bootstrap_servers(), line).env("HOME", home.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(read(&home.path().join("run.json"))["runs"][0]["name"], "a\x1b[2J");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(text.contains(r"a\u{1b}[2J") && !text.contains('\x1b'), "{text}");
+}

@@ -125,6 +125,12 @@ mod tests {
                 other => panic!("{other:?}"),
             })
         };
+        for flag in ["-b", "--bootstrap-server", "--bootstrap-servers"] {
+            assert_eq!(
+                cluster(&format!("status {flag} h:1")).unwrap().client.bootstrap.as_deref(),
+                Some("h:1")
+            );
+        }
         let status = cluster("status --bootstrap h:1,h:2 --json").unwrap();
         assert!(status.client.json && status.client.bootstrap.as_deref() == Some("h:1,h:2"));
         let health = cluster("health --command-config admin.properties").unwrap();
@@ -143,5 +149,24 @@ mod tests {
     #[test]
     fn clap_finds_no_contradiction() {
         <Cli as clap::CommandFactory>::command().debug_assert();
+    }
+
+    #[test]
+    fn every_client_command_takes_every_name_of_the_bootstrap_flag() {
+        for command in ["topic list", "produce t", "consume t", "group list", "user list", "acl list"] {
+            for flag in ["-b", "--bootstrap", "--bootstrap-server", "--bootstrap-servers"] {
+                let line = format!("chronik-server {command} {flag} h:1");
+                let client = match Cli::try_parse_from(line.split(' ')).unwrap().command {
+                    Some(Command::Topic(args)) => args.client,
+                    Some(Command::Produce(args)) => args.client,
+                    Some(Command::Consume(args)) => args.client,
+                    Some(Command::Group(args)) => args.client,
+                    Some(Command::User(args)) => args.client,
+                    Some(Command::Acl(args)) => args.client,
+                    other => panic!("{line}: {other:?}"),
+                };
+                assert_eq!(client.bootstrap.as_deref(), Some("h:1"), "{line}");
+            }
+        }
     }
 }

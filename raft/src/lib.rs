@@ -67,6 +67,7 @@ pub use error::{LoadError, ProposeError, StepError};
 pub use leadership::Leadership;
 /// The crate whose messages go between peers, so that users need no dependency of their own on its version.
 pub use raft::eraftpb;
+pub use snapshot::replace_snapshot_data;
 
 /// The voters in an encoded configuration ([`chronik_wal::entry::GroupState::configuration`]); none when it
 /// cannot be read.

@@ -14,7 +14,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use chronik_wal::entry::{GroupState, LogStart};
 use chronik_wal::types::{KafkaOffset, RaftIndex, Term};
-use raft::eraftpb::{ConfState, Snapshot};
+use raft::eraftpb::{ConfState, Message, Snapshot};
 
 /// The only version of the data so far.
 const VERSION: u8 = 1;
@@ -43,6 +43,16 @@ pub(crate) fn encode_data(state: &GroupState) -> Bytes {
     data.put_u64_le(state.configuration_index.0);
     data.put_slice(&state.snapshot_data);
     data.freeze()
+}
+
+/// Replaces the opaque data in a message that carries a snapshot. `data` gets the snapshot's log start. Other
+/// messages stay as they are.
+pub fn replace_snapshot_data(message: &mut Message, data: impl FnOnce(LogStart) -> Bytes) {
+    let Some(content) = message.has_snapshot().then(|| read(message.get_snapshot())).flatten() else {
+        return;
+    };
+    let snapshot = message.mut_snapshot();
+    snapshot.data = [&snapshot.data[..HEADER_BYTES], &data(content.log_start)].concat().into();
 }
 
 /// Reads a snapshot from a peer; none when it is malformed.

@@ -46,7 +46,7 @@ pub fn java_service(class: &str) -> Command {
     command
 }
 
-/// The program with franz-go and sarama.
+/// The program with franz-go, sarama and kafka-go.
 #[must_use]
 pub fn go() -> Command {
     Command::new(toolchain::go_program())

@@ -28,7 +28,7 @@ pub enum Toolchain {
     Java,
     /// The schema registry of Apicurio.
     Registry,
-    /// franz-go and sarama.
+    /// franz-go, sarama and kafka-go.
     Go,
     /// kafkajs.
     Node,
@@ -153,7 +153,7 @@ pub fn registry() -> Command {
     command
 }
 
-/// The program with franz-go and sarama.
+/// The program with franz-go, sarama and kafka-go.
 #[must_use]
 pub fn go_program() -> PathBuf {
     paths::clients().join("go/clients")

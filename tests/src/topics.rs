@@ -3,6 +3,10 @@
 use crate::wire::Connection;
 use chronik_net::codec::{ApiKey, ErrorCode};
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+use kafka_protocol::messages::delete_records_response::DeleteRecordsResponse;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{
     CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
@@ -127,4 +131,15 @@ fn alter_resource(connection: &mut Connection, kind: i8, name: &str, configs: &[
     let answer: IncrementalAlterConfigsResponse =
         connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("an answer");
     assert_eq!(answer.responses[0].error_code, 0, "{:?}", answer.responses[0]);
+}
+
+/// Deletes the records of a topic's partition 0 below an offset.
+pub fn delete_records(connection: &mut Connection, topic: &str, before: i64) {
+    let partition = DeleteRecordsPartition::default().with_offset(before);
+    let topic = DeleteRecordsTopic::default().with_name(text(topic).into()).with_partitions(vec![partition]);
+    let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(20_000);
+    let answer: DeleteRecordsResponse =
+        connection.ask(ApiKey::DeleteRecords, 2, &request).expect("an answer");
+    let partition = &answer.topics[0].partitions[0];
+    assert_eq!((partition.error_code, partition.low_watermark), (0, before));
 }

@@ -55,6 +55,8 @@ pub struct Writer {
     pub producer: i64,
     /// Its epoch, of the next transaction or of the open one.
     pub epoch: i16,
+    /// The transaction version: 2, or 1, in which the test adds partitions itself and the epoch stays.
+    pub version: i16,
     /// The next sequence by topic, each of one partition.
     pub sequences: HashMap<String, i32>,
 }
@@ -81,6 +83,7 @@ impl Writer {
             id: id.to_owned(),
             producer,
             epoch: answer.producer_epoch,
+            version: 2,
             sequences: HashMap::new(),
         }
     }
@@ -96,7 +99,8 @@ impl Writer {
             .with_acks(-1)
             .with_timeout_ms(10_000)
             .with_topic_data(vec![topic.with_partition_data(vec![partition])]);
-        let answer: ProduceResponse = self.connection.ask(ApiKey::Produce, 12, &request).expect("an answer");
+        let answer: ProduceResponse =
+            self.connection.ask(ApiKey::Produce, 10 + self.version, &request).expect("an answer");
         let error = answer.responses[0].partition_responses[0].error_code;
         *sequence += i32::from(error == 0);
         error
@@ -109,8 +113,9 @@ impl Writer {
             .with_producer_id(self.producer.into())
             .with_producer_epoch(self.epoch)
             .with_committed(commits);
-        let answer: EndTxnResponse = self.connection.ask(ApiKey::EndTxn, 5, &request).expect("an answer");
-        if answer.error_code == 0 {
+        let answer: EndTxnResponse =
+            self.connection.ask(ApiKey::EndTxn, 3 + self.version, &request).expect("an answer");
+        if answer.error_code == 0 && self.version == 2 {
             (self.producer, self.epoch) = (answer.producer_id.0, answer.producer_epoch);
             self.sequences.clear();
         }

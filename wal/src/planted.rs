@@ -61,6 +61,16 @@ pub enum Bug {
     ShareAnsweredEarly,
     /// Records that were acquired when their leader changed count as done.
     AcquiredCountAsDone,
+    /// A replica that starts from an advanced log start loses the aborted transactions that began below it.
+    AbortedForgotten,
+    /// A replica that restarts while it catches up loses the transactions that it had applied.
+    CatchUpStateLost,
+    /// A partition evicts producers when it has many.
+    ProducersEvicted,
+    /// A large producer state is cut down to its transactions although no snapshot file has the rest.
+    ProducerStateCut,
+    /// A transaction is verified by topic name, while its markers go by topic id.
+    VerifiedByName,
 }
 
 #[cfg(debug_assertions)]

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 use chronik_security::client::{ClientLogin, ClientSecurity, PropertiesError, property};
 use chronik_security::tls::client_of;
+use chronik_text::file::{self, Latin1};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 
@@ -117,7 +118,8 @@ pub fn bootstrap_servers(file: &Path) -> Result<Option<String>> {
 }
 
 fn read(file: &Path) -> Result<String> {
-    std::fs::read_to_string(file).with_context(|| format!("cannot read --command-config {}", file.display()))
+    file::read(file, Latin1::Everywhere)
+        .with_context(|| format!("cannot read --command-config {}", file.display()))
 }
 
 /// The file's settings, and those of the command line, which win.

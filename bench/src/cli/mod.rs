@@ -6,6 +6,8 @@ mod check;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chronik_text::path::expand_home;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::builder::{RangedI64ValueParser, RangedU64ValueParser};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Parser, ValueEnum};
@@ -29,7 +31,7 @@ const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 #[command(name = "chronik-bench", version, about, max_term_width = 100, args_override_self = true)]
 pub struct Options {
     /// Brokers to start from, `host:port` separated by commas.
-    #[arg(short = 'b', long, env = "KAFKA_BOOTSTRAP_SERVERS", default_value = "127.0.0.1:9092")]
+    #[arg(short = 'b', long, visible_aliases = ["bootstrap", "bootstrap-server"], env = "KAFKA_BOOTSTRAP_SERVERS", default_value = "127.0.0.1:9092")]
     pub bootstrap_servers: String,
 
     /// Setting of the client by librdkafka's name, such as `security.protocol=SSL`. May be repeated. The native
@@ -42,6 +44,7 @@ pub struct Options {
     /// `--bootstrap-servers`.
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub command_config: Option<PathBuf>,
 
     /// What these two come to, once [`Options::find_access`] has read the files.
@@ -60,6 +63,7 @@ pub struct Options {
     /// The file of scenario mode: `[[run]]` tables, each with a `name` and flags by their long names;
     /// `[defaults]` holds for all of them. Flags of the command line win.
     #[arg(value_name = "FILE.toml", required_if_eq("mode", "scenario"))]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub scenario: Option<PathBuf>,
 
     /// Messages outstanding at once, one for each task. In consume mode: consumers, at most one
@@ -204,18 +208,22 @@ pub struct Options {
 
     /// Append the result to this CSV file, with a header if it is new.
     #[arg(long)]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub csv_output: Option<PathBuf>,
 
     /// Write result, settings and host to this JSON file.
     #[arg(long)]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub json_output: Option<PathBuf>,
 
     /// Write the result as one page for a browser, with charts, to this HTML file.
     #[arg(long, value_name = "FILE.html")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub report: Option<PathBuf>,
 
     /// Compare with an earlier run: a file that --json-output wrote. It is checked before the run.
     #[arg(long, value_name = "FILE.json")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub compare: Option<PathBuf>,
 
     /// Show metrics of the run at `http://HOST:PORT/metrics` for Prometheus while it lasts.

@@ -162,3 +162,10 @@ fn what_the_manual_shows_can_be_run() {
         }
     }
 }
+
+#[test]
+fn the_bootstrap_flag_has_the_names_that_the_server_takes() {
+    for flag in ["-b", "--bootstrap", "--bootstrap-server", "--bootstrap-servers"] {
+        assert_eq!(Options::try_parse_from(["chronik-bench", flag, "h:1"]).unwrap().bootstrap_servers, "h:1");
+    }
+}

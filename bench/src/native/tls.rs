@@ -295,5 +295,8 @@ fn told(error: Error) -> io::Error {
         }
         _ => "",
     };
-    io::Error::new(ErrorKind::InvalidData, format!("TLS: {error}{remedy}"))
+    io::Error::new(
+        ErrorKind::InvalidData,
+        format!("TLS: {}{remedy}", chronik_net::rt::transport::describe(&error)),
+    )
 }

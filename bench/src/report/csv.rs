@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use chronik_text::file::{self, Latin1};
 
 use crate::report::Report;
 
@@ -20,7 +21,7 @@ pub fn check_header(path: &Path) -> Result<()> {
     if !path.is_file() {
         return Ok(());
     }
-    let Ok(text) = std::fs::read_to_string(path) else { return Ok(()) };
+    let Ok(text) = file::read(path, Latin1::Everywhere) else { return Ok(()) };
     let names = join(COLUMNS.iter().map(|(name, _)| (*name).to_owned()));
     let is_ours = text.is_empty() || text.lines().next() == Some(names.trim_end());
     ensure!(

@@ -66,7 +66,7 @@ use crate::runtime::pump::Mail;
 const HEAD_BYTES_MAX: usize = 8 << 10;
 
 /// The same where requests show who sends them: a bearer's token with many groups in it is long.
-const HEAD_WITH_TOKEN_BYTES_MAX: usize = 32 << 10;
+const HEAD_WITH_TOKEN_BYTES_MAX: usize = 128 << 10;
 
 /// The parts of a running node that the endpoint looks at.
 #[derive(Debug)]

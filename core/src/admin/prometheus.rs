@@ -255,6 +255,10 @@ fn compaction(families: &mut Families, view: &NodeView) {
     by_shard(families, view, |metrics| &metrics.uncompactable_partitions);
     families.gauge("chronik_uncompactable_bytes", "Bytes of log of these partitions.");
     by_shard(families, view, |metrics| &metrics.uncompactable_bytes);
+    families.gauge("chronik_producers", "Producers with idempotence state, counted once for each partition.");
+    by_shard(families, view, |metrics| &metrics.producers);
+    families.gauge("chronik_aborted_transactions", "Aborted transactions in the retained partition logs.");
+    by_shard(families, view, |metrics| &metrics.aborted_transactions);
 }
 
 fn requests(families: &mut Families, view: &NodeView) {

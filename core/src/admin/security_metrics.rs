@@ -9,6 +9,7 @@ use super::collector::{Families, Labels};
 use super::prometheus::label;
 use super::protection::Protection;
 use super::{NodeView, certificates};
+use crate::metrics::limits::Limit;
 use crate::metrics::security::Outcomes;
 
 /// All of them.
@@ -23,6 +24,12 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
         )
         .set(label("outcome", "refused"), counts.refused.get())
         .set(label("outcome", "let_through"), counts.let_through.get());
+    families
+        .counter("chronik_limit_hits_total", "Requests rejected and entries evicted at a limit, by limit.");
+    for limit in Limit::ALL.iter().copied() {
+        let of_shards: u64 = view.metrics.iter().map(|metrics| metrics.limits.get(limit)).sum();
+        families.set(label("limit", limit.label()), of_shards + counts.limits.get(limit));
+    }
     let snapshot = view.snapshot.load();
     let state = &snapshot.security;
     let users: BTreeSet<&str> = state.credentials.keys().map(|key| key.user.as_str()).collect();

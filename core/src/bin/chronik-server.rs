@@ -12,6 +12,9 @@ use chronik_core::node::{dump, repair};
 use chronik_core::security_command::args::SecurityCommand;
 use chronik_core::{cluster_command, console, security_command};
 use chronik_net::rt::panics;
+use chronik_text::file::{self, Latin1};
+use chronik_text::path::expand_home;
+use chronik_text::terminal::printable_lines;
 use chronik_wal::records::Detail;
 use tracing_subscriber::EnvFilter;
 
@@ -44,7 +47,7 @@ fn main() -> ExitCode {
 
 fn fail(message: &str) -> ExitCode {
     // With standard error closed, the message cannot be shown.
-    let _ = writeln!(std::io::stderr(), "chronik-server: {message}");
+    let _ = writeln!(std::io::stderr(), "chronik-server: {}", printable_lines(message));
     ExitCode::FAILURE
 }
 
@@ -69,10 +72,11 @@ fn start(args: &StartArgs) -> Result<(), String> {
 
 fn configuration(args: &StartArgs) -> Result<ServerConfig, String> {
     let variables = variables()?;
-    let path = args.config.clone().or_else(|| variables.get(CONFIG_VARIABLE).map(Into::into));
+    let path =
+        args.config.clone().or_else(|| variables.get(CONFIG_VARIABLE).map(Into::into)).map(expand_home);
     let text = match &path {
         Some(path) => Some(
-            std::fs::read_to_string(path)
+            file::read(path, Latin1::InComments)
                 .map_err(|error| format!("cannot read the node file {}: {error}", path.display()))?,
         ),
         None => None,

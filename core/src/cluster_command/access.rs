@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use chronik_security::client::{ClientLogin, ClientSecurity, property};
 use chronik_security::tls::client_of;
+use chronik_text::file::{self, Latin1};
 use rustls::ClientConfig;
 
 use super::Failure;
@@ -43,7 +44,7 @@ impl Access {
     fn read(args: &ClientArgs, variable: Option<OsString>) -> Result<Self, Failure> {
         let file = args.command_config.clone().or(variable.map(PathBuf::from));
         let text = match &file {
-            Some(file) => std::fs::read_to_string(file).map_err(|error| {
+            Some(file) => file::read(file, Latin1::Everywhere).map_err(|error| {
                 Failure::Refused(format!("cannot read the client's properties {}: {error}", file.display()))
             })?,
             None => String::new(),
@@ -114,7 +115,7 @@ impl Access {
         let login = self.security.login.clone()?;
         // Tokens are short-lived: whoever renews the file that holds one expects the new one to be taken.
         let renewed = || {
-            let text = std::fs::read_to_string(self.file.as_ref()?).ok()?;
+            let text = file::read(self.file.as_ref()?, Latin1::Everywhere).ok()?;
             ClientSecurity::from_properties(&text).ok()?.login
         };
         match login {
@@ -194,5 +195,20 @@ mod tests {
         assert!(nobody.starts_with("a.properties: ssl.truststore.location: is not set"), "{nobody}");
         let no_pem = wrong("security.protocol=SSL\nssl.truststore.location=/nowhere/ca.pem\n");
         assert!(no_pem.contains("/nowhere/ca.pem: cannot be read"), "{no_pem}");
+    }
+
+    #[test]
+    fn properties_in_latin1_mean_what_they_mean_in_utf8() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("client.properties");
+        let login = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            Access::read(&args(None, Some(&path)), None).ok().unwrap().security().login.clone()
+        };
+        let text = "# für alle\nsecurity.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n\
+                    sasl.username=zoe\nsasl.password=grün\n";
+        let latin1: Vec<u8> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();
+        assert!(login(&latin1).is_some());
+        assert_eq!(login(&latin1), login(text.as_bytes()));
     }
 }

@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
+use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -120,7 +121,7 @@ impl Change {
     pub(super) fn add(&mut self, node: i32, rebalance: bool) -> Result<Outcome, Failure> {
         let view = self.view()?;
         if !view.nodes.get(&node).is_some_and(|node| node.is_up) {
-            progress(&how_to_start(&view, node, self.client.is_secured()));
+            how_to_start(&view, node, self.client.is_secured()).lines().for_each(progress);
         }
         let what = format!("node {node} has not been started, or is not let in: its log says why");
         self.wait_until(&what, |view| view.nodes.get(&node).is_some_and(|node| node.is_up))?;
@@ -340,6 +341,9 @@ impl Change {
             .with_timeout_ms(ANSWER_MS)
             .with_topic_partitions(Some(topics.collect()));
         let answer: ElectLeadersResponse = self.client.ask(ApiKey::ElectLeaders, &request)?;
+        if answer.error_code == ResponseError::ClusterAuthorizationFailed.code() {
+            return Err(Failure::Refused(format!("no leader is changed: {}", said(answer.error_code, None))));
+        }
         if answer.error_code != 0 {
             return Ok(Some(error_name(answer.error_code)));
         }
@@ -440,5 +444,5 @@ fn how_to_start(view: &View, node: i32, is_secured: bool) -> String {
 
 pub(crate) fn progress(line: &str) {
     // A closed standard error is no failure.
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{}", printable(line));
 }

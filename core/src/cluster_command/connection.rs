@@ -20,9 +20,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// The highest version that is asked with where the messages of later ones differ: from there on topics go by
-/// their id, and the commands know them by name.
+/// their id, and the commands know them by name. Fetch goes by id, in the first version that does.
 const BY_NAME: [(ApiKey, i16); 4] =
-    [(ApiKey::Produce, 12), (ApiKey::Fetch, 12), (ApiKey::OffsetCommit, 9), (ApiKey::OffsetFetch, 9)];
+    [(ApiKey::Produce, 12), (ApiKey::Fetch, 13), (ApiKey::OffsetCommit, 9), (ApiKey::OffsetFetch, 9)];
 /// An answer holds at most what a request may, and what is said around it.
 const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT + (16 << 20);
 

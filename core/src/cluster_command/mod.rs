@@ -37,6 +37,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use chronik_net::codec::ErrorCode;
+use chronik_text::terminal::{printable, printable_json, printable_lines};
 use serde_json::{Value, json};
 
 use self::access::Access;
@@ -107,8 +108,8 @@ pub(crate) fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
     let told = told.and_then(|outcome| {
         let mut out = io::stdout().lock();
         let written = match as_json {
-            true => writeln!(out, "{:#}", outcome.json),
-            false => write!(out, "{}", outcome.text),
+            true => writeln!(out, "{}", printable_json(&format!("{:#}", outcome.json))),
+            false => write!(out, "{}", printable_lines(&outcome.text)),
         };
         // A reader that closes standard output, as `head` does, has seen enough.
         written.and_then(|()| out.flush()).or_else(unless_closed)?;
@@ -118,8 +119,12 @@ pub(crate) fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
             let said = match as_json {
-                true => writeln!(io::stdout(), "{:#}", json!({ "error": failure.to_string() })),
-                false => writeln!(io::stderr(), "chronik-server: {failure}"),
+                true => writeln!(
+                    io::stdout(),
+                    "{}",
+                    printable_json(&format!("{:#}", json!({ "error": failure.to_string() })))
+                ),
+                false => writeln!(io::stderr(), "chronik-server: {}", printable(&failure.to_string())),
             };
             // With the output closed, the message cannot be shown.
             let _ = said;
@@ -154,6 +159,8 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
             let certificates = status::certificates::ending(&view, &answers, &access);
             Ok(status::health(&view, &answers, certificates))
         }
+        // A plan from a partial view would be wrong, and an empty one would be reported as success.
+        _ if view.is_denied => Err(Failure::Refused(view::DENIED.to_owned())),
         ClusterCommand::Drain { node, shrink } => change.drain(*node, *shrink),
         ClusterCommand::Add { node, rebalance } => change.add(*node, *rebalance),
         ClusterCommand::Remove { node } => change.remove(*node),
@@ -169,7 +176,7 @@ fn not_open(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome
     match &args.command {
         _ if reasons.is_empty() => Err(Failure::Unreachable(last)),
         ClusterCommand::Health => Ok(Outcome {
-            text: reasons.iter().map(|reason| format!("{reason}\n")).collect(),
+            text: reasons.iter().map(|reason| format!("{}\n", printable(reason))).collect(),
             json: json!({ "healthy": false, "problems": reasons }),
             is_well: false,
         }),
@@ -177,9 +184,11 @@ fn not_open(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome
     }
 }
 
-/// Rows as a table with a head, columns as wide as they need.
+/// Rows as a table with a head, columns as wide as they need. No cell can leave its row.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|cell| (*cell).to_owned()).collect();
+    let escaped = |row: &Vec<String>| row.iter().map(|cell| printable(cell).into_owned()).collect();
+    let rows: &Vec<Vec<String>> = &rows.iter().map(escaped).collect();
     let width = |column: usize| {
         let cells = rows.iter().chain([&head]).filter_map(|row| row.get(column));
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)

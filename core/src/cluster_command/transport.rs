@@ -145,17 +145,12 @@ fn distrust(error: &CertificateError) -> String {
         }
         CertificateError::NotValidForNameContext { presented, .. } => format!(
             "its certificate is for another host ({}): give an address with one of these names",
-            presented.iter().map(|name| bare(name)).collect::<Vec<_>>().join(", ")
+            presented.join(", ")
         ),
         CertificateError::NotValidForName => "its certificate is for another host".to_owned(),
+        CertificateError::Other(reason) => reason.to_string(),
         other => format!("its certificate is not trusted: {other}"),
     }
-}
-
-/// A name as people know it; rustls writes `DnsName("node1.example")`.
-fn bare(name: &str) -> &str {
-    let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
-    inner.unwrap_or(name).trim_matches('"')
 }
 
 #[cfg(test)]
@@ -168,9 +163,6 @@ mod tests {
             [("a.b:1", "a.b"), ("[::1]:9092", "::1"), ("10.0.0.1:1", "10.0.0.1"), ("a", "a")]
         {
             assert_eq!(host_of(address), host);
-        }
-        for (name, shown) in [("DnsName(\"a.b\")", "a.b"), ("IpAddress(::1)", "::1"), ("a", "a")] {
-            assert_eq!(bare(name), shown);
         }
     }
 }

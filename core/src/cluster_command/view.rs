@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_net::codec::ApiKey;
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest, DescribeQuorumResponse,
@@ -18,6 +19,11 @@ use super::Failure;
 use super::client::Client;
 use crate::handlers::cluster::TAG_DRAINING;
 use crate::metadata::names::CLUSTER_METADATA;
+
+/// The message for a user who may not describe the cluster.
+pub(super) const DENIED: &str = "CLUSTER_AUTHORIZATION_FAILED: no ACL allows this user to describe the \
+    cluster; a super user can add one: chronik-server acl add --allow-principal User:NAME --operation \
+    Describe --cluster";
 
 /// A node of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -111,6 +117,8 @@ pub struct View {
     pub controller: Option<i32>,
     /// Why the metadata group could not be described.
     pub quorum_error: Option<String>,
+    /// The user may not describe the cluster, so the metadata group and the reassignments are unknown.
+    pub is_denied: bool,
     /// The registered nodes, and members of the metadata group that are not.
     pub nodes: BTreeMap<i32, Node>,
     /// Every partition, by topic and number.
@@ -194,6 +202,11 @@ impl View {
     }
 
     fn note_quorum(&mut self, quorum: &DescribeQuorumResponse) {
+        if quorum.error_code != 0 && quorum.topics.is_empty() {
+            self.is_denied = quorum.error_code == ResponseError::ClusterAuthorizationFailed.code();
+            self.quorum_error = Some(super::error_name(quorum.error_code));
+            return;
+        }
         let Some(row) = quorum.topics.first().and_then(|topic| topic.partitions.first()) else {
             self.quorum_error = Some("the metadata group was not described".to_owned());
             return;

@@ -214,7 +214,6 @@ fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, C
         _ => 0,
     };
     match definition.name {
-        "log.cleanup.policy" if value.is_empty() => refuse("must name at least one policy".to_owned()),
         "message.max.bytes" if number > i64::from(MESSAGE_BYTES_MAX) => {
             refuse(format!("Value must be no more than {MESSAGE_BYTES_MAX}"))
         }
@@ -284,7 +283,7 @@ mod tests {
     #[test]
     fn values_that_promise_too_much_are_refused() {
         for (name, value) in [
-            ("log.cleanup.policy", ""),
+            ("log.cleanup.policy", "shred"),
             ("message.max.bytes", "104857601"),
             ("num.partitions", "10001"),
             ("ssl.keystore.password", "secret"),

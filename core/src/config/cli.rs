@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use chronik_text::path::expand_home;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 
 /// Where a cluster is, how to get in, and for whom the answer is.
@@ -14,11 +16,12 @@ use clap::{Args, Subcommand};
 pub struct ClientArgs {
     /// Kafka addresses of nodes to ask, separated by commas; one that runs is enough. Without it,
     /// bootstrap.servers of --command-config, or else 127.0.0.1:9092.
-    #[arg(long, global = true, value_name = "HOST:PORT")]
+    #[arg(short = 'b', long, visible_aliases = ["bootstrap-server", "bootstrap-servers"], global = true, value_name = "HOST:PORT")]
     pub bootstrap: Option<String>,
     /// How to get into a secured cluster: the properties file that Kafka's own tools take. Without it, the one
     /// that CHRONIK_COMMAND_CONFIG names.
     #[arg(long, global = true, value_name = "FILE")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub command_config: Option<PathBuf>,
     /// Print JSON instead of text.
     #[arg(long, global = true)]
@@ -94,6 +97,7 @@ pub struct RecoverArgs {
     pub accept_unsafe: bool,
     /// The data directory of the node that is to go on; the node must be stopped.
     #[arg(long, value_name = "DIR")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub data_dir: PathBuf,
     /// Do not ask for a typed confirmation.
     #[arg(long)]
@@ -107,6 +111,7 @@ pub enum LogCommand {
     #[command(after_help = "Example: chronik-server log dump chronik-data/data/orders-0 --records")]
     Dump {
         /// A segment, or a directory: of a partition, of the WAL, of all data.
+        #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
         path: PathBuf,
         /// Print the records as well, not only the batches that they are in.
         #[arg(long)]
@@ -124,6 +129,7 @@ pub enum LogCommand {
 pub struct RepairArgs {
     /// The node's data directory.
     #[arg(long, value_name = "DIR")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub data_dir: PathBuf,
     /// Id of the node; without it, whichever node the directory belongs to.
     #[arg(long, value_name = "N")]
@@ -138,6 +144,7 @@ pub struct RepairArgs {
 pub struct StartArgs {
     /// Node file (TOML).
     #[arg(long, value_name = "FILE")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub config: Option<PathBuf>,
     /// Id of this node, unique in its cluster.
     #[arg(long, value_name = "N")]

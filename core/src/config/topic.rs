@@ -180,11 +180,6 @@ pub fn check_topic_config(name: &str, value: &str) -> Result<String, ConfigError
     let definition = topic_config(name)?;
     let value = definition.check(value)?;
     match definition.name {
-        "cleanup.policy" if value.is_empty() => Err(ConfigError::BadValue {
-            name: definition.name,
-            value,
-            reason: "must name at least one policy".to_owned(),
-        }),
         "max.message.bytes" if value.parse::<i32>().is_ok_and(|bytes| bytes > MESSAGE_BYTES_MAX) => {
             let reason = format!("Value must be no more than {MESSAGE_BYTES_MAX}");
             Err(ConfigError::BadValue { name: definition.name, value, reason })
@@ -262,7 +257,6 @@ mod tests {
     fn what_does_not_work_is_refused() {
         let refused = [
             ("cleanup.policy", "shred"),
-            ("cleanup.policy", ""),
             ("remote.storage.enable", "true"),
             ("local.retention.ms", "1000"),
             ("max.message.bytes", "104857601"),
@@ -281,6 +275,7 @@ mod tests {
             ("remote.storage.enable", "FALSE"),
             ("cleanup.policy", " delete "),
             ("cleanup.policy", "compact"),
+            ("cleanup.policy", ""),
             ("cleanup.policy", "compact, delete"),
             ("unclean.leader.election.enable", "true"),
             ("flush.messages", "1"),
@@ -291,5 +286,13 @@ mod tests {
         }
         let lags = map(&[("min.compaction.lag.ms", "10"), ("max.compaction.lag.ms", "5")]);
         assert!(check_topic_configs(&lags).is_err());
+    }
+
+    #[test]
+    fn an_empty_cleanup_policy_neither_deletes_nor_compacts() {
+        let own = map(&[("cleanup.policy", "")]);
+        check_topic_configs(&own).unwrap();
+        let config = TopicConfig::resolve(&own, &BrokerLayers::default());
+        assert!(!config.cleanup_delete && !config.cleanup_compact);
     }
 }

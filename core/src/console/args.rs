@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use chronik_text::path::expand_home;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 
 use super::place::Place;
@@ -160,8 +162,9 @@ pub struct ProduceArgs {
     pub topic: String,
     /// Read this file instead of standard input.
     #[arg(long, value_name = "FILE")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub file: Option<PathBuf>,
-    /// What ends a record, instead of a new line; '' makes the whole input one record.
+    /// The bytes that end a record, instead of LF, CRLF or CR; '' makes the whole input one record.
     #[arg(long, value_name = "TEXT", value_parser = unescape)]
     pub delimiter: Option<Bytes>,
     /// What stands between key and value; without it, records have no key.

@@ -11,6 +11,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use kafka_protocol::protocol::{Decodable, Encodable, Message};
+use uuid::Uuid;
 
 use crate::cluster_command::Failure;
 use crate::cluster_command::access::Access;
@@ -33,13 +34,26 @@ pub(super) struct Brokers {
     pub(super) access: Access,
     addresses: BTreeMap<i32, String>,
     connections: BTreeMap<i32, Connection>,
+    /// The id that each topic had when it was first looked up.
+    topic_ids: BTreeMap<String, Uuid>,
 }
 
 impl Brokers {
     pub(super) fn new(args: &ClientArgs) -> Result<Self, Failure> {
         let access = Access::of(args)?;
         let client = Client::new(&access);
-        Ok(Self { client, access, addresses: BTreeMap::new(), connections: BTreeMap::new() })
+        Ok(Self {
+            client,
+            access,
+            addresses: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            topic_ids: BTreeMap::new(),
+        })
+    }
+
+    /// The id of a topic whose leaders have been looked up.
+    pub(super) fn topic_id(&self, topic: &str) -> Uuid {
+        self.topic_ids.get(topic).copied().unwrap_or_default()
     }
 
     /// The leader of each partition of a topic, by the partition's number; none where there is none just now.
@@ -57,6 +71,13 @@ impl Brokers {
                     return Err(Failure::Refused(format!("topic '{topic}': {}", said(row.error_code, None))));
                 }
                 _ => {
+                    if !row.topic_id.is_nil()
+                        && *self.topic_ids.entry(topic.to_owned()).or_insert(row.topic_id) != row.topic_id
+                    {
+                        return Err(Failure::Refused(format!(
+                            "topic '{topic}' was deleted and created again while this command ran"
+                        )));
+                    }
                     let mut leaders = vec![None; row.partitions.len()];
                     for partition in &row.partitions {
                         let index = usize::try_from(partition.partition_index).ok();

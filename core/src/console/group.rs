@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
+use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{
@@ -191,7 +192,11 @@ fn reset(
         }
     }
     let verb = if dry_run { "would go on" } else { "goes on" };
-    let text = format!("{}group {name} {verb} there\n", table(&["TOPIC", "PARTITION", "FROM", "TO"], &rows));
+    let text = format!(
+        "{}group {} {verb} there\n",
+        table(&["TOPIC", "PARTITION", "FROM", "TO"], &rows),
+        printable(name)
+    );
     Ok(Outcome::done(text, json!({ "group": name, "offsets": json, "done": !dry_run })))
 }
 
@@ -214,7 +219,7 @@ fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> 
         progress(&format!("group '{name}' is not deleted: {why}"));
         refused.push(json!({ "group": name, "reason": why }));
     }
-    let text = deleted.iter().map(|name| format!("group {name} is deleted\n")).collect();
+    let text = deleted.iter().map(|name| format!("group {} is deleted\n", printable(name))).collect();
     let is_well = refused.is_empty();
     Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": refused }), is_well })
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Buf;
+use chronik_text::terminal::printable;
 use kafka_protocol::messages::ConsumerProtocolAssignment;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::list_groups_response::ListedGroup;
@@ -73,7 +74,8 @@ pub(super) fn described(
     let value = json!({
         "group": name, "state": state, "members": members.collect::<Vec<_>>(), "partitions": json
     });
-    let mut text = format!("group {name}: {state}, {} member(s)\n", group.members.len());
+    let mut text =
+        format!("group {}: {}, {} member(s)\n", printable(name), printable(state), group.members.len());
     if !rows.is_empty() {
         text.push_str(&table(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "READ BY"], &rows));
     }

@@ -14,6 +14,7 @@ use super::brokers::{Brokers, PAUSE};
 use super::place::Place;
 use crate::cluster_command::Failure;
 use crate::cluster_command::change::{said, topic_name};
+use crate::cluster_command::transport::is_denied;
 
 /// Asks for the end of a partition.
 const LATEST: i64 = -1;
@@ -110,7 +111,11 @@ fn ask(
                 ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topics]);
             // A leader that does not answer is asked again, or its successor is.
             let answer: io::Result<ListOffsetsResponse> = brokers.ask(leader, ApiKey::ListOffsets, &request);
-            let Ok(answer) = answer else { continue };
+            let answer = match answer {
+                Ok(answer) => answer,
+                Err(error) if is_denied(&error) => return Err(Failure::Refused(error.to_string())),
+                Err(_) => continue,
+            };
             for row in answer.topics.iter().flat_map(|topic| &topic.partitions) {
                 match ResponseError::try_from_code(row.error_code) {
                     None => {

@@ -56,20 +56,6 @@ pub(super) fn bytes_to_json(bytes: Option<&[u8]>) -> Value {
     }
 }
 
-/// What [`bytes_to_json`] makes, read again. Numbers and the like are taken as they are written.
-pub(super) fn bytes_from_json(value: Option<&Value>) -> Result<Option<Bytes>, String> {
-    match value {
-        None | Some(Value::Null) => Ok(None),
-        Some(Value::String(text)) => Ok(Some(Bytes::copy_from_slice(text.as_bytes()))),
-        Some(Value::Object(map)) if map.len() == 1 && map.contains_key("base64") => {
-            let text = map["base64"].as_str().ok_or("base64 must be a string")?;
-            let bytes = STANDARD.decode(text).map_err(|error| format!("base64: {error}"))?;
-            Ok(Some(bytes.into()))
-        }
-        Some(other) => Ok(Some(other.to_string().into())),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -82,16 +68,5 @@ mod tests {
         for wrong in [r"\", r"\q", r"\x1", r"\xé", r"\xzz"] {
             assert!(unescape(wrong).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn any_bytes_survive_json() {
-        for bytes in [None, Some(&b""[..]), Some("tüt\n\"".as_bytes()), Some(&[0, 159, 146, 150])] {
-            let json = bytes_to_json(bytes);
-            let read = bytes_from_json(Some(&serde_json::from_str(&json.to_string()).unwrap())).unwrap();
-            assert_eq!(read.as_deref(), bytes, "{json}");
-        }
-        assert!(bytes_from_json(Some(&json!({ "base64": "?" }))).is_err());
-        assert_eq!(bytes_from_json(Some(&json!({ "a": 1 }))).unwrap().unwrap(), r#"{"a":1}"#);
     }
 }

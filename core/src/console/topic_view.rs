@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
+use chronik_text::terminal::printable;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
@@ -71,6 +72,8 @@ pub(super) fn describe(brokers: &mut Brokers, topics: &[String]) -> Result<Outco
         let partitions: Vec<&Partition> =
             view.partitions.iter().filter(|partition| partition.topic == *topic).collect();
         if partitions.is_empty() {
+            // The list of all topics omits those that the user may not describe; asking by name says so.
+            brokers.leaders(topic)?;
             return Err(brokers.unknown(topic)?);
         }
         let configs = configs(brokers, topic)?;
@@ -113,7 +116,7 @@ fn described(
     extents: &BTreeMap<i32, Extent>,
 ) -> (String, Value) {
     let mut text = format!("topic {topic}: {} partition(s)\n", partitions.len());
-    configs.iter().for_each(|(name, value)| text.push_str(&format!("config {name}={value}\n")));
+    configs.iter().for_each(|(name, value)| text.push_str(&format!("config {name}={}\n", printable(value))));
     let ids = |ids: &[i32]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let mut rows = Vec::new();
     let mut json = Vec::new();

@@ -127,9 +127,11 @@ impl OpenOffsets {
         })
     }
 
-    /// All keys for which open transactions have offsets.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &RecordKey> {
-        self.counts.keys()
+    /// All offsets of open transactions, also those on their way to the log.
+    pub(super) fn values(&self) -> impl Iterator<Item = (&RecordKey, &OffsetAndMetadata)> {
+        let open = self.by_producer.values().flat_map(|open| &open.offsets);
+        let staged = self.staged.values().flat_map(|(_, offsets)| offsets);
+        open.map(|(key, offset)| (key, &offset.value)).chain(staged.map(|(key, value)| (key, value)))
     }
 
     /// What is open in the log, as records of each producer. Those that `counts_still` refuses are left out.

@@ -73,8 +73,12 @@ impl GroupCoordinator {
                     report.offsets_left_out += partitions.len();
                     continue;
                 }
+                let Some(known) = self.topics.topic(topic) else { continue };
                 for (partition, slot) in partitions {
-                    let Some(committed) = slot.committed() else { continue };
+                    let Some(committed) = slot.committed().filter(|value| known.holds(*partition, value))
+                    else {
+                        continue;
+                    };
                     if room == 0 {
                         report.offsets_left_out += 1;
                         continue;

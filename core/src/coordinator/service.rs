@@ -17,7 +17,7 @@ use super::appends::InFlight;
 use super::group::Group;
 use super::member::{Member, Waiter};
 use super::modern::{ModernGroups, Sender};
-use super::records::{Record, RecordError, RecordKey};
+use super::records::{Record, RecordError};
 use super::store::{Change, Store};
 use super::timers::{TimerKey, Timers};
 use super::topics::{Deletions, Topics};
@@ -165,7 +165,7 @@ impl GroupCoordinator {
                     .extend((value.leader.is_none() && !value.members.is_empty()).then(|| name.clone()));
             }
         }
-        let in_transactions = self.store.open.keys().map(RecordKey::group);
+        let in_transactions = self.store.open.values().map(|(key, _)| key.group());
         for name in self.store.groups_with_offsets().chain(in_transactions) {
             let simple = || {
                 let mut group = Group::new(name.clone(), wall_ms);

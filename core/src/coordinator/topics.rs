@@ -2,13 +2,13 @@
 //! later.
 //!
 //! A record names its topic, and since it may be read long after, carries the topic's id as well. Only the
-//! metadata tell whether that topic is still there. An offset without an id (from a client that gives a
-//! retention time, or from before ids were kept) goes by the name; of those, a deletion takes all that were
+//! metadata tell whether that topic is still there. An offset without an id (written by an older version)
+//! goes by the name; of those, a deletion takes all that were
 //! committed before it.
 //!
 //! Invariant: no offset is shown for a topic that it was not committed for.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use chronik_net::codec::modern::ModernRequest;
@@ -153,12 +153,24 @@ impl GroupCoordinator {
     /// [`GroupCoordinator::activate`] may tell.
     #[must_use]
     pub fn has_strays(&self) -> bool {
-        let mut offsets = self.store.all_offsets();
         // Modern groups would take partitions from their members that only this node has not heard of.
         self.modern.live_records(0).next().is_some()
-            || offsets.any(|(_, topic, partition, slot)| {
-                slot.newest().is_some_and(|value| !self.is_current(topic, partition, value))
-            })
+            || self
+                .with_open(self.store.all_offsets())
+                .any(|((_, topic, partition), value)| !self.is_current(topic, partition, value))
+    }
+
+    /// The newest value of each of these slots, and the offsets of open transactions.
+    fn with_open<'a>(
+        &'a self,
+        slots: impl Iterator<Item = (&'a Name, &'a Name, i32, &'a Slot<OffsetAndMetadata>)>,
+    ) -> impl Iterator<Item = (OffsetKey<'a>, &'a OffsetAndMetadata)> {
+        let stored = slots
+            .filter_map(|(group, topic, partition, slot)| Some(((group, topic, partition), slot.newest()?)));
+        stored.chain(self.store.open.values().filter_map(|(key, value)| match key {
+            RecordKey::Offset { group, topic, partition } => Some(((group, topic, *partition), value)),
+            RecordKey::Group { .. } => None,
+        }))
     }
 
     /// Deletes what was committed for topics and partitions that are not there.
@@ -170,10 +182,7 @@ impl GroupCoordinator {
                 |deleted_ms: &i64| value.topic_id.is_nil() && value.commit_timestamp_ms <= *deleted_ms;
             deletions.get(&**topic).is_some_and(is_before) || !self.is_current(topic, partition, value)
         };
-        let strays = self.store.all_offsets().filter(|(_, topic, partition, slot)| {
-            slot.newest().is_some_and(|value| is_stray(topic, *partition, value))
-        });
-        let changes = strays.map(tombstone).collect();
+        let changes = tombstones(|| self.with_open(self.store.all_offsets()), is_stray);
         self.append(changes, Completion::Nothing);
     }
 
@@ -184,22 +193,30 @@ impl GroupCoordinator {
             return self.deletions.note(topic, wall_ms);
         }
         self.clock = Clock { now_ms, wall_ms };
-        let is_of_topic = |value: &OffsetAndMetadata| value.topic_id.is_nil() || value.topic_id == topic_id;
-        let deleted = self.store.offsets_in_topic(topic);
-        let deleted = deleted.filter(|(_, _, _, slot)| slot.newest().is_some_and(is_of_topic));
-        let mut changes: Vec<Change> = deleted.map(tombstone).collect();
-        let open = self.store.open.keys().filter_map(|key| match key {
-            RecordKey::Offset { group, topic: of, partition } if **of == *topic => {
-                Some(offset_tombstone(group, of, *partition))
-            }
-            _ => None,
-        });
-        changes.extend(open);
+        let is_of_topic = |name: &Name, _, value: &OffsetAndMetadata| {
+            **name == *topic && (value.topic_id.is_nil() || value.topic_id == topic_id)
+        };
+        let changes = tombstones(|| self.with_open(self.store.offsets_in_topic(topic)), is_of_topic);
         self.append(changes, Completion::Nothing);
         self.shared_topic_deleted(topic_id);
     }
 }
 
-fn tombstone((group, topic, partition, _): (&Name, &Name, i32, &Slot<OffsetAndMetadata>)) -> Change {
-    offset_tombstone(group, topic, partition)
+/// Group, topic and partition.
+type OffsetKey<'a> = (&'a Name, &'a Name, i32);
+
+/// Tombstones for the keys of which every value is gone. A tombstone deletes the committed offset and the pending
+/// ones of its key alike, and some of them may belong to a re-created topic.
+fn tombstones<'a, I: Iterator<Item = (OffsetKey<'a>, &'a OffsetAndMetadata)>>(
+    values: impl Fn() -> I,
+    is_gone: impl Fn(&Name, i32, &OffsetAndMetadata) -> bool,
+) -> Vec<Change> {
+    let gone = values().filter(|((_, topic, partition), value)| is_gone(topic, *partition, value));
+    let mut keys: BTreeSet<OffsetKey<'a>> = gone.map(|(key, _)| key).collect();
+    if !keys.is_empty() {
+        values()
+            .filter(|((_, topic, partition), value)| !is_gone(topic, *partition, value))
+            .for_each(|(key, _)| _ = keys.remove(&key));
+    }
+    keys.into_iter().map(|(group, topic, partition)| offset_tombstone(group, topic, partition)).collect()
 }

@@ -18,8 +18,8 @@ use chronik_net::codec::{
 use chronik_net::rt::clock;
 use chronik_security::acl::Operation;
 use chronik_security::principal::Principal;
-use chronik_wal::producer_state;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, ShardId};
+use chronik_wal::{batch, producer_state};
 
 use super::dispatch::{Later, Outcome, frame, frame_or_leave};
 use super::fetch_session::{PartitionKey, Plan, SessionRequest, Told, TopicKey, Wanted};
@@ -37,6 +37,9 @@ use crate::shard::message::{FetchItem, FetchOutcome, FetchSlice, FoundElsewhere,
 const BY_ID_FROM: i16 = 13;
 /// First version in which a client says where it is.
 const RACK_FROM: i16 = 11;
+/// First version that gets a response with nothing but a batch without records. kafka-go, which goes up to
+/// version 10, would rewind to offset 1.
+const EMPTY_BATCH_FROM: i16 = 11;
 /// First version with sessions; before, a request has the defaults that mean "none".
 const SESSIONS_FROM: i16 = 7;
 
@@ -109,6 +112,10 @@ pub fn start(
         }
         if let Some(access) = client.and_then(|client| client.changed_access(&context, api)) {
             withhold(&access, &snapshot, &plan, &mut outcomes);
+        }
+        if header.api_version < EMPTY_BATCH_FROM {
+            let is_empty = |piece: &Bytes| batch::peek(piece).is_ok_and(|info| info.is_without_records());
+            outcomes.iter_mut().for_each(|outcome| outcome.records.retain(|piece| !is_empty(piece)));
         }
         trim(&mut outcomes, max_bytes as usize);
         if !meter.may_send(|| record_bytes(&outcomes)) {

@@ -17,6 +17,8 @@ use chronik_security::principal::Principal;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 use uuid::Uuid;
 
+use crate::metadata::names::NAME_LENGTH_MAX;
+
 /// A session unused for this long may be evicted for a new one, as in Kafka.
 const EVICTABLE_AFTER_MS: u64 = 120_000;
 
@@ -173,6 +175,8 @@ pub struct SessionCache {
     shard: i32,
     shard_count: i32,
     next_id: i32,
+    /// Sessions evicted or denied for lack of room, since [`Self::take_lost`].
+    lost: usize,
 }
 
 impl SessionCache {
@@ -189,7 +193,13 @@ impl SessionCache {
             shard: i32::from(shard),
             shard_count,
             next_id,
+            lost: 0,
         }
+    }
+
+    /// Number of sessions evicted or denied for lack of room since the last call.
+    pub fn take_lost(&mut self) -> usize {
+        std::mem::take(&mut self.lost)
     }
 
     /// Sessions in the cache, and partitions in all of them.
@@ -236,7 +246,7 @@ impl SessionCache {
 
     fn open(&mut self, request: SessionRequest<'_>, now_ms: u64) -> Plan {
         let partition_count = request.partitions.len();
-        if partition_count == 0 || !self.make_room(partition_count, now_ms) {
+        if partition_count == 0 || has_invalid_name(&request) || !self.make_room(partition_count, now_ms) {
             return Plan { session_id: 0, incremental: false, partitions: request.partitions };
         }
         let mut session = Session::new(request.who, request.by_id, now_ms);
@@ -259,7 +269,7 @@ impl SessionCache {
         if session.by_id != request.by_id {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
-        let before = session.slots.len();
+        let (before, has_invalid_name) = (session.slots.len(), has_invalid_name(&request));
         for (key, wanted) in request.partitions {
             session.put(key, wanted);
         }
@@ -269,6 +279,11 @@ impl SessionCache {
         session.used_ms = now_ms;
         session.epoch = session.epoch.checked_add(1).unwrap_or(1);
         self.partition_count = self.partition_count + session.slots.len() - before;
+        if self.partition_count > PARTITIONS_MAX || has_invalid_name {
+            self.drop_session(request.id);
+            self.lost += 1;
+            return Err(ErrorCode::FetchSessionIdNotFound);
+        }
         let partitions = session.slots.values().map(|slot| (slot.key.clone(), slot.wanted)).collect();
         if session.slots.is_empty() {
             self.drop_session(request.id);
@@ -312,6 +327,7 @@ impl SessionCache {
             if fits {
                 return true;
             }
+            self.lost += 1;
             let oldest = self.sessions.iter().min_by_key(|(_, session)| session.used_ms);
             let Some((id, used_ms)) = oldest.map(|(id, session)| (*id, session.used_ms)) else {
                 return false;
@@ -334,9 +350,35 @@ impl SessionCache {
     }
 }
 
+/// Whether a request has a name that is too long for a topic. No session keeps such a name: it may take 32 KiB.
+fn has_invalid_name(request: &SessionRequest<'_>) -> bool {
+    let is_too_long =
+        |topic: &TopicKey| matches!(topic, TopicKey::Name(name) if name.len() > NAME_LENGTH_MAX);
+    request.partitions.iter().any(|(key, _)| is_too_long(&key.topic))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn incremental_fetches_cannot_grow_a_session_beyond_the_limit() {
+        let mut cache = SessionCache::new(10, 0, 1, 0);
+        let adding = |id, epoch, partitions: Vec<PartitionKey>| SessionRequest {
+            who: None,
+            id,
+            epoch,
+            by_id: false,
+            partitions: partitions.into_iter().map(|key| (key, wanted(0))).collect(),
+            forgotten: Vec::new(),
+        };
+        let long = PartitionKey { topic: TopicKey::Name(vec![b'x'; 250].into()), partition: 0 };
+        for added in [(1..=PARTITIONS_MAX as i32).map(key).collect(), vec![long]] {
+            let id = cache.plan(adding(0, 0, vec![key(0)]), 0).unwrap().session_id;
+            assert_eq!(cache.plan(adding(id, 1, added), 0), Err(ErrorCode::FetchSessionIdNotFound));
+            assert_eq!((cache.sizes(), cache.take_lost()), ((0, 0), 1));
+        }
+    }
 
     fn key(partition: i32) -> PartitionKey {
         PartitionKey { topic: TopicKey::Name(Bytes::from_static(b"t")), partition }

@@ -27,6 +27,7 @@ use super::topic_rights::TopicRights;
 use crate::metadata::names::is_internal;
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::metrics::ShardMetrics;
+use crate::metrics::limits::Limit;
 use crate::metrics::security::Visit;
 use crate::runtime::links::NodeProbe;
 use crate::runtime::router::Router;
@@ -76,7 +77,12 @@ impl HandlerContext {
 
     /// Tells the metrics how many fetch sessions there are.
     pub fn count_sessions(&self) {
-        self.metrics.fetch_sessions.set(self.sessions.borrow().sizes().0 as u64);
+        let mut sessions = self.sessions.borrow_mut();
+        self.metrics.fetch_sessions.set(sessions.sizes().0 as u64);
+        let lost = sessions.take_lost();
+        if lost > 0 {
+            self.metrics.limits.hit(Limit::FetchSessions, lost, clock::monotonic_ms());
+        }
     }
 }
 
@@ -242,6 +248,9 @@ impl Service for BrokerService {
         self.0.metrics.connections.sub(1);
         for session in self.0.share_sessions.leave(connection.id, connection.share_sessions) {
             delivery::release(&self.0, &session);
+        }
+        if let CloseReason::Stalled = reason {
+            self.0.metrics.limits.hit(Limit::RequestMemory, 1, clock::monotonic_ms());
         }
         if let CloseReason::Security(_) = reason {
             connection.visit.failed();

@@ -4,6 +4,7 @@
 //! Nothing here locks or allocates after start. The admin endpoint (`admin/`) gives them their Prometheus
 //! names; figures from inside a shard come in a [`crate::shard::report::ShardReport`] instead.
 
+pub mod limits;
 pub mod pauses;
 pub mod security;
 
@@ -12,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use chronik_security::quota::QuotaKey;
 use chronik_wal::batch::BatchInfo;
 
+use limits::LimitHits;
 use pauses::Pauses;
 
 /// A counter.
@@ -141,6 +143,12 @@ pub struct ShardMetrics {
     pub uncompactable_partitions: Counter,
     /// Bytes of their logs.
     pub uncompactable_bytes: Counter,
+    /// Producers that the shard's partitions have state for; one counts once for each partition.
+    pub producers: Counter,
+    /// Limits that were reached.
+    pub limits: LimitHits,
+    /// Aborted transactions in the retained logs of the shard's partitions.
+    pub aborted_transactions: Counter,
     /// How long quotas have made clients wait, in milliseconds, in the order of [`QuotaKey::ALL`].
     throttled_ms: [Counter; QuotaKey::ALL.len()],
 }
@@ -174,6 +182,9 @@ impl Default for ShardMetrics {
             compacted_bytes: Counter::default(),
             uncompactable_partitions: Counter::default(),
             uncompactable_bytes: Counter::default(),
+            producers: Counter::default(),
+            limits: LimitHits::default(),
+            aborted_transactions: Counter::default(),
             throttled_ms: Default::default(),
         }
     }

@@ -54,6 +54,8 @@ pub struct SecurityMetrics {
     pub refused: Counter,
     /// What they did not allow, and was done all the same because they are not enforced.
     pub let_through: Counter,
+    /// Limits of quotas and of the audit log that were reached.
+    pub limits: super::limits::LimitHits,
 }
 
 impl SecurityMetrics {

@@ -136,11 +136,8 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             Err(_) => return Err(StartError::ShardEnded),
         }
     }
-    let limits = ConnectionLimits {
-        total: usize::try_from(snapshot.config.max_connections).unwrap_or(usize::MAX),
-        per_ip: usize::try_from(snapshot.config.max_connections_per_ip).unwrap_or(usize::MAX),
-        by_open_files: descriptors.connections,
-    };
+    // `max.connections` and `max.connections.per.ip` are read for each connection.
+    let limits = ConnectionLimits { by_open_files: descriptors.connections, ..ConnectionLimits::default() };
     let named = |listener: &ReservedPort| (listener.name().to_owned(), listener.address());
     let bound: Vec<(String, SocketAddr)> = listeners.iter().map(named).collect();
     let addresses: Vec<String> = bound.iter().map(|(name, address)| format!("{name}://{address}")).collect();

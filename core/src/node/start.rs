@@ -16,6 +16,7 @@ use chronik_net::rt::clock;
 use chronik_net::rt::executor::{Runtime, SHARDS_MAX, ShardsError, available_cpus};
 use chronik_net::rt::preflight::{self, PreflightError};
 use chronik_security::tls::is_for_host;
+use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::{Disk, OsDisk};
 use chronik_wal::identity::{Identity, IdentityError, identity_path, new_directory_id};
 use chronik_wal::lock::{DirectoryLock, LockError};
@@ -211,7 +212,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
 /// Whom a new cluster is to know.
 fn first_users(config: &SecurityConfig) -> Result<Vec<PasswordChange>, StartError> {
     let Some(path) = &config.first_users else { return Ok(Vec::new()) };
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+    let text = file::read(path, Latin1::InComments).map_err(|error| error.to_string());
     let users = text.and_then(|text| first_users::parse(&text));
     users.map_err(|why| StartError::FirstUsers { path: path.clone(), why })
 }

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use chronik_net::acceptor::Arrivals;
+use chronik_net::acceptor::{Arrivals, ConnectionLimits};
 use chronik_security::quota::{QuotaKey, Rate};
 
 use super::NodeSecurity;
@@ -55,10 +55,19 @@ impl Arrivals for ArrivalRates {
         limit.map_or(usize::MAX, |limit| limit as usize)
     }
 
+    fn limits(&self, at_start: ConnectionLimits) -> ConnectionLimits {
+        let config = &self.snapshot.load().config;
+        ConnectionLimits {
+            total: usize::try_from(config.max_connections).unwrap_or(usize::MAX),
+            per_ip: usize::try_from(config.max_connections_per_ip).unwrap_or(usize::MAX),
+            ..at_start
+        }
+    }
+
     fn hold_ms(&mut self, listener: &str, from: IpAddr, now_ms: u64) -> u64 {
         let snapshot = self.snapshot.load();
         if let Some((address, limit)) = snapshot.security.quotas.connection_rate(from) {
-            let rate = self.security.counters.rate(QuotaKey::ConnectionCreationRate, address, now_ms);
+            let rate = self.security.rate(QuotaKey::ConnectionCreationRate, address, now_ms);
             rate.record(1, now_ms);
             let hold_ms = rate.throttle_ms(limit, now_ms);
             if hold_ms > 0 {

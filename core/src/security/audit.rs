@@ -9,7 +9,9 @@ use std::sync::{Mutex, PoisonError};
 use chronik_net::rt::clock;
 use chronik_security::acl::{Operation, Reason, ResourceType};
 use chronik_security::principal::Principal;
+use chronik_text::terminal::printable;
 
+use crate::metrics::limits::Limit;
 use crate::metrics::security::SecurityMetrics;
 
 /// Refusals of one principal that are logged in [`WINDOW_MS`].
@@ -39,11 +41,17 @@ impl Audit {
         if now_ms >= *since_ms + WINDOW_MS {
             if *count > LINES_MAX {
                 let left_out = *count - LINES_MAX;
-                tracing::info!(target: "audit", principal = %who, left_out, "more was refused than is logged");
+                tracing::info!(
+                    target: "audit",
+                    principal = %escaped(who),
+                    left_out,
+                    "more was refused than is logged"
+                );
             }
             (*since_ms, *count) = (now_ms, 0);
         }
-        *count += 1;
+        *count = count.saturating_add(1);
+        self.counts.limits.hit(Limit::AuditLines, usize::from(*count > LINES_MAX), now_ms);
         *count <= LINES_MAX
     }
 
@@ -60,13 +68,13 @@ impl Audit {
         let outcome = if is_enforced { "refused" } else { "would be refused" };
         tracing::info!(
             target: "audit",
-            principal = %who,
+            principal = %escaped(who),
             host = %from.to_canonical(),
             api,
             operation = operation.name(),
             resource = resource.name(),
             name,
-            reason = %reason,
+            reason = %escaped(reason),
             "{outcome}"
         );
     }
@@ -76,7 +84,7 @@ impl Audit {
         self.counts.refused.add(1);
         if self.may_log(who) {
             let (from, reason) = (from.to_canonical(), Reason::Outdated);
-            tracing::info!(target: "audit", principal = %who, host = %from, %reason, "refused");
+            tracing::info!(target: "audit", principal = %escaped(who), host = %from, %reason, "refused");
         }
     }
 
@@ -84,12 +92,29 @@ impl Audit {
     pub fn failed_login(&self, peer: IpAddr, listener: &str, why: &dyn std::fmt::Display) {
         // All strangers share one count.
         if self.may_log(&Principal::anonymous()) {
-            tracing::info!(target: "audit", host = %peer.to_canonical(), listener, reason = %why, "login failed");
+            tracing::info!(
+                target: "audit",
+                host = %peer.to_canonical(),
+                listener,
+                reason = %escaped(why),
+                "login failed"
+            );
         }
     }
 
     /// Somebody has changed something: always logged.
     pub fn changed(&self, who: &Principal, from: IpAddr, what: &dyn std::fmt::Display) {
-        tracing::info!(target: "audit", principal = %who, host = %from.to_canonical(), "{what}");
+        tracing::info!(
+            target: "audit",
+            principal = %escaped(who),
+            host = %from.to_canonical(),
+            "{}",
+            escaped(what)
+        );
     }
+}
+
+/// The log writes a `%` field as it is, so a line break in a principal or an ACL would begin a forged line.
+fn escaped(text: &dyn std::fmt::Display) -> String {
+    printable(&text.to_string()).into_owned()
 }

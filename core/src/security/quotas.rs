@@ -6,12 +6,13 @@
 
 use std::sync::Arc;
 
-use chronik_security::quota::{QuotaKey, Rate};
+use chronik_security::quota::{Entity, QuotaKey, Rate, Reservation};
 
 use super::NodeSecurity;
 use super::identity::Identity;
 use crate::metadata::requests::Mutator;
 use crate::metadata::security::SecurityState;
+use crate::metrics::limits;
 
 /// Seconds of its quota that a fetch may take at once, as in Kafka: the windows that it averages over.
 const FETCH_SECONDS_MAX: f64 = 11.0;
@@ -48,11 +49,23 @@ impl ClientQuotas {
     }
 }
 
+impl NodeSecurity {
+    /// The count that the connections of an entity share.
+    pub(super) fn rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Arc<Rate> {
+        self.counters.own_rate(key, entity, now_ms).unwrap_or_else(|shared| {
+            self.audit.counts.limits.hit(limits::Limit::QuotaEntities, 1, now_ms);
+            shared
+        })
+    }
+}
+
 /// The quotas of one client: at least one.
 #[derive(Debug)]
 pub struct Limits {
     produce: Option<Limit>,
     fetch: Option<Limit>,
+    /// What a fetch that came too early has reserved of `fetch`.
+    reserved: Reservation,
     requests: Option<Limit>,
     /// Who it is to the metadata leader, which counts what is made and deleted.
     mutator: Option<Mutator>,
@@ -81,12 +94,13 @@ impl Limits {
     ) -> Option<Self> {
         let find = |key| {
             let (entity, per_second) = state.quotas.limit(key, user, client_id)?;
-            Some(Limit { rate: security.counters.rate(key, entity, now_ms), per_second })
+            Some(Limit { rate: security.rate(key, entity, now_ms), per_second })
         };
         let mutations = state.quotas.limit(QuotaKey::ControllerMutationRate, user, client_id);
         let limits = Self {
             produce: find(QuotaKey::ProducerByteRate),
             fetch: find(QuotaKey::ConsumerByteRate),
+            reserved: Reservation::default(),
             requests: find(QuotaKey::RequestPercentage),
             mutator: mutations.map(|_| Mutator {
                 user: user.to_owned(),
@@ -112,11 +126,7 @@ impl Limits {
     #[must_use]
     pub fn fetched(&self, bytes: u64, now_ms: u64) -> u64 {
         let Some(limit) = self.fetch.as_ref().filter(|_| bytes > 0) else { return 0 };
-        let throttle_ms = limit.record(bytes, now_ms);
-        if throttle_ms > 0 {
-            limit.rate.take_back(bytes);
-        }
-        throttle_ms
+        self.reserved.admit(&limit.rate, limit.per_second, bytes, now_ms)
     }
 
     /// Counts an answer that is sent however soon; the client then waits for so many milliseconds.
@@ -147,5 +157,13 @@ impl Limits {
     #[must_use]
     pub fn mutator(&self) -> Option<&Mutator> {
         self.mutator.as_ref()
+    }
+}
+
+impl Drop for Limits {
+    fn drop(&mut self) {
+        if let Some(limit) = &self.fetch {
+            self.reserved.cancel(&limit.rate);
+        }
     }
 }

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use chronik_security::acl::Operation;
 use chronik_security::sasl::Mechanism;
+use chronik_text::path::expand_home;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::init::nodes::NodeName;
@@ -43,6 +45,7 @@ nodes are not.")]
 pub struct InitArgs {
     /// Where the files go. In a directory that an earlier run has made, more nodes are added to its cluster.
     #[arg(long, value_name = "DIR")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub dir: PathBuf,
     /// A node by its id, or with the addresses by which clients and other nodes reach it. May be repeated. Without it,
     /// node 1.
@@ -60,6 +63,7 @@ pub struct InitArgs {
     pub raft: Option<Endpoint>,
     /// Where the nodes keep their data; without it, beside their files.
     #[arg(long, value_name = "DIR")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub data_dir: Option<PathBuf>,
 }
 
@@ -126,12 +130,14 @@ Examples:
 pub struct PasswordArgs {
     /// Take the password from the first line of this file, - for standard input; else it is asked for.
     #[arg(long, value_name = "FILE", conflicts_with = "generate")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub password_file: Option<PathBuf>,
     /// Make a password, and print it unless --write-config takes it.
     #[arg(long)]
     pub generate: bool,
     /// Write a new file by which this user gets in: for --command-config, and for Kafka's own tools and clients.
     #[arg(long, value_name = "FILE")]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub write_config: Option<PathBuf>,
 }
 

@@ -7,9 +7,11 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use chronik_text::file::{self, Latin1};
+
 /// The text of a file.
 pub(super) fn read(path: &Path) -> Result<String, String> {
-    fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    file::read(path, Latin1::InComments).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 /// Writes these files, for the owner's eyes alone.

@@ -5,6 +5,8 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 
 use chronik_security::sasl::random_text;
+use chronik_text::file::{self, Latin1};
+use chronik_text::terminal::printable;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use super::args::PasswordArgs;
@@ -19,8 +21,9 @@ pub(super) fn obtain(args: &PasswordArgs, user: &str) -> Result<String, String> 
         Some(path) if path == Path::new("-") => first_line(io::stdin().lock(), "standard input"),
         Some(path) => {
             let place = path.display().to_string();
-            let file = File::open(path).map_err(|error| format!("cannot read {place}: {error}"))?;
-            first_line(BufReader::new(file), &place)
+            let text =
+                file::read(path, Latin1::Nowhere).map_err(|error| format!("cannot read {place}: {error}"))?;
+            first_line(text.as_bytes(), &place)
         }
         None => Terminal::open()?.ask_twice(user),
     }
@@ -34,7 +37,7 @@ fn first_line(input: impl BufRead, place: &str) -> Result<String, String> {
         return Err(format!("{place} begins with a line that is too long for a password"));
     }
     let line = String::from_utf8(line).map_err(|_| format!("{place} is no UTF-8 text"))?;
-    match line.trim_end_matches(['\r', '\n']) {
+    match line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
         "" => Err(format!("{place} begins with an empty line, and not with a password")),
         password => Ok(password.to_owned()),
     }
@@ -53,7 +56,7 @@ impl Terminal {
     }
 
     fn ask_twice(&self, user: &str) -> Result<String, String> {
-        let password = self.ask(&format!("Password for {user}: "))?;
+        let password = self.ask(&format!("Password for {}: ", printable(user)))?;
         match self.ask("The same again: ")? == password {
             true => Ok(password),
             false => Err("the two passwords differ: nothing was changed".to_owned()),

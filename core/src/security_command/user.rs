@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use chronik_net::codec::ApiKey;
 use chronik_security::client::PemSource;
 use chronik_security::sasl::{Mechanism, random_text, salted_password};
+use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -150,7 +151,7 @@ fn store(
         return Err(failure);
     }
     let names: Vec<&str> = mechanisms.iter().map(|mechanism| mechanism.name()).collect();
-    let mut told = format!("user {name} {done} ({})\n", names.join(", "));
+    let mut told = format!("user {} {done} ({})\n", printable(name), names.join(", "));
     let mut json = json!({ "user": name, "mechanisms": names });
     if let Some(path) = &source.write_config {
         told.push_str(&format!("the way in: --command-config {}\n", path.display()));
@@ -232,8 +233,8 @@ fn delete(client: &mut Client, name: &str, only: &[Mechanism], flags: &str) -> R
     }
     let names: Vec<&str> = gone.iter().map(|mechanism| mechanism.name()).collect();
     let told = match is_whole {
-        true => format!("user {name} is deleted\n"),
-        false => format!("user {name} has no password for {} any more\n", names.join(", ")),
+        true => format!("user {} is deleted\n", printable(name)),
+        false => format!("user {} has no password for {} any more\n", printable(name), names.join(", ")),
     };
     Ok(Outcome::done(told, json!({ "user": name, "deleted": names, "rules_left": left })))
 }

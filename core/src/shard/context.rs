@@ -30,6 +30,7 @@ use crate::config::broker::BrokerConfig;
 use crate::metadata::command::Replica;
 use crate::metadata::snapshot::{PartitionView, Snapshot};
 use crate::metrics::ShardMetrics;
+use crate::metrics::limits::Limit;
 
 /// A replica that has known of no leader for so long counts as orphaned: elections take less.
 const ORPHANED_AFTER_MS: u64 = 1_500;
@@ -81,6 +82,16 @@ impl ShardContext {
     /// Whether a node is known to lack what came with this version of the protocol between nodes.
     pub(super) fn is_older_than(&self, node: NodeId, version: u16) -> bool {
         self.older_nodes.get(&node).is_some_and(|own| *own < version)
+    }
+
+    /// Whether the shard had reached its limit of producers when they were last counted, a second ago at most.
+    pub(super) fn has_all_producers(&self) -> bool {
+        self.metrics.producers.get() >= self.limits.producers_max
+    }
+
+    /// Counts and logs that a limit has rejected `count` requests or evicted as many entries.
+    pub(super) fn limit_hit(&self, limit: Limit, count: usize) {
+        self.metrics.limits.hit(limit, count, self.now.mono_ms);
     }
 
     /// Answers a call.

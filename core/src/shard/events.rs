@@ -167,6 +167,16 @@ pub struct ShardLimits {
     /// The metadata are written as an image, and the log before it is dropped, when the log has grown by this
     /// much.
     pub metadata_log_bytes: u64,
+    /// Size of the cluster metadata at which changes that add to it are rejected. A frame holds 102 MiB.
+    pub metadata_bytes_max: u64,
+    /// Producers of all partitions together, at which new ones are rejected: about 3 GB of memory.
+    pub producers_max: u64,
+    /// Aborted transactions in the retained log of a partition, at which new transactions are rejected: 96 MB.
+    pub aborted_max: usize,
+    /// A partition's producer state above this size is kept in a snapshot file instead of the WAL.
+    pub producer_state_bytes_max: usize,
+    /// Bytes of batches after which a partition writes a producer snapshot: about what a restart replays.
+    pub producer_replay_bytes: u64,
 }
 
 impl Default for ShardLimits {
@@ -179,6 +189,11 @@ impl Default for ShardLimits {
             pending_max: 100_000,
             coordinator_log_bytes: 16 << 20,
             metadata_log_bytes: 8 << 20,
+            metadata_bytes_max: 80 << 20,
+            producers_max: 10_000_000,
+            aborted_max: 4_000_000,
+            producer_state_bytes_max: 1 << 20,
+            producer_replay_bytes: 16 << 20,
         }
     }
 }

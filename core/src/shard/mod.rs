@@ -66,7 +66,7 @@ use self::creation::PartitionCreation;
 pub use self::events::{Event, Job, JobDone, JobId, Now, Outputs, ShardLimits};
 pub(crate) use self::events::{JobOwner, Timer};
 use self::message::{Call, PeerMessage, Reply, Request, TransactionMessage};
-use self::partition::Partition;
+pub use self::partition::Partition;
 use self::replication::Replication;
 use self::shares::ShareLeaders;
 use self::storage::{Storage, files_deleted};

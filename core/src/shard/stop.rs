@@ -71,6 +71,12 @@ impl Shard {
     fn close_wal(&mut self) {
         let is_done = self.context.wal.is_closed() || self.closings >= CLOSINGS_MAX;
         if is_done {
+            if !self.context.wal.is_closed() {
+                tracing::warn!(
+                    shard = self.context.id.0,
+                    "stopping without a closing mark in the WAL, because entries keep arriving; the next start treats this stop as a crash"
+                );
+            }
             self.context.stopping = Stopping::Stopped;
         } else {
             self.closings += 1;

@@ -7,7 +7,7 @@
 //! ```
 //! Group commit arises by itself: while one WAL turn is on its way to the disk, the next one fills.
 
-use chronik_raft::driver::{DriverOutput, Installed};
+use chronik_raft::driver::{DriverOutput, Installed, Outgoing};
 use chronik_raft::leadership::Leadership;
 use chronik_wal::entry::{EntryKind, LogEntry};
 use chronik_wal::planted::{Bug, is_planted};
@@ -17,6 +17,7 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex};
 use super::{Job, JobOwner, Now, Shard, Timer};
 use crate::shard::partition::apply::Applied;
 use crate::shard::partition::{Waiter, Waiting, producer_limits};
+use crate::shard::storage::complete_snapshot;
 
 /// Ready passes in one turn. More is left for the next turn, so that no turn keeps the executor for long.
 const PASSES_MAX: usize = 8;
@@ -186,7 +187,13 @@ impl Shard {
             self.clients.contact_heard(group);
         }
         self.clients.answer_local(&mut self.context);
-        self.replication.send_out(&mut self.context, output.messages, output.heartbeats);
+        let mut messages = output.messages;
+        for Outgoing { to, group, message } in messages.iter_mut().filter(|out| out.message.has_snapshot()) {
+            if let Some(node) = self.context.reachable(*group, *to) {
+                complete_snapshot(&self.context, *group, node, message);
+            }
+        }
+        self.replication.send_out(&mut self.context, messages, output.heartbeats);
         for fetch in output.fetches {
             self.replication.read_for_follower(&mut self.context, fetch);
         }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
+use super::ConnectionLimits;
+
 /// Clients held at a time. Of more, the one that would be closed next is closed at once.
 const HELD_MAX: usize = 100;
 
@@ -23,6 +25,11 @@ pub trait Arrivals: Send {
     fn connections_max(&self, listener: &str) -> usize {
         let _ = listener;
         usize::MAX
+    }
+
+    /// The limits of all listeners together as they are now, given those of the start.
+    fn limits(&self, at_start: ConnectionLimits) -> ConnectionLimits {
+        at_start
     }
 }
 

@@ -65,20 +65,25 @@ struct Gate {
 
 impl Gate {
     /// A place for one more connection, or which limit is in the way.
-    fn enter(self: &Arc<Self>, ip: IpAddr, listener: &Arc<usize>) -> Result<Permit, Limit> {
+    fn enter(
+        self: &Arc<Self>,
+        ip: IpAddr,
+        listener: &Arc<usize>,
+        limits: ConnectionLimits,
+    ) -> Result<Permit, Limit> {
         if Arc::strong_count(listener) > **listener {
             return Err(Limit::Listener);
         }
         let open = self.open.load(Ordering::Relaxed);
-        if open >= self.limits.total {
+        if open >= limits.total {
             return Err(Limit::Total);
         }
-        if open >= self.limits.by_open_files {
+        if open >= limits.by_open_files {
             return Err(Limit::OpenFiles);
         }
         let mut per_ip = self.per_ip.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let count = per_ip.entry(ip).or_insert(0);
-        if *count >= self.limits.per_ip {
+        if *count >= limits.per_ip {
             return Err(Limit::PerIp);
         }
         *count += 1;
@@ -348,7 +353,8 @@ impl AcceptLoop {
             }
             return self.held.hold(OwnedFd::from(socket), now_ms.saturating_add(hold_ms));
         }
-        let permit = match self.gate.enter(peer.ip(), &self.places[index]) {
+        let limits = self.arrivals.limits(self.gate.limits);
+        let permit = match self.gate.enter(peer.ip(), &self.places[index], limits) {
             Ok(permit) => permit,
             Err(limit) => {
                 self.stats.refused.fetch_add(1, Ordering::Relaxed);

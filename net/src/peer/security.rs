@@ -152,7 +152,7 @@ impl LinkSecurity {
         }
         refuse(format!(
             "whoever says to be node {node} has shown a certificate that is not for {host}, where that node is: \
-             have one issued for this host"
+             have one issued with -addext subjectAltName=DNS:{host}, or IP:{host}"
         ))
     }
 

@@ -22,7 +22,8 @@ impl Seldom {
         self.is_due_at(clock::monotonic_ms())
     }
 
-    fn is_due_at(&self, now_ms: u64) -> bool {
+    /// As [`Self::is_due`], for code that is given the monotonic time.
+    pub fn is_due_at(&self, now_ms: u64) -> bool {
         let next_ms = self.next_ms.load(Ordering::Relaxed);
         let later_ms = now_ms + SILENCE_MS;
         let spoken = |next_ms, later_ms| {

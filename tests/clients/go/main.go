@@ -1,5 +1,5 @@
-// Command clients runs franz-go and sarama against a broker: `clients SCENARIO HOST:PORT`. It leaves with 0 only when every check of
-// the scenario held.
+// Command clients runs franz-go, sarama and kafka-go against a broker: `clients SCENARIO HOST:PORT`. It leaves with 0 only when every
+// check of the scenario held.
 package main
 
 import (
@@ -29,6 +29,11 @@ func main() {
 		"sarama-groups":       saramaGroups,
 		"sarama-admin":        saramaAdmin,
 		"sarama-compacted":    saramaCompacted,
+		"follow":              follow,
+		"sarama-follow":       saramaFollow,
+		"kafka-go-follow":     kafkaGoFollow,
+		"kafka-go-roundtrip":  kafkaGoRoundtrip,
+		"kafka-go-groups":     kafkaGoGroups,
 	}
 	name, bootstrap := os.Args[1], os.Args[2]
 	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Minute)

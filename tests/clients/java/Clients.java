@@ -22,6 +22,7 @@ public final class Clients {
                 "report", Report::run,
                 "chaos", ChaosProducer::run));
         scenarios.put("transact", Transacting::run);
+        scenarios.put("follow", Follow::run);
         scenarios.put("ways", Ways::run);
         scenarios.put("refusals", Refusals::run);
         scenarios.put("security-tools", SecurityTools::run);

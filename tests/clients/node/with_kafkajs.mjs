@@ -253,6 +253,16 @@ async function chaos (kafka, topic) {
   console.log(`sent ${sent}`)
 }
 
+// Reads the topics from their start and prints a `topic offset key value` line for each record until it is killed.
+async function follow (kafka, isolation, ...topics) {
+  const consumer = kafka.consumer({ groupId: unique('js-follow'), readUncommitted: isolation === 'read_uncommitted', maxWaitTimeInMs: 500 })
+  const crash = new Promise((resolve, reject) => consumer.on(consumer.events.CRASH, ({ payload }) => payload.restart || reject(payload.error)))
+  await consumer.connect()
+  await consumer.subscribe({ topics, fromBeginning: true })
+  const eachMessage = async ({ topic, message }) => console.log(`${topic} ${message.offset} ${message.key} ${message.value ?? ''}`)
+  await Promise.all([consumer.run({ eachMessage }), crash])
+}
+
 // How the client gets in, when the test says it; a plain connection otherwise.
 function wayIn () {
   const given = (name) => process.env[`CHRONIK_TEST_${name}`]
@@ -268,6 +278,6 @@ function wayIn () {
 
 const [name, bootstrap, ...rest] = process.argv.slice(2)
 const kafka = new Kafka({ clientId: 'chronik-kafkajs', brokers: bootstrap.split(','), ...wayIn(), logLevel: logLevel.NOTHING, retry: { retries: 8 } })
-await { roundtrip, groups, admin, compacted, transactions, chaos }[name](kafka, ...rest)
+await { roundtrip, groups, admin, compacted, follow, transactions, chaos }[name](kafka, ...rest)
 console.log(`passed ${name}`)
 process.exit(0)

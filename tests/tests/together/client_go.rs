@@ -1,4 +1,4 @@
-//! franz-go and sarama, with their admin clients, against a real broker. What is checked is in
+//! franz-go and sarama, with their admin clients, and kafka-go against a real broker. What is checked is in
 //! `tests/clients/go`.
 
 use chronik_tests::program::{go, scenario};
@@ -32,4 +32,14 @@ fn sarama_groups() {
 #[test]
 fn sarama_admin() {
     scenario(Toolchain::Go, go, "sarama-admin");
+}
+
+#[test]
+fn kafka_go_round_trips() {
+    scenario(Toolchain::Go, go, "kafka-go-roundtrip");
+}
+
+#[test]
+fn kafka_go_groups() {
+    scenario(Toolchain::Go, go, "kafka-go-groups");
 }

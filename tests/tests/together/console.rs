@@ -4,8 +4,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::process::Process;
+use chronik_tests::topics;
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use serde_json::Value;
 
 /// A command that is still there after this hangs.
@@ -281,4 +285,66 @@ fn groups(shell: &Shell) {
 
     assert_eq!(shell.done("group delete readers"), "group readers is deleted\n");
     assert!(shell.refused("group describe readers").contains("there is no group 'readers'"));
+}
+
+#[test]
+fn unusual_input_and_names() {
+    let mut broker = Broker::start_with("console-unusual", Options::default().quick_groups());
+    let shell = Shell(broker.address());
+    input_saved_on_windows(&broker, &shell);
+    control_characters_in_a_group_id(&shell);
+    an_empty_cleanup_policy(&broker, &shell);
+    broker.stop_cleanly();
+}
+
+fn input_saved_on_windows(broker: &Broker, shell: &Shell) {
+    topics::create(&mut broker.connect(), "saved", 1, &[]);
+    shell.produce("produce saved --key-separator : --null NULL", b"\xef\xbb\xbfk:v\r\nk:NULL\r\n");
+    let json = b"\xef\xbb\xbf{\"key\":1.10,\"value\":12345678901234567890123}\r\n\r\n";
+    shell.produce("produce saved --from-json", json);
+    for (line, input) in [
+        ("produce saved", &b"\xff\xfek\0\r\0\n\0"[..]),
+        ("produce saved --from-json", br#"{"value":"v","Key":"k"}"#),
+    ] {
+        assert!(!shell.with_input(line, input).status.success(), "{line}");
+    }
+    let record = |line: &str| {
+        let record: Value = serde_json::from_str(line).unwrap();
+        format!("{} {}", record["key"], record["value"])
+    };
+    let stored: Vec<String> = shell.done("consume saved --until-end --json").lines().map(record).collect();
+    assert_eq!(stored, [r#""k" "v""#, r#""k" null"#, r#""1.10" "12345678901234567890123""#]);
+}
+
+fn control_characters_in_a_group_id(shell: &Shell) {
+    let (group, shown) = ("g\nforged\x1b[2J\u{9b}", r"g\nforged\u{1b}[2J\u{9b}");
+    let check = |text: String| {
+        assert!(text.contains(shown) && !text.contains(['\x1b', '\u{9b}']), "{text:?}");
+    };
+    shell.done(&format!("consume saved --group '{group}' --count 1"));
+    check(shell.done("group list"));
+    check(shell.done(&format!("group describe '{group}'")));
+    check(shell.done(&format!("group reset '{group}' --to earliest")));
+    assert!(!shell.done("group list --json").contains(['\x1b', '\u{9b}']));
+    assert_eq!(shell.json("group list")["groups"][0]["group"], group);
+    check(shell.done(&format!("group delete '{group}'")));
+    check(shell.refused(&format!("group reset '{group}' --to earliest")));
+}
+
+/// As in Kafka, DeleteRecords is refused only where compaction is the sole policy.
+fn an_empty_cleanup_policy(broker: &Broker, shell: &Shell) {
+    let mut connection = broker.connect();
+    for (topic, policy, code) in
+        [("kept", "", 0), ("compacted", "compact", ErrorCode::PolicyViolation.code())]
+    {
+        topics::create(&mut connection, topic, 1, &[("cleanup.policy", policy)]);
+        shell.produce(&format!("produce {topic} --key-separator :"), b"k:1\nk:2\n");
+        let row = DeleteRecordsTopic::default()
+            .with_name(topics::text(topic).into())
+            .with_partitions(vec![DeleteRecordsPartition::default().with_offset(1)]);
+        let request = DeleteRecordsRequest::default().with_topics(vec![row]).with_timeout_ms(30_000);
+        let answer: DeleteRecordsResponse = connection.ask(ApiKey::DeleteRecords, 2, &request).unwrap();
+        assert_eq!(answer.topics[0].partitions[0].error_code, code, "{topic}");
+    }
+    assert_eq!(shell.done("consume kept --until-end"), "2\n");
 }

@@ -5,6 +5,9 @@ use chronik_tests::broker::bench_binary;
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::{Listener, Options, Secured, WAYS, command_as};
 use chronik_tests::{lock, paths, toolchain::Toolchain};
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use serde_json::{Value, json};
 
 #[test]
 fn tokens_let_their_bearers_in_and_show_in_no_log() {
@@ -50,4 +53,48 @@ fn tokens_let_their_bearers_in_and_show_in_no_log() {
     let delegated = said.lines().find_map(|line| line.strip_prefix("secret ")).unwrap();
     let signed = std::fs::read_to_string(provider.path().join("theirs")).unwrap();
     assert!(!logs.contains(delegated) && !logs.contains(&signed) && !logs.contains("nobody else"));
+}
+
+#[test]
+fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
+    let _machine = lock::beside_others();
+    let provider = paths::scratch("long-token-provider");
+    let write = |name: &str, text: &str| {
+        let path = provider.path().join(name);
+        std::fs::write(&path, text).unwrap();
+        path
+    };
+    let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
+    let mut jwk = Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap();
+    jwk.common.key_id = Some("k".to_owned());
+    write("keys.json", &json!({ "keys": [jwk] }).to_string());
+    write("secret", "known to all nodes, and to nobody else\n");
+    let options = Options { tokens: Some(provider.path().to_owned()), ..Options::nodes(1) };
+    let cluster = Secured::start("long-token", &options);
+
+    let list_as = |subject: &str, groups: Value| {
+        let now_s = chronik_tests::records::now_ms() / 1_000;
+        let claims = json!({
+            "iss": "ours", "aud": "kafka", "sub": subject, "iat": now_s, "exp": now_s + 3_600,
+            "groups": groups
+        });
+        let mut header = Header::new(Algorithm::ES256);
+        header.kid = Some("k".to_owned());
+        let token = write("token", &jsonwebtoken::encode(&header, &claims, &key).unwrap());
+        let properties = format!(
+            "{}\nsasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url=file://{}\n\
+             sasl.jaas.config=\
+             org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;\n",
+            std::fs::read_to_string(cluster.admin_properties()).unwrap(),
+            token.display()
+        );
+        let output =
+            command_as(&write("bearer.properties", &properties), &["topic", "list"]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    list_as("alice", json!("g".repeat(77_000)));
+    // `topic list` also asks for the quorum, which is denied and logged.
+    list_as("eve\u{202e}", Value::Null);
+    let log = cluster.log(1);
+    assert!(log.contains(r"User:eve\u{202e}") && !log.contains('\u{202e}'), "{log}");
 }

@@ -28,7 +28,14 @@ fn resume(broker: &Broker) -> Writer {
     });
     let (producer, epoch) = found.expect("it was found");
     let epoch = i16::try_from(epoch).expect("an epoch");
-    Writer { connection: broker.connect(), id: ID.to_owned(), producer, epoch, sequences: HashMap::new() }
+    Writer {
+        connection: broker.connect(),
+        id: ID.to_owned(),
+        producer,
+        epoch,
+        version: 2,
+        sequences: HashMap::new(),
+    }
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Batches without records: what the cleaner of a compacted topic leaves where it has removed whole batches,
-//! so that offsets go on without a gap and every client gets past them.
+//! so that offsets and Raft indexes go on without a gap. Consumers do not get them ([`is_hidden`]).
 //!
 //! Such a batch takes the offsets of all batches that were removed at its place, and stands for their entries
 //! in the Raft log: the last of these is the batch, the others are empty entries, which a file does not hold.
@@ -12,8 +12,10 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
     BatchHeader, BatchInfo, COMPRESSION_MASK, DELETE_HORIZON_BIT, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC,
-    NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP, TRANSACTIONAL_BIT, store_crc,
+    NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP, TRANSACTIONAL_BIT, batches, store_crc,
 };
+use crate::compress::DecompressCaps;
+use crate::records::Records;
 use crate::types::{KafkaOffset, LeaderEpoch};
 
 impl BatchInfo {
@@ -31,6 +33,28 @@ impl BatchInfo {
             false => 1,
         }
     }
+}
+
+/// Whether a consumer that reads from the offset `from` has no use for a batch: compaction has removed all of its
+/// records from there on. Several clients panic or stop at such batches, which Kafka hardly ever sends.
+#[must_use]
+pub fn is_hidden(info: &BatchInfo, batch: &[u8], from: KafkaOffset) -> bool {
+    let may_end_early = info.base_offset < from && info.record_count <= info.last_offset_delta;
+    let ends_early =
+        |records: Records<'_>| records.iter().all(|record| record.is_ok_and(|record| record.offset < from));
+    info.is_without_records()
+        || (may_end_early && Records::open(batch, &DecompressCaps::default()).is_ok_and(ends_early))
+}
+
+/// The batches of `data` that are not [hidden](is_hidden). They are copied only if some are.
+#[must_use]
+pub fn visible(data: Bytes, from: KafkaOffset) -> Bytes {
+    let all = || batches(&data).flatten();
+    if !all().any(|(info, batch)| is_hidden(&info, batch, from)) {
+        return data;
+    }
+    let shown = all().filter(|(info, batch)| !is_hidden(info, batch, from));
+    shown.map(|(_, batch)| batch).collect::<Vec<_>>().concat().into()
 }
 
 /// The batch in place of removed ones that took the offsets from `base` to before `next`.
@@ -117,7 +141,7 @@ fn seal(header: BatchHeader) -> Bytes {
 mod tests {
     use super::*;
     use crate::batch::{check_crc, peek};
-    use crate::records::{BatchBuilder, Records};
+    use crate::records::BatchBuilder;
 
     #[test]
     fn it_takes_the_offsets_and_entries_of_what_was_removed() {

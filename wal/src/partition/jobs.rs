@@ -46,6 +46,7 @@ pub(super) enum Work {
         up_to: KafkaOffset,
         max_bytes: usize,
         min_one_batch: bool,
+        hides_empty: bool,
     },
     Entries {
         view: SegmentView,
@@ -132,8 +133,12 @@ impl FileJob {
                 let removed = patient.remove_dir_all(&path);
                 FileDone::Unlinked(removed.map_err(|error| FilesError::write(&path, "removing", error)))
             }
-            Work::Read { view, from, up_to, max_bytes, min_one_batch } => {
-                FileDone::Read(view.read(disk, from, up_to, max_bytes, min_one_batch))
+            Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty } => {
+                let read = view.read(disk, from, up_to, max_bytes, min_one_batch);
+                FileDone::Read(read.map(|read| match hides_empty {
+                    true => ReadBatches { data: crate::batch::removed::visible(read.data, from), ..read },
+                    false => read,
+                }))
             }
             Work::Entries { view, from, max_bytes } => FileDone::Entries(view.entries(disk, from, max_bytes)),
             Work::FindTime { views, timestamp, from, up_to } => {

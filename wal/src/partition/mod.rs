@@ -144,6 +144,8 @@ pub struct PartitionLog {
     pending: Option<Pending>,
     /// Offsets of the producer snapshots on disk.
     snapshots: BTreeSet<KafkaOffset>,
+    /// Offset of the newest one that [`Self::keep_snapshot`] has made durable since the files were opened.
+    kept: Option<KafkaOffset>,
     /// Renamed files and when they are to be unlinked, monotonic ms.
     unlinks: VecDeque<(u64, Vec<PathBuf>)>,
     past_cache: bool,
@@ -172,6 +174,7 @@ impl PartitionLog {
             synced: FlushPoint::default(),
             pending: None,
             snapshots: BTreeSet::new(),
+            kept: None,
             unlinks: VecDeque::new(),
             past_cache: false,
             unsettled: None,

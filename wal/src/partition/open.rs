@@ -34,8 +34,8 @@ use crate::entry::{FlushPoint, LogStart};
 use crate::placing::PlacedBehind;
 use crate::types::{KafkaOffset, RaftIndex};
 
-/// A longer producer snapshot is not read: it would hold more than a million producers.
-const SNAPSHOT_BYTES_MAX: usize = 128 << 20;
+/// A longer producer snapshot is not read: the limits of producers and aborted transactions allow 650 MB.
+const SNAPSHOT_BYTES_MAX: usize = 2 << 30;
 
 /// A partition found on disk.
 pub struct Opened {
@@ -91,25 +91,44 @@ impl PartitionLog {
             Some(point) => open_at(disk, log, point),
         }
     }
+
+    /// Removes the producer snapshots above `end`, durably. For a log that has lost its records from there on:
+    /// other records will get their offsets.
+    ///
+    /// # Errors
+    /// What the disk says.
+    pub fn remove_snapshots_above(&mut self, disk: &dyn Disk, end: KafkaOffset) -> Result<(), FilesError> {
+        let above = self.snapshots.split_off(&end.plus(1));
+        remove_all(disk, &self.dir, above.into_iter().map(|offset| snapshot_path(&self.dir, offset)))
+    }
 }
 
-/// The directory is there, but nothing in it counts.
-fn open_empty(disk: &dyn Disk, log: PartitionLog) -> Result<Opened, FilesError> {
-    if let Some(id) = topic_id_in(disk, &log.dir)
-        && id != topic_id_text(log.identity.topic_id)
+/// The directory is there, but no segment in it counts. Snapshots from an advanced log start on do: they may be
+/// the only copy of the producers whose records are deleted.
+fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesError> {
+    let owner = topic_id_in(disk, &log.dir);
+    if let Some(id) = &owner
+        && *id != topic_id_text(log.identity.topic_id)
     {
         let what = format!("it belongs to topic id {id}, not to {}", topic_id_text(log.identity.topic_id));
         return Err(FilesError::Identity { dir: log.dir, what });
     }
-    let listing = Listing::read(disk, &log.dir)?;
+    let mut listing = Listing::read(disk, &log.dir)?;
+    if owner.is_some() && log.start.base_offset > KafkaOffset(0) {
+        log.snapshots = listing.snapshots.split_off(&log.start.base_offset);
+    }
     let files = listing.bases.iter().rev().flat_map(|base| segment_paths(&log.dir, *base));
     let snapshots = listing.snapshots.iter().map(|offset| snapshot_path(&log.dir, *offset));
     // Not made durable: nothing counts in this directory before a checkpoint says so, and the sync before
     // that covers its names. Thousands of such directories may be there after a crash, and each fsync takes a
     // millisecond.
     unlink(disk, files.chain(snapshots).chain(listing.leftovers))?;
-    let replay_from = log.start.base_offset;
-    Ok(Opened { log, snapshot: None, replay_from })
+    let snapshot = newest_snapshot(disk, &log)?;
+    // The next append must not write `partition.metadata` again: a crash could leave the snapshots without it.
+    log.made = !log.snapshots.is_empty();
+    log.dirty.made = log.made;
+    let replay_from = snapshot.as_ref().map_or(log.start.base_offset, |snapshot| snapshot.offset);
+    Ok(Opened { log, snapshot, replay_from })
 }
 
 fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<Opened, FilesError> {

@@ -237,13 +237,37 @@ impl PartitionLog {
         max_bytes: usize,
         min_one_batch: bool,
     ) -> Option<FileJob> {
+        self.read_job(from, up_to_exclusive, max_bytes, min_one_batch, false)
+    }
+
+    /// As [`Self::read`], without the batches that compaction has emptied ([`crate::batch::removed::is_hidden`]).
+    /// If nothing is left, the outcome still says where to go on.
+    #[must_use]
+    pub fn read_for_consumer(
+        &self,
+        from: KafkaOffset,
+        up_to_exclusive: KafkaOffset,
+        max_bytes: usize,
+        min_one_batch: bool,
+    ) -> Option<FileJob> {
+        self.read_job(from, up_to_exclusive, max_bytes, min_one_batch, true)
+    }
+
+    fn read_job(
+        &self,
+        from: KafkaOffset,
+        up_to_exclusive: KafkaOffset,
+        max_bytes: usize,
+        min_one_batch: bool,
+        hides_empty: bool,
+    ) -> Option<FileJob> {
         if from < self.start.base_offset || from >= up_to_exclusive.min(self.written().next_offset) {
             return None;
         }
         // The segment before the first one that ends at or below `from` has been left behind, gaps included.
         let number = self.segments.partition_point(|segment| segment.shape.next_offset <= from);
         let (view, up_to) = (self.view(number)?, up_to_exclusive);
-        Some(FileJob(Work::Read { view, from, up_to, max_bytes, min_one_batch }))
+        Some(FileJob(Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty }))
     }
 
     /// Whether an offset lies in the files, and in a segment to which nothing is added any more.

@@ -140,6 +140,7 @@ impl PartitionLog {
         }
         for offset in snapshots {
             self.snapshots.remove(offset);
+            self.kept.take_if(|kept| kept == offset);
             let path = snapshot_path(&self.dir, *offset);
             self.dirty.snapshots.retain(|dirty| *dirty != path);
         }

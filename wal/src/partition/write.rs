@@ -194,14 +194,13 @@ impl PartitionLog {
     ///
     /// Snapshots that neither begin a segment nor are the newest go with it.
     pub fn keep_snapshot(&mut self, snapshot: ProducerSnapshot) -> Option<FileJob> {
-        let newest = self.snapshots.last().copied();
-        if self.is_busy() || !self.made || newest.is_some_and(|newest| newest >= snapshot.offset) {
+        if !self.may_keep_snapshot(snapshot.offset) {
             return None;
         }
         let begins_segment =
             |offset: &KafkaOffset| self.segments.iter().any(|segment| segment.files.base_offset == *offset);
-        let obsolete: Vec<KafkaOffset> =
-            self.snapshots.iter().copied().filter(|offset| !begins_segment(offset)).collect();
+        let older = self.snapshots.range(..snapshot.offset).copied();
+        let obsolete: Vec<KafkaOffset> = older.filter(|offset| !begins_segment(offset)).collect();
         let job = SnapshotJob {
             dir: self.dir.clone(),
             path: snapshot_path(&self.dir, snapshot.offset),
@@ -210,6 +209,22 @@ impl PartitionLog {
         };
         self.pending = Some(Pending::Snapshot { offset: snapshot.offset, obsolete });
         Some(FileJob(Work::Snapshot(job)))
+    }
+
+    /// Whether [`Self::keep_snapshot`] would take a snapshot of this offset now. The directory and the older
+    /// snapshots must have been synced.
+    #[must_use]
+    pub fn may_keep_snapshot(&self, offset: KafkaOffset) -> bool {
+        let is_synced = self.made && !self.dirty.made && self.dirty.snapshots.is_empty();
+        let is_newest = self.snapshots.last().is_none_or(|newest| *newest <= offset);
+        !self.is_busy() && is_synced && is_newest && self.kept != Some(offset)
+    }
+
+    /// Whether a snapshot at or above `offset` is known to be durable. One stays for as long as the log start
+    /// does not pass it.
+    #[must_use]
+    pub fn has_kept_snapshot(&self, offset: KafkaOffset) -> bool {
+        self.kept.is_some_and(|kept| kept >= offset)
     }
 
     /// Takes note of a finished job.
@@ -253,6 +268,7 @@ impl PartitionLog {
             Pending::Sync { point } => self.synced = point,
             Pending::Snapshot { offset, obsolete } => {
                 self.snapshots.insert(offset);
+                self.kept = Some(offset);
                 for offset in obsolete {
                     self.snapshots.remove(&offset);
                 }

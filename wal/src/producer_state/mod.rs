@@ -13,7 +13,10 @@
 //!
 //! Invariants
 //! - At most [`BATCHES_KEPT`] applied batches a producer, their sequence ranges adjoining, oldest first.
-//! - A producer with batches in flight or an open transaction is neither expired nor evicted.
+//! - Applying a batch never removes a producer. A full table makes the leader reject new producers
+//!   ([`ProducerTable::is_full`]); one with batches in flight or an open transaction never expires.
+//! - The state cut back to an offset ([`ProducerTable::forget_from`]), followed by the batches from that
+//!   offset on, is the same state again. Restart and catch-up both rely on this.
 //! - `in_flight` lists exactly the entries in the producers' own queues.
 //! - A new leader judges nothing before it has applied all entries of earlier terms (core/docs/safety.md,
 //!   rule 11), so what [`ProducerTable::abandon_in_flight`] forgets has been applied, or is gone from the
@@ -27,32 +30,34 @@ mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use self::producer::{AppliedBatch, Flying, InFlight, NO_PRODUCER_EPOCH, Producer, SequenceRange};
+use self::producer::{
+    AppliedBatch, Flying, InFlight, NO_PRODUCER_EPOCH, Producer, SequenceRange, push_sparingly,
+};
 pub use self::snapshot::SnapshotError;
 use self::transactions::Admission;
 pub use self::transactions::{AbortedTransaction, MarkerRefusal};
 use crate::batch::{BatchInfo, NO_SEQUENCE};
+use crate::planted::{Bug, is_planted};
 use crate::records::Marker;
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
 /// Applied batches kept a producer: clients send at most five at once
 /// (`max.in.flight.requests.per.connection`).
 pub const BATCHES_KEPT: usize = 5;
-/// Producers remembered a partition unless told otherwise: some 3 MiB. Kafka has no bound but time.
-pub const PRODUCERS_MAX_DEFAULT: usize = 10_000;
+/// Default limit of producers per partition: about 600 MB of memory. One batch of each fits a Raft snapshot.
+pub const PRODUCERS_MAX_DEFAULT: usize = 2_000_000;
 /// `producer.id.expiration.ms` unless told otherwise: a day.
 pub const EXPIRATION_MS_DEFAULT: i64 = 86_400_000;
 
 /// Sequence numbers wrap at 2^31: within half of that a batch is ahead of another, beyond it behind.
 const AHEAD_MAX: i32 = 1 << 30;
-/// Share of the table that one eviction clears, so that its pass over all producers is paid for by many
-/// inserts.
-const EVICTION_SHARE: usize = 16;
+/// Size at which the table evicts with [`Bug::ProducersEvicted`].
+const PLANTED_PRODUCERS_MAX: usize = 2;
 
 /// Bounds of a [`ProducerTable`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerLimits {
-    /// Producers remembered at most; beyond it the least recently applied are forgotten.
+    /// Number of producers at which the table is full.
     pub producers_max: usize,
     /// `producer.id.expiration.ms`: idle time after which a producer is forgotten.
     pub expiration_ms: i64,
@@ -110,14 +115,16 @@ pub struct ProducerTable {
     producers: BTreeMap<i64, Producer>,
     /// Producer of every entry in flight, by index.
     in_flight: BTreeMap<RaftIndex, i64>,
-    /// Counts applied batches; the measure of recent use.
-    applied_count: u64,
+    /// The log start offset.
+    log_start: KafkaOffset,
     /// Below this offset everything is in the state already, whatever is applied again.
     as_of: KafkaOffset,
     /// Where each open transaction began.
     open: BTreeSet<(KafkaOffset, i64)>,
     /// In the order of their markers.
     aborted: VecDeque<AbortedTransaction>,
+    /// No aborted transaction spans more offsets: bounds the search for those of a fetch.
+    aborted_span_max: i64,
     /// Where this replica leads: the producers that wait for their transactions' coordinators, or may begin.
     admissions: BTreeMap<i64, Admission>,
     admission_count: u64,
@@ -156,6 +163,18 @@ impl ProducerTable {
     #[must_use]
     pub fn len(&self) -> usize {
         self.producers.len()
+    }
+
+    /// Whether the limit of producers is reached. The leader then accepts no new ones.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.producers.len() >= self.limits.producers_max
+    }
+
+    /// Whether the producer has state here, applied or in flight.
+    #[must_use]
+    pub fn contains(&self, producer_id: i64) -> bool {
+        self.producers.contains_key(&producer_id)
     }
 
     /// Whether there is nothing to be kept.
@@ -263,7 +282,7 @@ impl ProducerTable {
             assert!(*newest < flying.index, "proposed at index {}, after one at {newest}", flying.index);
         }
         self.in_flight.insert(flying.index, producer_id);
-        self.producer_mut(producer_id).in_flight.push_back(flying);
+        push_sparingly(&mut self.producer_mut(producer_id).in_flight, flying);
     }
 
     /// Takes a committed batch into the state. Called on every replica, in log order, also at replay.
@@ -326,11 +345,8 @@ impl ProducerTable {
 
     /// The producer, which is being applied to.
     fn used(&mut self, producer_id: i64, wall_ms: i64) -> &mut Producer {
-        self.applied_count += 1;
-        let applied_at = self.applied_count;
         let producer = self.producer_mut(producer_id);
         producer.applied_wall_ms = wall_ms;
-        producer.applied_at = applied_at;
         producer
     }
 
@@ -350,23 +366,68 @@ impl ProducerTable {
         }
     }
 
-    /// Forgets every applied batch that reaches `end` or beyond: the log ends there. A snapshot may have been
-    /// taken further on. What begins at `start` or later is to be applied again: so are transactions that
-    /// began or ended there.
+    /// Cuts the state back: forgets the batches that reach `end` or beyond, and what happened to transactions
+    /// at `start` or later. An aborted transaction that spans `start` is open again, so that its marker lists it
+    /// with its first offset. Applying the log from `start` on restores everything.
     pub fn forget_from(&mut self, end: KafkaOffset, start: KafkaOffset) {
         self.as_of = KafkaOffset(0);
-        self.aborted.clear();
         self.open.retain(|(first, _)| *first < start);
-        self.producers.retain(|producer_id, producer| {
-            let had_batches = !producer.batches.is_empty();
-            let is_below =
-                |batch: &AppliedBatch| batch.base_offset.0 + i64::from(batch.last_offset_delta) < end.0;
-            producer.batches.retain(is_below);
-            let began = producer.transaction_start;
-            producer.transaction_start = began.filter(|first| self.open.contains(&(*first, *producer_id)));
-            // One without batches is known by its epoch alone, which a marker has told.
-            !had_batches || !producer.batches.is_empty() || producer.is_held()
+        let ended = self.aborted.partition_point(|aborted| aborted.last_offset < start);
+        let spanning =
+            self.aborted.split_off(ended).into_iter().filter(|aborted| aborted.first_offset < start);
+        self.producers.values_mut().for_each(|producer| {
+            producer.transaction_start = producer.transaction_start.filter(|first| *first < start);
         });
+        for AbortedTransaction { producer_id, first_offset, .. } in spanning {
+            if is_planted(Bug::AbortedForgotten) {
+                break;
+            }
+            // It may have expired since its marker.
+            let producer = self.producers.entry(producer_id).or_insert_with(Producer::blank);
+            producer.epoch = producer.epoch.max(0);
+            producer.transaction_start = Some(first_offset);
+            self.open.insert((first_offset, producer_id));
+        }
+        self.producers.retain(|_, producer| {
+            let stays = producer.has_state_below(end) || producer.is_held();
+            producer.batches.retain(|batch| batch.last_offset() < end);
+            producer.marker_offset = producer.marker_offset.filter(|marker| *marker < end);
+            stays
+        });
+    }
+
+    /// The applied state that the log from `offset` on cannot restore: what has to be stored elsewhere when the
+    /// log below `offset` is deleted.
+    #[must_use]
+    pub fn below(&self, offset: KafkaOffset) -> Self {
+        let needed = self.producers.iter().filter(|(_, producer)| producer.has_state_below(offset));
+        self.part_below(offset, needed.map(|(producer_id, _)| *producer_id))
+    }
+
+    /// As [`Self::below`], but only the producers with a transaction that spans `offset`.
+    #[must_use]
+    pub fn transactions_below(&self, offset: KafkaOffset) -> Self {
+        self.part_below(offset, std::iter::empty())
+    }
+
+    fn part_below(&self, offset: KafkaOffset, producer_ids: impl Iterator<Item = i64>) -> Self {
+        let mut part = Self { log_start: self.log_start, ..Self::new(self.limits) };
+        part.open = self.open.range(..(offset, i64::MIN)).copied().collect();
+        let mut aborted = self.aborted(KafkaOffset(0), offset);
+        aborted.sort_unstable_by_key(|aborted| aborted.last_offset);
+        aborted.into_iter().for_each(|aborted| part.push_aborted(aborted));
+        let open = part.open.iter().map(|(_, producer_id)| *producer_id);
+        let ids = producer_ids.chain(open).chain(part.aborted.iter().map(|aborted| aborted.producer_id));
+        part.producers = ids.filter_map(|id| Some((id, self.producers.get(&id)?.applied()))).collect();
+        part.forget_from(offset, offset);
+        part
+    }
+
+    /// Forgets all batches of each producer but the last; returns how many producers lost some. A retry of such
+    /// a batch gets OUT_OF_ORDER_SEQUENCE_NUMBER instead of its offset.
+    pub fn keep_last_batches(&mut self) -> usize {
+        let with_more = self.producers.values_mut().filter(|producer| producer.batches.len() > 1);
+        with_more.map(|producer| drop(producer.batches.drain(..producer.batches.len() - 1))).count()
     }
 
     /// The producers of which something is applied, by id.
@@ -392,13 +453,32 @@ impl ProducerTable {
         self.producers.iter().filter_map(last).collect()
     }
 
+    /// For each producer, the offset of the oldest batch or marker that its state rests on. Compaction keeps the
+    /// producer's batch headers and markers from there on, so that a replica filled from a compacted log gets
+    /// the same state.
+    #[must_use]
+    pub fn oldest_batches(&self) -> BTreeMap<i64, KafkaOffset> {
+        self.producers.iter().filter_map(|(id, producer)| Some((*id, producer.offsets().min()?))).collect()
+    }
+
     /// Forgets producers idle for `producer.id.expiration.ms`; gives how many. To be called every ten minutes
     /// or so.
     pub fn expire(&mut self, wall_ms: i64) -> usize {
+        self.remove_older(wall_ms, |producer| producer.applied_wall_ms)
+    }
+
+    /// Forgets the producers whose last *record timestamp* is older than `producer.id.expiration.ms`, as Kafka
+    /// does; returns how many. For a table at its limit only: clients choose timestamps, but a replica that was
+    /// filled from an old log has no other way to tell that its producers are long gone.
+    pub fn evict_by_timestamp(&mut self, wall_ms: i64) -> usize {
+        self.remove_older(wall_ms, |producer| producer.last_timestamp)
+    }
+
+    fn remove_older(&mut self, wall_ms: i64, time_ms: impl Fn(&Producer) -> i64) -> usize {
         let before = self.producers.len();
         let expiration_ms = self.limits.expiration_ms;
         self.producers.retain(|_, producer| {
-            producer.is_held() || wall_ms.saturating_sub(producer.applied_wall_ms) < expiration_ms
+            producer.is_held() || wall_ms.saturating_sub(time_ms(producer)) < expiration_ms
         });
         before - self.producers.len()
     }
@@ -423,30 +503,12 @@ impl ProducerTable {
         }
     }
 
-    /// The producer with this id, made if need be; other producers may be evicted for it.
+    /// The producer with this id, created if need be.
     fn producer_mut(&mut self, producer_id: i64) -> &mut Producer {
-        if self.producers.len() >= self.limits.producers_max && !self.producers.contains_key(&producer_id) {
-            self.evict();
+        if is_planted(Bug::ProducersEvicted) && self.producers.len() > PLANTED_PRODUCERS_MAX {
+            self.producers.retain(|id, producer| *id == producer_id || producer.is_held());
         }
         self.producers.entry(producer_id).or_insert_with(Producer::blank)
-    }
-
-    /// Forgets the least recently applied sixteenth of the producers.
-    fn evict(&mut self) {
-        let mut idle: Vec<(u64, i64)> = self
-            .producers
-            .iter()
-            .filter(|(_, producer)| !producer.is_held())
-            .map(|(producer_id, producer)| (producer.applied_at, *producer_id))
-            .collect();
-        if idle.is_empty() {
-            return;
-        }
-        let count = (self.producers.len() / EVICTION_SHARE + 1).min(idle.len());
-        idle.select_nth_unstable(count - 1);
-        for (_, producer_id) in &idle[..count] {
-            self.producers.remove(producer_id);
-        }
     }
 }
 

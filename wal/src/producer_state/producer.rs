@@ -26,8 +26,8 @@ pub(super) struct Producer {
     pub(super) last_timestamp: i64,
     /// Wall clock of the last apply. Not the batch's own timestamp, which the client chooses.
     pub(super) applied_wall_ms: i64,
-    /// The table's `applied_count` at the last apply.
-    pub(super) applied_at: u64,
+    /// Offset of the last marker. Snapshots of older versions do not have it.
+    pub(super) marker_offset: Option<KafkaOffset>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +36,12 @@ pub(super) struct AppliedBatch {
     pub(super) base_offset: KafkaOffset,
     pub(super) last_offset_delta: i32,
     pub(super) timestamp: i64,
+}
+
+impl AppliedBatch {
+    pub(super) fn last_offset(&self) -> KafkaOffset {
+        self.base_offset.plus(i64::from(self.last_offset_delta))
+    }
 }
 
 /// An entry that is proposed and not applied.
@@ -84,8 +90,28 @@ impl Producer {
             in_flight: VecDeque::new(),
             last_timestamp: NO_TIMESTAMP,
             applied_wall_ms: NO_TIMESTAMP,
-            applied_at: 0,
+            marker_offset: None,
         }
+    }
+
+    /// A copy without the batches in flight.
+    pub(super) fn applied(&self) -> Self {
+        Self { in_flight: VecDeque::new(), ..self.clone() }
+    }
+
+    /// Offsets of the batches kept and of the last marker.
+    pub(super) fn offsets(&self) -> impl Iterator<Item = KafkaOffset> {
+        self.batches.iter().map(|batch| batch.base_offset).chain(self.marker_offset)
+    }
+
+    /// Whether some of the state may come from the log below `offset`.
+    pub(super) fn has_state_below(&self, offset: KafkaOffset) -> bool {
+        let by_marker = match self.marker_offset {
+            Some(marker) => marker < offset,
+            None if self.batches.is_empty() => self.epoch != NO_PRODUCER_EPOCH,
+            None => self.coordinator_epoch != NO_COORDINATOR_EPOCH,
+        };
+        by_marker || self.batches.front().is_some_and(|oldest| oldest.last_offset() < offset)
     }
 
     pub(super) fn is_blank(&self) -> bool {
@@ -170,6 +196,15 @@ impl Producer {
         if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
         }
-        self.batches.push_back(batch);
+        push_sparingly(&mut self.batches, batch);
     }
+}
+
+/// Appends to a producer's queue. The first element gets room for itself alone: most of a million producers
+/// send one batch.
+pub(super) fn push_sparingly<T>(queue: &mut VecDeque<T>, element: T) {
+    if queue.capacity() == 0 {
+        queue.reserve_exact(1);
+    }
+    queue.push_back(element);
 }

@@ -13,13 +13,25 @@
 //! win, which is the very one that it would have written, and our own puts the five together again. The
 //! aborted transactions, which Kafka keeps elsewhere, stand after what its reader looks at: they must be as
 //! old as the rest.
+//!
+//! Two kinds of entry have the sequence number −1 and stand before the batches of their producer, so that a
+//! reader which does not know them loses nothing:
+//!
+//! | offset delta | last offset | timestamp |
+//! |---|---|---|
+//! | 0 | the producer's last marker, or −1 | the producer's last timestamp |
+//! | −1 | an offset | producers whose last batch or marker is at or above the offset may have been active at this time |
+//!
+//! The second kind lets producers expire on a node that restarts more often than `producer.id.expiration.ms`.
+
+use std::collections::BTreeMap;
 
 use thiserror::Error;
 use zerocopy::byteorder::big_endian::{I16, I32, I64, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::producer::{AppliedBatch, NO_PRODUCER_EPOCH, Producer, SequenceRange};
-use super::{AbortedTransaction, ProducerLimits, ProducerTable};
+use super::{AbortedTransaction, BATCHES_KEPT, ProducerLimits, ProducerTable};
 use crate::batch::NO_SEQUENCE;
 use crate::types::KafkaOffset;
 
@@ -27,6 +39,10 @@ const VERSION: i16 = 1;
 /// Where the bytes begin that the CRC covers: with the count.
 const CRC_START: usize = 6;
 const ENTRIES_START: usize = 10;
+/// Offset delta of an entry that tells when producers were last active.
+const ACTIVITY_DELTA: i32 = -1;
+/// Such entries per `producer.id.expiration.ms`: a restart delays an expiry by one such share at most.
+const ACTIVITY_STEPS: i64 = 64;
 
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -100,23 +116,53 @@ impl ProducerTable {
     /// The applied state as a snapshot file's bytes. What is in flight is not part of it.
     #[must_use]
     pub fn encode_snapshot(&self) -> Vec<u8> {
-        self.encode(|_| true)
+        self.encode(Vec::new(), |_| true)
+    }
+
+    /// As [`Self::encode_snapshot`], with the times at which the producers were last active.
+    #[must_use]
+    pub fn encode_with_activity(&self) -> Vec<u8> {
+        self.encode(self.activity(), |_| true)
     }
 
     /// As [`Self::encode_snapshot`], without the producers that have no open transaction.
     #[must_use]
     pub fn encode_transactions(&self) -> Vec<u8> {
-        self.encode(|producer| producer.transaction_start.is_some())
+        self.encode(Vec::new(), |producer| producer.transaction_start.is_some())
     }
 
-    fn encode(&self, is_wanted: impl Fn(&Producer) -> bool) -> Vec<u8> {
+    /// An upper bound of the size of a snapshot, but for a few entries; takes constant time.
+    #[must_use]
+    pub fn snapshot_bytes_max(&self) -> usize {
+        let entries = self.producers.len() * (BATCHES_KEPT + 1);
+        entries * size_of::<FileEntry>() + self.aborted.len() * size_of::<AbortedEntry>()
+    }
+
+    /// For each step of time: the lowest last offset, and the latest time, of the producers last active in it.
+    fn activity(&self) -> Vec<(KafkaOffset, i64)> {
+        let step_ms = (self.limits.expiration_ms / ACTIVITY_STEPS).max(1);
+        let mut steps: BTreeMap<i64, (KafkaOffset, i64)> = BTreeMap::new();
+        for producer in self.producers.values() {
+            let Some(offset) = producer.offsets().max() else { continue };
+            let at_ms = producer.applied_wall_ms;
+            let step = steps.entry(at_ms / step_ms).or_insert((offset, at_ms));
+            *step = (step.0.min(offset), step.1.max(at_ms));
+        }
+        steps.into_values().collect()
+    }
+
+    fn encode(
+        &self,
+        mut activity: Vec<(KafkaOffset, i64)>,
+        is_wanted: impl Fn(&Producer) -> bool,
+    ) -> Vec<u8> {
         let mut bytes = vec![0; ENTRIES_START];
         let mut count = 0;
         for (producer_id, producer) in &self.producers {
             if producer.epoch == NO_PRODUCER_EPOCH || !is_wanted(producer) {
                 continue;
             }
-            for entry in producer.file_entries(*producer_id) {
+            for entry in producer.file_entries(*producer_id, std::mem::take(&mut activity)) {
                 bytes.extend_from_slice(entry.as_bytes());
                 count += 1;
             }
@@ -136,8 +182,8 @@ impl ProducerTable {
         bytes
     }
 
-    /// The table of a snapshot file. Its producers count as used at `wall_ms`: the file keeps only the time
-    /// that the client gave its records, which says nothing of when they came.
+    /// The table of a snapshot file. Where the file does not tell when a producer was last active, that is
+    /// `wall_ms`: the timestamps of records are the client's choice.
     ///
     /// # Errors
     /// [`SnapshotError`]. The remedy is to replay the log from its start.
@@ -148,6 +194,7 @@ impl ProducerTable {
     ) -> Result<Self, SnapshotError> {
         let (entries, aborted) = checked_entries(bytes)?;
         let mut table = Self::new(limits);
+        let mut activity = Vec::new();
         for (place, entry) in entries.iter().enumerate() {
             let producer_id = entry.producer_id.get();
             if producer_id < 0 || entry.epoch.get() < 0 {
@@ -157,20 +204,24 @@ impl ProducerTable {
                 });
             }
             let batch = entry.batch().map_err(|reason| SnapshotError::BadEntry { entry: place, reason })?;
-            table.applied_count += 1;
-            let applied_at = table.applied_count;
+            let (offset, timestamp) = (KafkaOffset(entry.last_offset.get()), entry.timestamp.get());
+            if batch.is_none() && entry.offset_delta.get() == ACTIVITY_DELTA {
+                activity.push((offset, timestamp));
+                continue;
+            }
             let producer = table.producer_mut(producer_id);
             match batch {
                 Some(batch) => producer.push_applied(entry.epoch.get(), batch),
                 None => {
                     producer.batches.clear();
                     producer.epoch = entry.epoch.get();
+                    producer.marker_offset = (offset.0 >= 0).then_some(offset);
                 }
             }
             producer.coordinator_epoch = entry.coordinator_epoch.get();
-            producer.last_timestamp = entry.timestamp.get();
-            producer.applied_wall_ms = wall_ms;
-            producer.applied_at = applied_at;
+            if producer.marker_offset.is_none_or(|marker| marker <= offset) {
+                producer.last_timestamp = timestamp;
+            }
             let began = KafkaOffset(entry.current_txn_first_offset.get());
             if began.0 >= 0 {
                 producer.transaction_start = Some(began);
@@ -182,11 +233,28 @@ impl ProducerTable {
             first_offset: KafkaOffset(entry.first_offset.get()),
             last_offset: KafkaOffset(entry.last_offset.get()),
         });
-        table.aborted.extend(aborted);
+        aborted.for_each(|aborted| table.push_aborted(aborted));
         if !table.aborted.iter().is_sorted_by_key(|aborted| aborted.last_offset) {
             return Err(SnapshotError::BadEntry { entry: entries.len(), reason: "markers out of order" });
         }
+        table.restore_activity(activity, wall_ms);
         Ok(table)
+    }
+
+    /// Gives each producer the latest time that an entry at or below its last offset has. Its own step is among
+    /// these entries, so it never expires early, even if the clock went back.
+    fn restore_activity(&mut self, mut activity: Vec<(KafkaOffset, i64)>, wall_ms: i64) {
+        activity.sort_unstable();
+        let mut latest_ms = i64::MIN;
+        for (_, at_ms) in &mut activity {
+            latest_ms = latest_ms.max(*at_ms);
+            *at_ms = latest_ms.min(wall_ms);
+        }
+        for producer in self.producers.values_mut() {
+            let last = producer.offsets().max();
+            let steps = last.map_or(0, |last| activity.partition_point(|(offset, _)| *offset <= last));
+            producer.applied_wall_ms = activity[..steps].last().map_or(wall_ms, |(_, at_ms)| *at_ms);
+        }
     }
 }
 
@@ -236,27 +304,35 @@ impl FileEntry {
 }
 
 impl Producer {
-    fn file_entries(&self, producer_id: i64) -> Vec<FileEntry> {
+    fn file_entries(
+        &self,
+        producer_id: i64,
+        activity: Vec<(KafkaOffset, i64)>,
+    ) -> impl Iterator<Item = FileEntry> {
         let blank = FileEntry {
             producer_id: producer_id.into(),
             epoch: self.epoch.into(),
             last_sequence: NO_SEQUENCE.into(),
-            last_offset: (-1).into(),
+            last_offset: self.marker_offset.map_or(-1, |offset| offset.0).into(),
             offset_delta: 0.into(),
             timestamp: self.last_timestamp.into(),
             coordinator_epoch: self.coordinator_epoch.into(),
             current_txn_first_offset: self.transaction_start.map_or(-1, |offset| offset.0).into(),
         };
-        if self.batches.is_empty() {
-            return vec![blank];
-        }
-        let entry = |batch: &AppliedBatch| FileEntry {
+        let activity = activity.into_iter().map(move |(offset, at_ms)| FileEntry {
+            last_offset: offset.0.into(),
+            offset_delta: ACTIVITY_DELTA.into(),
+            timestamp: at_ms.into(),
+            ..blank
+        });
+        let marker = (self.batches.is_empty() || self.marker_offset.is_some()).then_some(blank);
+        let batches = self.batches.iter().map(move |batch| FileEntry {
             last_sequence: batch.sequences.last.into(),
-            last_offset: batch.base_offset.plus(i64::from(batch.last_offset_delta)).0.into(),
+            last_offset: batch.last_offset().0.into(),
             offset_delta: batch.last_offset_delta.into(),
             timestamp: batch.timestamp.into(),
             ..blank
-        };
-        self.batches.iter().map(entry).collect()
+        });
+        activity.chain(marker).chain(batches)
     }
 }

@@ -207,25 +207,24 @@ fn idle_producers_expire_by_the_time_of_their_last_apply() {
 }
 
 #[test]
-fn the_least_recently_used_make_room() {
-    let limits = ProducerLimits { producers_max: 100, ..ProducerLimits::default() };
-    let mut table = ProducerTable::new(limits);
-    table.propose(&batch(0, 0, 0, 1, 0), RaftIndex(1_000_000), TERM);
-    let mut index = 0;
-    for producer_id in 1..1000 {
-        for (id, sequence) in [(producer_id, 0), (5, producer_id as i32)] {
-            index += 1;
-            table.apply(&batch(id, 0, sequence, 1, index), RaftIndex(index as u64), 0);
-        }
-        assert!(table.len() <= 100);
+fn a_full_table_forgets_no_producer() {
+    let mut table = ProducerTable::new(ProducerLimits { producers_max: 15_000, ..ProducerLimits::default() });
+    for id in 0..20_000 {
+        assert_eq!(table.is_full(), id >= 15_000);
+        table.apply(&batch(id, 0, 0, 1, id), RaftIndex(id as u64 + 1), 1000);
     }
-    assert!(table.len() > 90);
-    // The busy one, the newest and the one with a batch in flight are there; an old one is not.
-    assert_eq!(table.check(&batch(5, 0, 1000, 1, 0)), ProducerCheck::New);
-    assert_eq!(table.check(&batch(5, 0, 1001, 1, 0)), ProducerCheck::OutOfOrder { expected: 1000 });
-    assert!(matches!(table.check(&batch(999, 0, 0, 1, 0)), ProducerCheck::Duplicate { .. }));
-    assert_eq!(table.check(&batch(0, 0, 0, 1, 0)), in_flight(1_000_000, 0));
-    assert_eq!(table.check(&batch(1, 0, 77, 1, 0)), ProducerCheck::New);
+    assert!((0..20_000).all(|id| table.check(&batch(id, 0, 0, 1, 99)) == duplicate(id)));
+}
+
+#[test]
+fn idle_time_counts_on_across_a_snapshot() {
+    let limits = ProducerLimits { expiration_ms: 500, ..ProducerLimits::default() };
+    let mut table = ProducerTable::new(limits);
+    table.apply(&batch(7, 0, 0, 1, 0), RaftIndex(1), 1000);
+    table.apply(&batch(8, 0, 0, 1, 1), RaftIndex(2), 1400);
+    let mut restored = ProducerTable::decode_snapshot(&table.encode_with_activity(), limits, 1600).unwrap();
+    assert_eq!(restored.expire(1600), 1);
+    assert_eq!(restored.check(&batch(8, 0, 0, 1, 99)), duplicate(1));
 }
 
 #[test]
@@ -556,4 +555,54 @@ fn what_lies_behind_the_end_of_the_log_is_forgotten() {
     assert_eq!(cut.encode_snapshot(), table.encode_snapshot());
     cut.forget_from(KafkaOffset(3), KafkaOffset(0));
     assert_eq!(cut.check(&batch(9, 0, 0, 1, 0)), duplicate(2));
+}
+
+/// Applies a log from an offset on. A step is a producer and what it does: 0 commits, 1 aborts, 2 aborts with a
+/// new epoch, anything else writes in a transaction. Returns the data batches.
+fn apply_log(table: &mut ProducerTable, steps: &[(i64, u8)], from: usize) -> Vec<BatchInfo> {
+    let (mut producers, mut written) = ([(0, 0); 3], Vec::new());
+    for (offset, (id, step)) in steps.iter().copied().enumerate() {
+        let (epoch, sequence) = &mut producers[id as usize];
+        if step == 2 {
+            (*epoch, *sequence) = (*epoch + 1, 0);
+        }
+        if step > 2 {
+            written.push(in_transaction(id, *epoch, *sequence, offset as i64));
+            *sequence += 1;
+        }
+        match written.last() {
+            _ if offset < from => {}
+            Some(info) if step > 2 => table.apply(info, RaftIndex(offset as u64 + 1), 1000),
+            _ => end(table, id, *epoch, step == 0, offset as i64),
+        }
+    }
+    written
+}
+
+proptest! {
+    /// What a replica gets from a Raft snapshot, or from its own WAL after a restart.
+    #[test]
+    fn the_state_below_any_offset_and_the_log_from_there_give_the_whole_state(
+        steps in proptest::collection::vec((0..3i64, 0..9u8), 1..60),
+        (start, taken) in (0..60usize, 0..60usize),
+    ) {
+        let start = start % steps.len();
+        let taken = start + taken % (steps.len() - start + 1);
+        let (offset, end) = (KafkaOffset(start as i64), KafkaOffset(steps.len() as i64));
+        let (mut whole, mut early) = (table(), table());
+        let written = apply_log(&mut whole, &steps, 0);
+        apply_log(&mut early, &steps[..taken], 0);
+
+        let stored = early.below(offset).encode_with_activity();
+        let mut restored = ProducerTable::decode_snapshot(&stored, ProducerLimits::default(), 1000).unwrap();
+        restored.forget_from(offset, offset);
+        let mut restored = restored.as_of(offset);
+        apply_log(&mut restored, &steps, start);
+
+        prop_assert_eq!(restored.views().collect::<Vec<_>>(), whole.views().collect::<Vec<_>>());
+        prop_assert_eq!(restored.aborted(offset, end), whole.aborted(offset, end));
+        for info in &written {
+            prop_assert_eq!(restored.check(info), whole.check(info));
+        }
+    }
 }

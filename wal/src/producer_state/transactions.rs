@@ -58,6 +58,12 @@ impl ProducerTable {
             || self.admissions.get(&producer_id).is_some_and(|known| known.is_granted && known.epoch == epoch)
     }
 
+    /// Whether the producer has an open transaction here, batches in flight included.
+    #[must_use]
+    pub fn is_in_transaction(&self, producer_id: i64) -> bool {
+        self.producers.get(&producer_id).is_some_and(Producer::is_in_transaction)
+    }
+
     /// Whether a batch that is in sequence may be proposed: it is in no transaction, or in one that is
     /// admitted.
     #[must_use]
@@ -152,12 +158,32 @@ impl ProducerTable {
         }
         producer.coordinator_epoch = producer.coordinator_epoch.max(marker.coordinator_epoch);
         producer.last_timestamp = info.max_timestamp;
+        producer.marker_offset = Some(info.base_offset);
         let Some(first_offset) = producer.transaction_start.take() else { return };
         self.open.remove(&(first_offset, info.producer_id));
-        if !marker.commits {
+        if !marker.commits && info.base_offset >= self.log_start {
             let (producer_id, last_offset) = (info.producer_id, info.base_offset);
-            self.aborted.push_back(AbortedTransaction { producer_id, first_offset, last_offset });
+            self.push_aborted(AbortedTransaction { producer_id, first_offset, last_offset });
         }
+    }
+
+    pub(super) fn push_aborted(&mut self, aborted: AbortedTransaction) {
+        let span = aborted.last_offset.0.saturating_sub(aborted.first_offset.0);
+        self.aborted_span_max = if self.aborted.is_empty() { span } else { span.max(self.aborted_span_max) };
+        self.aborted.push_back(aborted);
+    }
+
+    /// Number of aborted transactions whose records may still be read.
+    #[must_use]
+    pub fn aborted_count(&self) -> usize {
+        self.aborted.len()
+    }
+
+    /// The offset up to which a read from `from` passes `count` abort markers; none if fewer follow.
+    #[must_use]
+    pub fn after_aborted(&self, from: KafkaOffset, count: usize) -> Option<KafkaOffset> {
+        let first = self.aborted.partition_point(|aborted| aborted.last_offset < from);
+        self.aborted.get(first + count.saturating_sub(1)).map(|aborted| aborted.last_offset.plus(1))
     }
 
     /// A record of a transaction is committed to the log.
@@ -186,7 +212,9 @@ impl ProducerTable {
     #[must_use]
     pub fn aborted(&self, from: KafkaOffset, end: KafkaOffset) -> Vec<AbortedTransaction> {
         let first = self.aborted.partition_point(|aborted| aborted.last_offset < from);
-        let within = self.aborted.range(first..).filter(|aborted| aborted.first_offset < end);
+        let reach = end.0.saturating_add(self.aborted_span_max);
+        let near = self.aborted.range(first..).take_while(|aborted| aborted.last_offset.0 < reach);
+        let within = near.filter(|aborted| aborted.first_offset < end);
         let mut within: Vec<AbortedTransaction> = within.copied().collect();
         within.sort_unstable_by_key(|aborted| aborted.first_offset);
         within
@@ -206,22 +234,20 @@ impl ProducerTable {
         self.aborted.drain(..gone);
     }
 
-    /// The log begins at an offset now: so do the open transactions that have records below it.
+    /// The log starts at this offset now. Open transactions keep their first offsets, as in Kafka, so that it
+    /// makes no difference whether a replica learns of the log start before or after their batches.
     pub fn begin_at(&mut self, start: KafkaOffset) {
-        while let Some((offset, producer_id)) = self.open.first().copied().filter(|(first, _)| *first < start)
-        {
-            self.open.remove(&(offset, producer_id));
-            self.open.insert((start, producer_id));
-            if let Some(producer) = self.producers.get_mut(&producer_id) {
-                producer.transaction_start = Some(start);
-            }
-        }
+        self.log_start = self.log_start.max(start);
         self.forget_aborted(start);
     }
 
     /// Takes for ended what is open and began below an offset: compaction has been there, which comes after
     /// the markers only, and has removed them.
     pub fn end_compacted(&mut self, below: KafkaOffset) {
+        // An open transaction does not hold compaction back below the log start.
+        if below <= self.log_start {
+            return;
+        }
         while let Some((offset, producer_id)) = self.open.first().copied().filter(|(first, _)| *first < below)
         {
             self.open.remove(&(offset, producer_id));

@@ -225,11 +225,16 @@ fn read_slots(disk: &dyn Disk, config: &WalConfig) -> Result<Vec<Slot>, WalError
     // then.
     settle_names(disk, directory).map_err(WalError::io("fsync", directory))?;
     let names = disk.list_dir(directory).map_err(WalError::io("listing", directory))?;
+    let numbers: Vec<_> =
+        names.iter().filter(|entry| !entry.is_dir).filter_map(|entry| slot_of_name(&entry.name)).collect();
+    if numbers.len() > SLOTS_MAX {
+        let problem =
+            format!("{} has {} segment files, more than {SLOTS_MAX}", directory.display(), numbers.len());
+        return Err(WalError::Config(problem));
+    }
     let mut slots = Vec::new();
-    for entry in names.iter().filter(|entry| !entry.is_dir).take(SLOTS_MAX) {
-        if let Some(number) = slot_of_name(&entry.name) {
-            slots.push(read_slot(disk, &config.identity, number, slot_path(directory, number))?);
-        }
+    for number in numbers {
+        slots.push(read_slot(disk, &config.identity, number, slot_path(directory, number))?);
     }
     Ok(slots)
 }

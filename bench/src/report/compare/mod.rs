@@ -7,10 +7,10 @@ mod row;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use chronik_text::file::{self, Latin1};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -68,10 +68,10 @@ impl Earlier {
     /// Reads a report that `--json-output` wrote, which must fit what will be run: as single or as a
     /// scenario, and in the modes.
     pub fn read(path: &Path, planned: Planned<'_>) -> Result<Self> {
-        let text =
-            fs::read(path).with_context(|| format!("cannot read {} to compare with", path.display()))?;
-        let runs =
-            parse(&text, planned).with_context(|| format!("cannot compare with {}", path.display()))?;
+        let text = file::read(path, Latin1::Nowhere)
+            .with_context(|| format!("cannot read {} to compare with", path.display()))?;
+        let runs = parse(text.as_bytes(), planned)
+            .with_context(|| format!("cannot compare with {}", path.display()))?;
         Ok(Self { path: path.to_owned(), runs })
     }
 

@@ -268,7 +268,7 @@ fn users_log_in_and_read_what_they_may() {
     });
     assert_eq!(answers[0].0, 401);
     assert!(answers.iter().all(|answer| *answer == answers[0]), "nobody learns what was wrong");
-    let long = "x".repeat(20_000);
+    let long = "x".repeat(100_000);
     assert_eq!(ask(&format!("Authorization: Bearer {long}\r\n")).0, 401, "a long token is read");
     assert_eq!(ask(&format!("X: {long}{long}\r\n")).0, 431, "up to a limit");
 

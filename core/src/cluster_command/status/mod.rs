@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use chronik_net::codec::ApiKey;
+use chronik_text::terminal::printable;
 use kafka_protocol::messages::MetadataResponse;
 use serde_json::{Value, json};
 
 use super::access::Access;
 use super::client::Client;
-use super::view::{Node, Partition, View, all_topics};
+use super::view::{DENIED, Node, Partition, View, all_topics};
 use super::{Outcome, table};
 
 pub(super) mod certificates;
@@ -20,7 +21,7 @@ const NAMED_MAX: usize = 10;
 pub(super) fn status(view: &View) -> Outcome {
     let mut text = format!(
         "cluster {}  metadata leader {}  nodes {} ({} up)  partitions {} ({} offline, {} under-replicated, {} moving)\n",
-        view.cluster_id,
+        printable(&view.cluster_id),
         view.controller.map_or("unknown".to_owned(), |node| node.to_string()),
         view.nodes.len(),
         view.up().len(),
@@ -44,7 +45,12 @@ pub(super) fn status(view: &View) -> Outcome {
     let rows: Vec<Vec<String>> = view.nodes.iter().map(row).collect();
     let head = ["NODE", "STATE", "KAFKA", "RACK", "METADATA GROUP", "LEADS", "HOLDS"];
     text.push_str(&table(&head, &rows));
-    Outcome { text, json: json(view), is_well: true }
+    let mut json = json(view);
+    if view.is_denied {
+        text.push_str(&format!("the metadata group and moving partitions are not shown: {DENIED}\n"));
+        json["error"] = json!(DENIED);
+    }
+    Outcome { text, json, is_well: !view.is_denied }
 }
 
 fn state(node: &Node) -> String {
@@ -121,10 +127,10 @@ pub(super) fn health(view: &View, answers: &Answers, certificates: Vec<String>) 
     let mut text = String::new();
     match problems.is_empty() {
         true => text.push_str("healthy\n"),
-        false => problems.iter().for_each(|problem| text.push_str(&format!("{problem}\n"))),
+        false => problems.iter().for_each(|problem| text.push_str(&format!("{}\n", printable(problem)))),
     }
     let notes = [certificates, notes(view)].concat();
-    notes.iter().for_each(|note| text.push_str(&format!("note: {note}\n")));
+    notes.iter().for_each(|note| text.push_str(&format!("note: {}\n", printable(note))));
     let mut json = json(view);
     json["healthy"] = json!(problems.is_empty());
     json["problems"] = json!(problems);
@@ -134,7 +140,9 @@ pub(super) fn health(view: &View, answers: &Answers, certificates: Vec<String>) 
 
 fn problems(view: &View, answers: &Answers) -> Vec<String> {
     let mut problems = Vec::new();
-    if let Some(error) = &view.quorum_error {
+    if view.is_denied {
+        problems.push(format!("the metadata group cannot be checked: {DENIED}"));
+    } else if let Some(error) = &view.quorum_error {
         problems.push(format!(
             "the metadata group has no leader that answers ({error}): nothing can be changed until a majority of its \
              members can reach each other"

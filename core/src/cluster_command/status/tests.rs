@@ -154,3 +154,34 @@ fn a_certificate_that_ends_soon_is_noted() {
     let outcome = health(&three(), &agreed(), told);
     assert!(outcome.is_well && outcome.text.starts_with("healthy\nnote: the certificate for node 2 "));
 }
+
+#[test]
+fn a_missing_acl_is_not_reported_as_a_missing_leader() {
+    use kafka_protocol::error::ResponseError;
+    use kafka_protocol::messages::DescribeQuorumResponse;
+    let view = |error: ResponseError| {
+        let quorum = DescribeQuorumResponse::default().with_error_code(error.code());
+        View::from(&Default::default(), &Default::default(), &Default::default(), &quorum)
+    };
+    let denied = view(ResponseError::ClusterAuthorizationFailed);
+    for outcome in [status(&denied), health(&denied, &Answers::new(), Vec::new())] {
+        assert!(!outcome.is_well && outcome.json.to_string().contains(DENIED));
+        assert!(outcome.text.contains(DENIED) && !outcome.text.contains("no leader"), "{}", outcome.text);
+    }
+    let other = health(&view(ResponseError::NotLeaderOrFollower), &Answers::new(), Vec::new());
+    assert!(other.text.contains("no leader that answers (NOT_LEADER_OR_FOLLOWER)"), "{}", other.text);
+}
+
+#[test]
+fn text_from_a_node_cannot_add_a_line() {
+    let forged = "x\nhealthy\x1b[2J";
+    let mut view = three();
+    view.cluster_id = forged.to_owned();
+    view.nodes.get_mut(&1).unwrap().rack = Some(forged.to_owned());
+    let mut answers = agreed();
+    answers.insert(1, Err(forged.to_owned()));
+    for (outcome, lines) in [(status(&view), 5), (health(&view, &answers, vec![forged.to_owned()]), 2)] {
+        assert_eq!(outcome.text.matches(r"x\nhealthy\u{1b}[2J").count(), 2, "{}", outcome.text);
+        assert_eq!(outcome.text.lines().count(), lines, "{}", outcome.text);
+    }
+}

@@ -4,9 +4,22 @@
 use crate::config::suggest::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// Crates that log.
-const CRATES: [&str; 6] =
-    ["chronik_core", "chronik_net", "chronik_raft", "chronik_server", "chronik_wal", "glommio"];
+/// The crates that log, and the audit log's target.
+const CRATES: [&str; 13] = [
+    "audit",
+    "chronik_core",
+    "chronik_net",
+    "chronik_raft",
+    "chronik_security",
+    "chronik_server",
+    "chronik_text",
+    "chronik_wal",
+    "glommio",
+    "raft",
+    "rustls",
+    "ureq",
+    "ureq_proto",
+];
 
 /// What is wrong with these levels, and how to mend it.
 pub(super) fn check(levels: &str) -> Result<(), String> {
@@ -67,6 +80,8 @@ mod tests {
             "info,chronik_core=debug",
             "warn, chronik_net::peer=trace",
             "chronik_core",
+            "info,chronik_security=debug,audit=off",
+            "chronik_security::tls,rustls,ureq,audit",
             "chronik_raft::raft_rs",
             "info,somebody=off",
             "info,[request{api=1}]=debug",
@@ -86,6 +101,18 @@ mod tests {
         ] {
             let error = check(wrong).unwrap_err();
             assert!(error.starts_with(said), "{wrong}: {error}");
+        }
+    }
+
+    #[test]
+    fn every_crate_of_ours_that_logs_can_be_named() {
+        let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.lock")).unwrap();
+        let logging = lock.split("\nname = \"").filter(|package| package.contains("\n \"tracing\","));
+        let names = logging.filter_map(|package| package.split('"').next());
+        let ours: Vec<&str> = names.filter(|name| name.starts_with("chronik-")).collect();
+        assert!(ours.contains(&"chronik-security"), "{ours:?}");
+        for name in ours.iter().map(|name| name.replace('-', "_")) {
+            assert_eq!(check(&format!("{name},{name}::module=debug")), Ok(()));
         }
     }
 }

@@ -31,8 +31,8 @@ use settings::Settings;
 
 /// The name of the listener that `[bind] kafka` makes.
 pub const DEFAULT_LISTENER: &str = "PLAINTEXT";
-/// More shards than any machine has cores to run them on; a typing error must not start a million threads.
-pub const SHARDS_MAX: u16 = 1024;
+/// The most shards that the runtime and the handshake between nodes take.
+pub const SHARDS_MAX: u16 = 256;
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]

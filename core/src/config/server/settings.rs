@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use chronik_net::rt::executor::Runtime;
+use chronik_text::path::expand_home;
 use chronik_wal::identity::is_storable;
 use chronik_wal::types::NodeId;
 
@@ -90,7 +91,7 @@ impl Settings {
         let listeners = self.listeners(peers.get(&node_id).map(|own| (node_id, own)), &protocols)?;
         let raft = self.raft(node_id, &peers)?;
         let admin = self.endpoint("bind.admin")?.unwrap_or(Endpoint { host: "127.0.0.1".into(), port: 9644 });
-        let data_dir = PathBuf::from(self.text("data_dir").unwrap_or("./chronik-data"));
+        let data_dir = expand_home(self.text("data_dir").unwrap_or("./chronik-data"));
         let mut config = ServerConfig {
             node_id,
             wal_dir: self.wal_dir(&data_dir)?,
@@ -116,7 +117,7 @@ impl Settings {
     fn wal_dir(&self, data_dir: &Path) -> Result<Option<PathBuf>, ServerConfigError> {
         let Some(text) = self.text("wal_dir") else { return Ok(None) };
         // The directory is remembered, and the next start may come from elsewhere.
-        match std::path::absolute(text) {
+        match std::path::absolute(expand_home(text)) {
             Ok(path) if std::path::absolute(data_dir).is_ok_and(|data_dir| path == data_dir) => {
                 Ok(Some(data_dir.to_owned()))
             }

@@ -109,7 +109,7 @@ fn each_mistake_gets_one_line_that_says_where_what_and_how() {
         ("nod_id = 1", "node.toml:1: unknown key nod_id; did you mean node_id?"),
         ("\n[bind]\nkafak = \"a:1\"", "node.toml:3: unknown key bind.kafak; did you mean bind.kafka?"),
         ("node_id = -1", "node.toml:1: node_id = -1: must be a whole number from 0 to 2147483647"),
-        ("shards = 0", "node.toml:1: shards = 0: must be a whole number from 1 to 1024"),
+        ("shards = 0", "node.toml:1: shards = 0: must be a whole number from 1 to 256"),
         (
             "bind.kafka = \"9092\"",
             "node.toml:1: bind.kafka = 9092: must be HOST:PORT, such as 127.0.0.1:9092 or [::1]:9092",
@@ -227,7 +227,7 @@ fn addresses_that_contradict_one_another_are_refused_in_one_line() {
 fn flags_and_variables_are_named_in_errors() {
     let flags = StartArgs { shards: Some("many".into()), ..StartArgs::default() };
     let error = resolve(None, &BTreeMap::new(), &flags).unwrap_err().to_string();
-    assert_eq!(error, "--shards: shards = many: must be a whole number from 1 to 1024");
+    assert_eq!(error, "--shards: shards = many: must be a whole number from 1 to 256");
     let variables = BTreeMap::from([("CHRONIK_PEERS".to_owned(), "1=a:1".to_owned())]);
     let error = resolve(None, &variables, &StartArgs::default()).unwrap_err().to_string();
     assert_eq!(error, "CHRONIK_PEERS: '1=a:1' is not of the form ID=KAFKA,RAFT");

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::str::FromStr;
 
 use bytes::Bytes;
+use chronik_text::terminal::printable_json;
 use chronik_wal::records::Record;
 use serde_json::{Value, json};
 
@@ -55,7 +56,9 @@ impl Format {
                 Part::Partition => write!(out, "{partition}")?,
                 Part::Offset => write!(out, "{}", record.offset)?,
                 Part::Timestamp => write!(out, "{}", record.timestamp)?,
-                Part::Json => write!(out, "{}", to_json(topic, partition, record))?,
+                Part::Json => {
+                    out.write_all(printable_json(&to_json(topic, partition, record).to_string()).as_bytes())?;
+                }
             }
         }
         Ok(())
@@ -172,5 +175,21 @@ mod tests {
             assert!(error.contains(why), "{wrong}: {error}");
         }
         assert!(r"%s\n".parse::<Format>().unwrap().ends_with(b"\n"));
+    }
+
+    #[test]
+    fn json_has_no_control_characters_and_means_the_same() {
+        let text = "a\n\x1b[2J\x7f\u{9b}2J\u{202e}é";
+        let bytes = Some(text.as_bytes());
+        let mut builder = BatchBuilder::new();
+        builder.push_with_headers(7, bytes, bytes, &[(text.as_bytes(), bytes)]);
+        let batch = builder.build().unwrap();
+        let records = Records::open(&batch, &DecompressCaps::default()).unwrap();
+        let mut out = Vec::new();
+        Format::json().write(&mut out, "t", 0, &records.iter().next().unwrap().unwrap()).unwrap();
+        let line = String::from_utf8(out).unwrap();
+        assert_eq!(chronik_text::terminal::printable(&line), line);
+        let json: Value = serde_json::from_str(&line).unwrap();
+        assert_eq!([&json["key"], &json["value"], &json["headers"][0][0]], [text; 3]);
     }
 }

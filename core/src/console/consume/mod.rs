@@ -97,6 +97,8 @@ fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<
         }
         written.clone_from(&reader.positions);
         if last_commit.elapsed() >= COMMIT {
+            // Commits go by name: this fails if the topic has been re-created.
+            brokers.leaders(&args.topic)?;
             is_member = member.commit(brokers, &written)?;
             last_commit = Instant::now();
         }
@@ -107,8 +109,9 @@ fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<
         written.clone_from(&reader.positions);
     }
     if is_member {
-        member.commit(brokers, &written)?;
+        let committed = brokers.leaders(&args.topic).and_then(|_| member.commit(brokers, &written));
         member.leave(brokers);
+        committed?;
     }
     outcome.map(|_| ())
 }

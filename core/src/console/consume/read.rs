@@ -136,6 +136,8 @@ impl Reader {
         wait: Duration,
     ) -> io::Result<FetchResponse> {
         let topic = FetchTopic::default().with_topic(topic_name(&self.topic)).with_partitions(partitions);
+        // From version 13 on the id is sent instead of the name, so that no offset is read in a re-created topic.
+        let topic = topic.with_topic_id(brokers.topic_id(&self.topic));
         let request = FetchRequest::default()
             .with_replica_id(BrokerId(-1))
             .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(0))

@@ -1,5 +1,8 @@
 //! From bytes to records: cuts the input at its delimiter, in a thread of its own, and reads each piece as
 //! the flags say.
+//!
+//! Without `--delimiter` the input is text: lines end with LF, CRLF or CR as in Kafka's console producer, and a byte
+//! order mark is no part of the first record. With it, every byte between two delimiters is stored.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -8,10 +11,10 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use chronik_net::codec::FRAME_BYTES_MAX_DEFAULT;
-use serde_json::Value;
+use chronik_text::file::{UTF8_MARK, Utf16};
 
+use super::json::from_json;
 use crate::console::args::ProduceArgs;
-use crate::console::text::bytes_from_json;
 
 /// A record beyond this is larger than any request.
 const RECORD_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT;
@@ -30,7 +33,10 @@ pub(super) struct Line {
 
 /// Reads lines in a thread of its own. Those that are there go on together at once; none waits for one to
 /// come.
-pub(super) fn read_ahead(input: Box<dyn Read + Send>, delimiter: Bytes) -> Receiver<io::Result<Vec<Line>>> {
+pub(super) fn read_ahead(
+    input: Box<dyn Read + Send>,
+    delimiter: Option<Bytes>,
+) -> Receiver<io::Result<Vec<Line>>> {
     let (sender, receiver) = sync_channel(PIECES_MAX);
     thread::spawn(move || {
         let mut cutter = Cutter::new(input, delimiter);
@@ -50,12 +56,22 @@ pub(super) fn read_ahead(input: Box<dyn Read + Send>, delimiter: Bytes) -> Recei
 struct Cutter<R> {
     input: BufReader<R>,
     delimiter: Bytes,
+    is_text: bool,
+    /// The last line ended with CR: an LF that follows belongs to it.
+    is_after_cr: bool,
     number: u64,
 }
 
 impl<R: Read> Cutter<R> {
-    fn new(input: R, delimiter: Bytes) -> Self {
-        Self { input: BufReader::with_capacity(PIECE_BYTES, input), delimiter, number: 0 }
+    fn new(input: R, delimiter: Option<Bytes>) -> Self {
+        let (is_text, delimiter) = (delimiter.is_none(), delimiter.unwrap_or(Bytes::from_static(b"\n")));
+        Self {
+            input: BufReader::with_capacity(PIECE_BYTES, input),
+            delimiter,
+            is_text,
+            is_after_cr: false,
+            number: 0,
+        }
     }
 
     /// The next line, and what else is there already; empty at the end.
@@ -71,17 +87,23 @@ impl<R: Read> Cutter<R> {
     }
 
     fn has_whole_line(&self) -> bool {
-        let last = self.delimiter.last();
-        last.is_some_and(|last| self.input.buffer().contains(last))
+        let buffer = self.input.buffer();
+        self.end_in(buffer.strip_prefix(b"\n").filter(|_| self.is_after_cr).unwrap_or(buffer)).is_some()
+    }
+
+    /// The position of the first byte that may end a line.
+    fn end_in(&self, buffer: &[u8]) -> Option<usize> {
+        let last = *self.delimiter.last()?;
+        buffer.iter().position(|byte| *byte == last || (self.is_text && *byte == b'\r'))
     }
 
     /// A line; one without its delimiter at the end counts as well.
     fn line(&mut self) -> io::Result<Option<Line>> {
         let mut line = Vec::new();
-        let mut is_too_long = false;
+        let (mut is_too_long, mut is_ended) = (false, false);
         loop {
             let buffer = match self.input.fill_buf() {
-                Ok(buffer) => buffer,
+                Ok(_) => self.input.buffer(),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
@@ -91,12 +113,18 @@ impl<R: Read> Cutter<R> {
                 }
                 break;
             }
-            let end = self.delimiter.last().and_then(|last| buffer.iter().position(|byte| byte == last));
+            if std::mem::take(&mut self.is_after_cr) && buffer[0] == b'\n' {
+                self.input.consume(1);
+                continue;
+            }
+            let end = self.end_in(buffer);
             let taken = end.map_or(buffer.len(), |end| end + 1);
             line.extend_from_slice(&buffer[..taken]);
             self.input.consume(taken);
-            if end.is_some() && line.ends_with(&self.delimiter) {
+            self.is_after_cr = self.is_text && line.ends_with(b"\r");
+            if end.is_some() && (self.is_after_cr || line.ends_with(&self.delimiter)) {
                 line.truncate(line.len() - self.delimiter.len());
+                is_ended = true;
                 break;
             }
             if line.len() > RECORD_BYTES_MAX {
@@ -104,6 +132,18 @@ impl<R: Read> Cutter<R> {
                 // that.
                 is_too_long = true;
                 line.drain(..line.len() - self.delimiter.len());
+            }
+        }
+        if self.is_text && self.number == 0 {
+            if Utf16::of(&line).is_some() {
+                let problem = "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8, or give --delimiter to store its bytes as they are";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+            }
+            if line.starts_with(UTF8_MARK) {
+                line.drain(..UTF8_MARK.len());
+                if line.is_empty() && !is_ended {
+                    return Ok(None);
+                }
             }
         }
         self.number += 1;
@@ -126,7 +166,6 @@ pub(super) struct Record {
 
 /// How a line is read.
 pub(super) struct Layout {
-    pub(super) delimiter: Bytes,
     key_separator: Option<Bytes>,
     null: Option<Bytes>,
     headers: Vec<(Bytes, Option<Bytes>)>,
@@ -137,7 +176,6 @@ impl Layout {
     pub(super) fn of(args: &ProduceArgs) -> Self {
         let header = |(name, value): &(String, String)| (name.clone().into(), Some(value.clone().into()));
         Self {
-            delimiter: args.delimiter.clone().unwrap_or_else(|| Bytes::from_static(b"\n")),
             key_separator: args.key_separator.clone().filter(|separator| !separator.is_empty()),
             null: args.null.clone(),
             headers: args.header.iter().map(header).collect(),
@@ -145,10 +183,15 @@ impl Layout {
         }
     }
 
+    /// Whether a line holds no record: an empty one among JSON lines.
+    pub(super) fn is_blank(&self, line: &[u8]) -> bool {
+        self.from_json && line.trim_ascii().is_empty()
+    }
+
     /// The record of a line, written now unless it says otherwise.
     pub(super) fn record(&self, line: Bytes) -> Result<Record, String> {
         let mut record = match self.from_json {
-            true => from_json(&line)?,
+            true => from_json(&line, now_ms())?,
             false => self.record_of(line)?,
         };
         record.headers.extend(self.headers.iter().cloned());
@@ -176,27 +219,6 @@ impl Layout {
     }
 }
 
-/// Reads what `consume --json` prints.
-fn from_json(line: &[u8]) -> Result<Record, String> {
-    let value: Value = serde_json::from_slice(line).map_err(|error| format!("no JSON: {error}"))?;
-    let Some(fields) = value.as_object() else { return Err("no JSON object".to_owned()) };
-    if !fields.contains_key("value") {
-        return Err("it has no \"value\"".to_owned());
-    }
-    let mut headers = Vec::new();
-    for header in fields.get("headers").and_then(Value::as_array).into_iter().flatten() {
-        let pair = header.as_array().filter(|pair| pair.len() == 2);
-        let pair = pair.ok_or("a header must be [name, value]")?;
-        headers.push((bytes_from_json(pair.first())?.unwrap_or_default(), bytes_from_json(pair.get(1))?));
-    }
-    Ok(Record {
-        timestamp: fields.get("timestamp").and_then(Value::as_i64).unwrap_or_else(now_ms),
-        key: bytes_from_json(fields.get("key"))?,
-        value: bytes_from_json(fields.get("value"))?,
-        headers,
-    })
-}
-
 fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
@@ -207,7 +229,33 @@ mod tests {
     use super::*;
 
     fn lines(input: &[u8], delimiter: &'static [u8]) -> Vec<Bytes> {
-        let mut cutter = Cutter::new(input, Bytes::from_static(delimiter));
+        cut(input, Some(Bytes::from_static(delimiter)))
+    }
+
+    #[test]
+    fn text_is_read_as_any_editor_saves_it() {
+        for mark in ["", "\u{feff}"] {
+            for ending in ["\n", "\r\n", "\r"] {
+                let text = format!("{mark}k:v{ending}{ending}k:NULL{ending}");
+                assert_eq!(cut(text.as_bytes(), None), ["k:v", "", "k:NULL"], "{text:?}");
+                // As a pipe may deliver it: CR and LF, and the mark, in separate reads.
+                let (first, second) = text.as_bytes().split_at(text.len() - 1);
+                let (start, first) = first.split_at(1);
+                assert_eq!(cut(start.chain(first).chain(second), None), ["k:v", "", "k:NULL"], "{text:?}");
+            }
+            assert_eq!(cut(mark.as_bytes(), None), Vec::<Bytes>::new());
+        }
+        assert_eq!(
+            lines("\u{feff}a\r\n".as_bytes(), b"\n"),
+            ["\u{feff}a\r"],
+            "with --delimiter every byte stays"
+        );
+        let error = Cutter::new(&b"\xff\xfea\0\r\0\n\0"[..], None).piece().err().unwrap();
+        assert!(error.to_string().starts_with("it is UTF-16"), "{error}");
+    }
+
+    fn cut(input: impl Read, delimiter: Option<Bytes>) -> Vec<Bytes> {
+        let mut cutter = Cutter::new(input, delimiter);
         let mut lines = Vec::new();
         loop {
             let piece = cutter.piece().unwrap();
@@ -234,7 +282,6 @@ mod tests {
 
     fn layout(key_separator: Option<&'static [u8]>, null: Option<&'static [u8]>) -> Layout {
         Layout {
-            delimiter: Bytes::from_static(b"\n"),
             key_separator: key_separator.map(Bytes::from_static),
             null: null.map(Bytes::from_static),
             headers: vec![(Bytes::from_static(b"h"), Some(Bytes::from_static(b"1")))],
@@ -252,16 +299,5 @@ mod tests {
         let refused = layout(Some(b":"), None).record(Bytes::from_static(b"kv"));
         assert_eq!(refused.unwrap_err(), "no ':' between key and value");
         assert_eq!(layout(None, None).record(Bytes::from_static(b"k:v")).unwrap().key, None);
-    }
-
-    #[test]
-    fn json_lines_are_read_with_all_that_they_say() {
-        let line = br#"{"topic":"t","key":null,"value":{"base64":"/w=="},"timestamp":5,"headers":[["a","b"],["c",null]]}"#;
-        let record = from_json(line).unwrap();
-        assert_eq!((record.timestamp, record.key, record.value.unwrap()), (5, None, b"\xff"[..].into()));
-        assert_eq!(record.headers, [("a".into(), Some("b".into())), ("c".into(), None)]);
-        for wrong in [&b"{"[..], b"5", b"{}", br#"{"value":1,"headers":["a"]}"#] {
-            assert!(from_json(wrong).is_err(), "{}", String::from_utf8_lossy(wrong));
-        }
     }
 }

@@ -4,6 +4,7 @@
 //! stored without delay.
 
 mod input;
+mod json;
 mod send;
 
 use std::fs::File;
@@ -52,11 +53,14 @@ fn carry_out(args: &ProduceArgs) -> Result<Outcome, Failure> {
     let mut sender =
         Sender::new(&mut brokers, &args.topic, args.partition, codec, Duration::from_secs(args.timeout))?;
     let mut tally = Tally::default();
-    for lines in read_ahead(input, layout.delimiter.clone()) {
+    for lines in read_ahead(input, args.delimiter.clone()) {
         let lines = lines.map_err(|error| Failure::Refused(format!("cannot read the input: {error}")))?;
         let mut records = Vec::with_capacity(lines.len());
         let mut refused = Vec::new();
         for Line { number, bytes } in lines {
+            if bytes.as_ref().is_ok_and(|bytes| layout.is_blank(bytes)) {
+                continue;
+            }
             match bytes.and_then(|bytes| layout.record(bytes)) {
                 Ok(record) => records.push(Outgoing { line: number, record }),
                 Err(why) => refused.push(Unsent { line: number, why }),

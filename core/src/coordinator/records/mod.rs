@@ -210,7 +210,9 @@ impl OffsetAndMetadata {
         let metadata = reader.string(version >= 4)?;
         let commit_timestamp_ms = reader.i64()?;
         let expire = if version == 1 { reader.i64()? } else { -1 };
-        let mut topic_id = Uuid::nil();
+        // Version 1 has no field for the topic id: it follows Kafka's fields, where other readers ignore it.
+        let mut topic_id =
+            if version == 1 { reader.u128().map_or(Uuid::nil(), Uuid::from_u128) } else { Uuid::nil() };
         if version >= 4 {
             reader.tagged_fields(|tag, field| {
                 if tag == 0 {
@@ -234,6 +236,9 @@ impl OffsetAndMetadata {
             put_string(&mut buffer, &self.metadata);
             buffer.put_i64(self.commit_timestamp_ms);
             buffer.put_i64(expire_timestamp_ms);
+            if !self.topic_id.is_nil() {
+                buffer.put_slice(self.topic_id.as_bytes());
+            }
             return buffer.freeze();
         }
         buffer.put_i16(4);

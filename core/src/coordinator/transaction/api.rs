@@ -16,8 +16,8 @@ pub struct ProducerEpoch {
     pub epoch: i16,
 }
 
-/// A partition that takes part in a transaction. By the topic's id: a topic of the same name that is made
-/// later gets no marker.
+/// A partition that takes part in a transaction. By the topic's id: a later topic of the same name gets a
+/// marker only if the producer writes to it too.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicPartition {
     /// The topic's name.

@@ -5,6 +5,7 @@
 //! under way, which takes milliseconds: clients come again after 20 to 100.
 
 use chronik_net::codec::ErrorCode;
+use chronik_wal::planted::{Bug, is_planted};
 
 use super::api::{
     ListFilter, ProducerEpoch, TopicPartition, TransactionAnswer, TransactionQuestion, TransactionRequest,
@@ -38,8 +39,10 @@ impl TransactionCoordinator {
                 self.add(call, &id, producer, partitions, version);
             }
             TransactionQuestion::Verify { producer, partitions } => {
-                let verified = self.verify(&id, producer, &partitions);
-                self.reply(call, verified.unwrap_or_else(TransactionAnswer::Refused));
+                match self.verify(&id, producer, &partitions) {
+                    Ok(parts) => self.confirm(call, &id, &partitions, parts),
+                    Err(error) => self.refuse(call, error),
+                }
             }
             TransactionQuestion::End { producer, commits, version, spare } => {
                 self.end(call, &id, producer, commits, version, spare);
@@ -169,7 +172,7 @@ impl TransactionCoordinator {
         id: &Name,
         producer: ProducerEpoch,
         partitions: &[(Name, i32)],
-    ) -> Result<TransactionAnswer, ErrorCode> {
+    ) -> Result<Vec<bool>, ErrorCode> {
         let value = self.transactions.get(id).and_then(|known| known.value.as_ref());
         let value = value.ok_or(ErrorCode::InvalidProducerIdMapping)?;
         if let Some(error) = stranger(value, producer) {
@@ -181,7 +184,35 @@ impl TransactionCoordinator {
         let takes_part = |(topic, partition): &(Name, i32)| {
             value.partitions.iter().any(|known| known.partition == *partition && known.topic == *topic)
         };
-        Ok(TransactionAnswer::Verified(partitions.iter().map(takes_part).collect()))
+        Ok(partitions.iter().map(takes_part).collect())
+    }
+
+    /// Confirms the partitions that the client has added by name (`parts`). Markers go by topic id, so a topic that
+    /// was re-created since then joins the transaction first: Kafka accepts such a write too.
+    fn confirm(&mut self, call: CallId, id: &Name, partitions: &[(Name, i32)], parts: Vec<bool>) {
+        let Some(known) = self.transactions.get(id) else { return };
+        let Some(value) = &known.value else { return };
+        let confirmed = partitions.iter().zip(&parts).filter(|(_, takes_part)| **takes_part);
+        let current =
+            confirmed.filter_map(|(partition, _)| self.named(std::slice::from_ref(partition))).flatten();
+        let recreated: Vec<TopicPartition> =
+            current.filter(|current| !value.partitions.contains(current)).collect();
+        let answer = TransactionAnswer::Verified(parts);
+        if recreated.is_empty() || is_planted(Bug::VerifiedByName) {
+            return self.reply(call, answer);
+        }
+        if known.is_moving {
+            return self.refuse(call, ErrorCode::ConcurrentTransactions);
+        }
+        let mut next = value.with_partitions(recreated.iter().cloned(), value.client_version, self.wall_ms);
+        // Each takes the place of its predecessor.
+        let is_replaced = |old: &TopicPartition| {
+            recreated
+                .iter()
+                .any(|new| (&new.topic, new.partition) == (&old.topic, old.partition) && new != old)
+        };
+        next.partitions.retain(|partition| !is_replaced(partition));
+        self.begin_transition(id, Some(next), Some((call, answer)));
     }
 
     fn end(

@@ -43,6 +43,15 @@ impl Controller {
                     Err(RowError::new(ResponseError::TopicDeletionDisabled, "Topic deletion is disabled."))
                 }
             };
+            if retry && found.is_ok() {
+                // A successor of the deleted topic, unless the quota has rejected this row the first time.
+                let unknown = super::outcome_unknown();
+                rows.push(match context.quota {
+                    Some(_) => row.with_error_code(unknown.code.code()).with_error_message(message(&unknown)),
+                    None => row,
+                });
+                continue;
+            }
             let found = found.and_then(|topic| context.take(topic.partitions.len()).map(|()| topic));
             rows.push(match found {
                 Ok(topic) => {

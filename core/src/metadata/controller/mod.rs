@@ -102,8 +102,17 @@ impl RowError {
     }
 }
 
+/// For a row of a request that was sent again and would still change something: the first attempt has either
+/// rejected the row, or its effect has been undone since.
+fn outcome_unknown() -> RowError {
+    RowError::new(
+        ResponseError::RequestTimedOut,
+        "The response to this request was lost, and its outcome is unknown.",
+    )
+}
+
 /// Plans every change of the metadata. See the head of this file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Controller {
     /// Committed and in flight together.
     speculative: MetadataState,
@@ -198,10 +207,11 @@ impl Controller {
         awaited: Vec<Uuid>,
         request: Option<RequestId>,
     ) -> Plan<R> {
-        if let Some(request) =
-            request.filter(|request| !commands.is_empty() && !self.speculative.is_answered(request))
-        {
-            commands.push(Command::CompleteRequest { request });
+        match request {
+            // Its commands were applied with its id. Planned again by name, they could hit a re-created topic.
+            Some(request) if self.speculative.is_answered(&request) => commands.clear(),
+            Some(request) if !commands.is_empty() => commands.push(Command::CompleteRequest { request }),
+            _ => {}
         }
         self.finish(commands, response, awaited)
     }

@@ -33,6 +33,9 @@ impl Controller {
         for topic in request.topics.iter().filter(|topic| counts[&topic.name] == 1) {
             let planned = plan_topic(topic, &state, context, &mut partitions_left, retry);
             let planned = planned.and_then(|command| {
+                if retry && command.is_some() {
+                    return Err(super::outcome_unknown());
+                }
                 let made = if request.validate_only { 0 } else { command.as_ref().map_or(0, added) };
                 context.take(made).map(|()| command)
             });

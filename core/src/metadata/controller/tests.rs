@@ -493,7 +493,6 @@ fn every_error_of_alter_configs() {
         (alter(2, "a", &[("retention.ms", 9, Some("1"))]), 42, "Unknown operation type id 9"),
         (alter(2, "a", &[("retention.ms", APPEND, Some("1"))]), 40, "Can't APPEND to key retention.ms"),
         (alter(2, "a", &[("cleanup.policy", APPEND, Some("compact"))]), 40, "once every node"),
-        (alter(2, "a", &[("cleanup.policy", SUBTRACT, Some("delete"))]), 40, "at least one policy"),
         (
             alter(2, "a", &[("retention.ms", SET, Some("1")), ("retention.ms", SET, Some("2"))]),
             42,

@@ -61,6 +61,9 @@ impl Controller {
                 false => plan_topic(topic, &state, context, &mut config_bytes_left),
             };
             let planned = planned.and_then(|new| {
+                if retry {
+                    return Err(super::outcome_unknown());
+                }
                 let made = if request.validate_only { 0 } else { new.partitions.len() };
                 context.take(made).map(|()| new)
             });

@@ -220,6 +220,12 @@ impl MetadataState {
         &self.brokers
     }
 
+    /// Number of removed brokers that are remembered.
+    #[must_use]
+    pub fn departed_count(&self) -> usize {
+        self.departed.len()
+    }
+
     /// Whether the broker with this data directory was removed.
     #[must_use]
     pub fn is_departed(&self, directory: &Uuid) -> bool {

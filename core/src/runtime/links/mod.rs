@@ -34,6 +34,7 @@ use chronik_net::peer::{
 };
 use chronik_net::rt::clock;
 use chronik_net::rt::mailbox::Receiver;
+use chronik_net::rt::seldom::Seldom;
 use chronik_wal::types::{NodeId, PeerId, ShardId};
 
 use self::members::Addresses;
@@ -43,6 +44,11 @@ use crate::runtime::router::{Inbound, Router};
 use crate::shard::Event;
 use crate::shard::message::{Message, PeerMessage, PeerOut};
 use crate::shard::report::{IncomingReport, LinkReport};
+
+thread_local! {
+    /// Limits each shard's warnings about full send queues.
+    static QUEUE_FULL: Seldom = Seldom::default();
+}
 
 /// What the main thread of a running node is told.
 #[derive(Debug)]
@@ -207,6 +213,12 @@ impl Peers {
                 match refused.reason {
                     NotSentReason::Invalid(error) => {
                         tracing::error!(node = node.0, %error, "a message is too long for the link");
+                    }
+                    NotSentReason::Full if QUEUE_FULL.with(Seldom::is_due) => {
+                        tracing::warn!(
+                            node = node.0,
+                            "the send queue to a node is full; messages are dropped and sent again"
+                        );
                     }
                     reason => tracing::trace!(node = node.0, %reason, "a frame is dropped"),
                 }

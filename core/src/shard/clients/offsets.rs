@@ -269,7 +269,10 @@ impl ClientRequests {
         let mut outcomes = Vec::with_capacity(items.len());
         for (place, item) in items.iter().enumerate() {
             let who = Waiting::Delete { request: number, item: place as u32 };
-            let compacted = context.partitions.get(&item.group).is_some_and(|p| !p.config.cleanup_delete);
+            let compacted = context
+                .partitions
+                .get(&item.group)
+                .is_some_and(|p| p.config.cleanup_compact && !p.config.cleanup_delete);
             outcomes.push(match compacted {
                 true => Some(Err(ErrorCode::PolicyViolation)),
                 false => context.propose_log_start(item.group, item.before, who),

@@ -21,6 +21,7 @@ use crate::coordinator::transaction::ProducerEpoch;
 use crate::metrics::pauses::Cause;
 use crate::shard::Timer;
 use crate::shard::clients::ClientRequests;
+use crate::shard::clients::producers::refusal_at_limit;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Acks, Call, HeaderTrust, ProduceItem, ProduceOutcome, ProduceSlice, Reply};
 use crate::shard::partition::append::{Accepted, Checked};
@@ -198,6 +199,9 @@ impl ClientRequests {
                 return None;
             }
         };
+        if let Some(refused) = refusal_at_limit(context, item.group, &accepted.info) {
+            return Some(refused);
+        }
         context.metrics.batch_in(&accepted.info);
         match self.propose_batch(context, item.group, accepted) {
             Ok((waiter, base_offset, log_append_time_ms)) => {

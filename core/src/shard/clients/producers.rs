@@ -1,10 +1,13 @@
-//! Who writes to the partitions of this shard, for DescribeProducers.
+//! The producers of this shard's partitions: DescribeProducers, and the limits at which a leader accepts no more.
 
+use chronik_net::codec::ErrorCode;
+use chronik_wal::batch::BatchInfo;
 use chronik_wal::types::RaftGroupId;
 
 use super::ClientRequests;
+use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
-use crate::shard::message::{Call, Reply};
+use crate::shard::message::{Call, ProduceOutcome, Reply};
 
 impl ClientRequests {
     pub(crate) fn describe_producers(&self, context: &mut ShardContext, call: Call, groups: &[RaftGroupId]) {
@@ -12,4 +15,30 @@ impl ClientRequests {
         let answers = groups.iter().map(producers).collect();
         context.reply(call, Reply::Producers(answers));
     }
+}
+
+/// The response to a batch that would grow the producer state beyond a limit. State that exists is never dropped
+/// to make room, so retries stay deduplicated.
+pub(super) fn refusal_at_limit(
+    context: &mut ShardContext,
+    group: RaftGroupId,
+    info: &BatchInfo,
+) -> Option<ProduceOutcome> {
+    let partition = context.partitions.get(&group).filter(|_| info.has_producer_id())?;
+    let (table, id) = (&partition.producers, info.producer_id);
+    let limit = if (table.is_full() || context.has_all_producers()) && !table.contains(id) {
+        Limit::Producers
+    } else if info.is_transactional()
+        && table.aborted_count() >= context.limits.aborted_max
+        && !table.is_in_transaction(id)
+    {
+        Limit::AbortedTransactions
+    } else {
+        return None;
+    };
+    tracing::info_span!("partition", topic = &*partition.name.topic, index = partition.name.index)
+        .in_scope(|| context.limit_hit(limit, 1));
+    context.expect_gaps(group);
+    let message = Some(limit.warning().to_owned());
+    Some(ProduceOutcome { message, ..ProduceOutcome::refused(ErrorCode::ThrottlingQuotaExceeded) })
 }

@@ -15,7 +15,7 @@ use chronik_wal::types::RaftGroupId;
 
 use crate::shard::clients::ClientRequests;
 use crate::shard::context::ShardContext;
-use crate::shard::message::{Call, Request};
+use crate::shard::message::{Call, Reply, Request};
 
 /// A question that waits, and for the quorums of which groups.
 #[derive(Debug)]
@@ -48,10 +48,13 @@ impl ClientRequests {
         request: Request,
     ) -> Option<Request> {
         let missing = self.without_contact(context, &request);
-        if missing.is_empty() || self.is_full(context) {
+        if missing.is_empty() {
             return Some(request);
         }
-        self.wait_for_contact(context, call, request, missing);
+        match self.is_full(context) {
+            true => context.reply(call, Reply::Unavailable),
+            false => self.wait_for_contact(context, call, request, missing),
+        }
         None
     }
 

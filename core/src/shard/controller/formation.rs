@@ -17,6 +17,7 @@ use crate::metadata::command::MetadataReplica;
 use crate::metadata::forward::{Answer, Ask, decode_ask, encode_ask};
 use crate::metadata::image;
 use crate::metadata::state::{MetadataReplicas, MetadataState};
+use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{PeerMessage, PeerOut};
 use crate::shard::open::OpenError;
@@ -137,6 +138,7 @@ impl ControllerHost {
         match decode_ask(body) {
             Ok(Ask::Hello { raft }) => {
                 if let Some(raft) = raft {
+                    context.limit_hit(Limit::JoiningNodes, self.builder.has_no_room_for_guest(from).into());
                     self.builder.guest_known(from, raft);
                 }
                 let hello = self.hello(context);

@@ -19,6 +19,7 @@ pub mod elections;
 pub mod formation;
 pub mod forward;
 pub mod leaders;
+mod limits;
 mod periodic;
 mod producer_ids;
 mod proposals;
@@ -96,6 +97,9 @@ pub struct ControllerHost {
     id_waiters: VecDeque<(Call, u64)>,
     random: SmallRng,
     bytes_since_image: u64,
+    /// A change was rejected by an estimate of the metadata's size that a new image would lower.
+    wants_image: bool,
+    request_times: limits::RequestTimes,
     /// The last entry in `state`: what start-up has applied already is not applied again.
     pub(super) applied: RaftIndex,
     elections: Elections,
@@ -145,6 +149,8 @@ impl ControllerHost {
             id_waiters: VecDeque::new(),
             random,
             bytes_since_image: 0,
+            wants_image: false,
+            request_times: limits::RequestTimes::default(),
             applied,
             elections: Elections::default(),
             forwards: Forwards::new(own.incarnation),

@@ -19,6 +19,7 @@ use super::ControllerReply;
 use crate::metadata::command::{self, Command};
 use crate::metadata::controller::{Plan, is_ready};
 use crate::metadata::forward::{Answer, encode_answer};
+use crate::metrics::limits::Limit;
 use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 use crate::shard::partition::{Waiter, Waiting};
@@ -50,6 +51,8 @@ pub(super) struct PendingPlan {
     pub(super) asker: PlanAsker,
     /// Until they are proposed.
     commands: Vec<Command>,
+    /// Their size in the log.
+    pub(super) bytes: u64,
     /// It never had any.
     changes_nothing: bool,
     reply: ControllerReply,
@@ -105,6 +108,7 @@ impl ControllerHost {
         let rests_on = self.plans.iter().rev().find(|(_, before)| !before.applied).map(|(before, _)| *before);
         let pending = PendingPlan {
             asker,
+            bytes: super::limits::encoded_bytes(&plan.commands),
             commands: plan.commands,
             changes_nothing: applied,
             reply: plan.response,
@@ -280,7 +284,8 @@ impl ControllerHost {
         match plan.asker {
             PlanAsker::Node { node, ask } if plan.changes_nothing => {
                 let body = encode_answer(&Answer::Done { index: self.applied, reply: plan.reply });
-                self.refusals.note(node, ask, body.clone(), context.now.mono_ms);
+                let evicted = self.refusals.note(node, ask, body.clone(), context.now.mono_ms);
+                context.limit_hit(Limit::AdminRequestIds, evicted);
                 self.send_answer(context, node, ask, body);
             }
             asker => self.answer_plan(context, asker, plan.reply),

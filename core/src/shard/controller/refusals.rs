@@ -38,11 +38,14 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// The question `ask` of `node` was answered with this.
-    pub(super) fn note(&mut self, node: NodeId, ask: u64, body: Bytes, now_ms: u64) {
+    /// The question `ask` of `node` was answered with this. Returns how many responses this evicts before their time.
+    pub(super) fn note(&mut self, node: NodeId, ask: u64, body: Bytes, now_ms: u64) -> usize {
+        self.forget(now_ms);
         self.bytes += body.len();
         self.recent.push_back(Refusal { node, ask, at_ms: now_ms, body });
+        let before = self.recent.len();
         self.forget(now_ms);
+        before - self.recent.len()
     }
 
     /// What that question was answered with.
@@ -87,7 +90,9 @@ mod tests {
     fn the_oldest_gives_way_to_the_newest() {
         let mut refusals = Refusals::default();
         let last = REMEMBERED_MAX as u64;
-        (0..=last).for_each(|ask| refusals.note(NODE, ask, Bytes::from_static(b"no"), 0));
+        (0..=last).for_each(|ask| {
+            assert_eq!(refusals.note(NODE, ask, Bytes::from_static(b"no"), 0), usize::from(ask == last))
+        });
         assert_eq!(refusals.find(NODE, 0, 0), None);
         assert!(refusals.find(NODE, 1, 0).is_some() && refusals.find(NODE, last, 0).is_some());
         refusals.note(NODE, last + 1, Bytes::from(vec![0; REMEMBERED_BYTES_MAX]), 0);

@@ -9,6 +9,7 @@ use crate::metadata::command::RequestId;
 use crate::metadata::controller::mutations::MutationQuota;
 use crate::metadata::controller::{Plan, PlanContext};
 use crate::metadata::state::Broker;
+use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 
 /// A node that was heard of within this time is alive: another one of its id, with another directory, has to
@@ -44,7 +45,15 @@ impl ControllerHost {
             );
         }
         let now_ms = context.now.mono_ms;
-        let Some(plan) = self.plan(request, id, now_ms) else { return };
+        let before = self.controller.clone();
+        let Some(mut plan) = self.plan(request, id, now_ms) else { return };
+        context.limit_hit(Limit::MutationQuotas, self.mutations.take_evicted());
+        if let Some(limit) = self.exceeded_limit(context, &plan.commands) {
+            context.limit_hit(limit, 1);
+            self.controller = before;
+            (plan.commands, plan.awaited) = (Vec::new(), Vec::new());
+            plan.response.fail(ResponseError::PolicyViolation);
+        }
         self.carry_plan(context, asker, plan, timeout_ms);
     }
 

@@ -51,6 +51,7 @@ impl ControllerHost {
                     | Change::BrokerUnregistered(_)
                     | Change::MetadataReplicasPlaced
             );
+            self.note_evictions(context, &change);
             self.changes.push(change);
         }
         if members_changed {
@@ -73,7 +74,7 @@ impl ControllerHost {
 
     /// The state of group 0 as of now, for the log start.
     pub(crate) fn metadata_image(&mut self) -> Vec<u8> {
-        self.bytes_since_image = 0;
+        (self.bytes_since_image, self.wants_image) = (0, false);
         crate::metadata::image::encode(&self.state)
     }
 
@@ -153,8 +154,8 @@ impl ControllerHost {
         self.forwards_applied(context);
         self.propose_plans(context);
         self.serve_producer_ids(context);
-        if self.leads() && !is_image_under_way && self.bytes_since_image >= context.limits.metadata_log_bytes
-        {
+        let is_image_due = self.wants_image || self.bytes_since_image >= context.limits.metadata_log_bytes;
+        if self.leads() && !is_image_under_way && is_image_due {
             propose_metadata_image(context);
         }
     }

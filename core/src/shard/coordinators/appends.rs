@@ -16,6 +16,7 @@ use super::{Coordinator, Coordinators, Host, Phase};
 use crate::coordinator::records::Record;
 use crate::coordinator::transaction::ProducerEpoch;
 use crate::coordinator::{AppendError, AppendToken};
+use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 use crate::shard::partition::{Waiter, Waiting};
 
@@ -32,6 +33,13 @@ pub(super) struct Wanted {
     pub(super) records: Vec<Record>,
     /// The producer in whose transaction they are.
     pub(super) producer: Option<ProducerEpoch>,
+}
+
+impl Wanted {
+    /// Whether one of its records fits no batch.
+    fn is_too_large(&self) -> bool {
+        self.records.iter().any(|record| record_bytes(record) > APPEND_BATCH_BYTES_MAX)
+    }
 }
 
 /// An append of a coordinator: it may span several batches and is done when the last one is.
@@ -66,7 +74,9 @@ impl<C: Coordinator> Coordinators<C> {
             }
             let Some(next) = host.waiting.front() else { return };
             let bytes: usize = next.records.iter().map(record_bytes).sum();
-            if !has_room(context, bytes as u64) || context.takes_no_proposals(group, bytes) {
+            let mut must_wait =
+                || !has_room(context, bytes as u64) || context.takes_no_proposals(group, bytes);
+            if !next.is_too_large() && must_wait() {
                 self.without_room.insert(group);
                 return;
             }
@@ -91,12 +101,16 @@ impl<C: Coordinator> Coordinators<C> {
         });
         let (batches, failed) = if has_ended {
             (0, Some(AppendError::TransactionEnded))
+        } else if wanted.is_too_large() {
+            context.limit_hit(Limit::CoordinatorRecord, 1);
+            (0, Some(AppendError::TooLarge))
         } else {
             match self.propose_records(context, group, records, *producer, who) {
                 Ok(batches) => (batches, None),
                 Err(batches) => (batches, Some(AppendError::NotLeader)),
             }
         };
+        context.limit_hit(Limit::CoordinatorBatch, usize::from(batches > 1));
         if let Some(host) = self.hosts.get_mut(&group) {
             host.in_flight += 1;
         }

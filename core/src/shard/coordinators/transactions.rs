@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use chronik_net::codec::ErrorCode;
+use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{NodeId, RaftGroupId, Term};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
@@ -133,12 +134,19 @@ impl Coordinators<TransactionCoordinator> {
         candidate: Candidate,
     ) -> Option<MetadataWait> {
         let Candidate { group, number, id, producer, topic, partition, adds } = candidate;
+        let asker = Asker::Leader { node, group, producer_id: producer.id, number };
+        // The coordinator resolves the name in this node's metadata. The Raft group, whose id is never reused,
+        // shows whether that is the leader's topic. If not, one of the two nodes is behind, and the client retries.
+        let known = context.snapshot.topic(&topic).and_then(|topic| topic.partition(partition));
+        if known.is_none_or(|known| known.group != group) && !is_planted(Bug::VerifiedByName) {
+            self.tell(context, asker, TransactionAnswer::Refused(ErrorCode::CoordinatorNotAvailable));
+            return None;
+        }
         let partitions = vec![(topic, partition)];
         let question = match adds {
             true => TransactionQuestion::Add { producer, partitions, version: 2 },
             false => TransactionQuestion::Verify { producer, partitions },
         };
-        let asker = Asker::Leader { node, group, producer_id: producer.id, number };
         self.request(context, asker, coordinator, TransactionRequest { id, question })
     }
 

@@ -292,14 +292,18 @@ impl Shard {
                     self.add_partition(topic, number);
                     continue;
                 };
-                let damaged = |reason| Damaged {
-                    identity: identity.clone(),
-                    reason,
-                    peer: own,
-                    state: found.state.clone(),
-                    flushed: found.flushed,
-                    entries: few_entries(disk, seed, group, &found),
-                    in_wal: false,
+                let damaged = |reason| {
+                    let entries = few_entries(disk, seed, group, &found);
+                    Damaged {
+                        identity: identity.clone(),
+                        reason,
+                        peer: own,
+                        state: found.state.clone(),
+                        flushed: found.flushed,
+                        // Entries that are not in memory cannot be written again, so the WAL has to stay.
+                        in_wal: entries.len() < found.entries.len(),
+                        entries,
+                    }
                 };
                 let policy = topics::roll_policy(&snapshot, &topic.config, &topic.name);
                 let limits = topics::file_limits(topic);
@@ -333,14 +337,14 @@ impl Shard {
                     &self.context.config,
                 );
                 made.members = partition.replicas.to_vec();
-                if let Err(error) = made.recover_producers(
-                    disk,
-                    opened.snapshot,
-                    &opened.state.snapshot_data,
-                    log_end,
-                    producer_limits(&self.context.config),
-                    seed.wall_ms,
-                ) {
+                let (data, limits) = (&opened.state.snapshot_data, producer_limits(&self.context.config));
+                let mut recovered =
+                    made.recover_producers(disk, opened.snapshot, data, log_end, limits, seed.wall_ms);
+                if recovered.is_ok() && files::is_sole_voter(&opened.state) {
+                    // No other replica has the entries beyond the end: a repair has given them up.
+                    recovered = made.files.remove_snapshots_above(disk, log_end);
+                }
+                if let Err(error) = recovered {
                     self.mark_damaged(&topic.name, number, group, damaged(error.to_string()));
                     continue;
                 }
@@ -361,6 +365,13 @@ impl Shard {
             "{topic}-{number} is damaged and stays offline (KAFKA_STORAGE_ERROR): stop this node and run \
              `chronik-server log repair`"
         );
+        if damaged.in_wal {
+            tracing::error!(
+                shard = self.context.id.0,
+                "the WAL of this shard is not recycled until {topic}-{number} is repaired or replaced; produce \
+                 requests to all its partitions wait once the WAL is full"
+            );
+        }
         self.context.damaged.insert(group, damaged);
     }
 

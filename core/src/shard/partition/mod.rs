@@ -31,8 +31,7 @@ use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term};
 use uuid::Uuid;
 
 use self::in_sync::InSync;
-use self::producers::producers_from_data;
-pub(super) use self::producers::replay_files;
+pub(super) use self::producers::{encode_start_state, replay_files};
 use self::sequence_gaps::Gaps;
 use crate::config::broker::BrokerConfig;
 use crate::config::topic::TopicConfig;
@@ -257,13 +256,9 @@ impl Partition {
         self.log_start = start.offset;
         self.epochs = EpochTable::new();
         self.epochs.append(start.term.leader_epoch(), start.base_offset);
-        self.producers = producers_from_data(data)
-            .filter(|_| self.group != RaftGroupId::METADATA)
-            .and_then(|snapshot| {
-                let producers = ProducerTable::decode_snapshot(&snapshot.bytes, limits, wall_ms).ok()?;
-                Some(producers.as_of(snapshot.offset))
-            })
-            .unwrap_or_else(|| ProducerTable::new(limits));
+        // The data of the metadata group is an image.
+        let data = if self.group == RaftGroupId::METADATA { &[][..] } else { data };
+        self.producers = self.start_state(data, start.base_offset, limits, wall_ms);
         self.unwritten_bytes = 0;
         self.unwritten_since_ms = None;
         self.trimming = false;

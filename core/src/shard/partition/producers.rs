@@ -1,36 +1,47 @@
-//! The idempotent producers of a partition across restarts and moved log starts: what of them is kept, and
-//! how they are found again.
+//! Restores a partition's producer and transaction state after a restart or a Raft snapshot, and encodes it
+//! for both. Runs on the partition's shard.
+//!
+//! The state is always a base and the batches that follow it. The base is the newest snapshot file, else the
+//! *log start state*: what the retained log cannot tell ([`ProducerTable::below`]). The log start state is part
+//! of the Raft group's state in the WAL, and of a Raft snapshot.
+//!
+//! Invariant: a base is cut back to the offset where the replay begins, so no batch counts twice or not at all.
+//! That also holds for bases of older versions, which were taken at the high watermark.
 
 use bytes::Bytes;
 use chronik_wal::batch::BatchInfo;
 use chronik_wal::disk::Disk;
 use chronik_wal::partition::{FileDone, FilesError, PartitionLog, ProducerSnapshot};
+use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
 use chronik_wal::types::{KafkaOffset, RaftIndex};
 
 use super::Partition;
 
-/// Bytes read from a partition's files at a time while its producers are found again.
+/// Bytes read from a partition's files at a time during a replay.
 const REPLAY_BYTES: usize = 1 << 20;
 
-/// First byte of [`Partition::producers_as_data`]; then the offset (i64, little-endian) below which every
-/// batch is in it, then a snapshot in Kafka's format.
+/// First byte of an encoded log start state; then the offset (i64, little-endian) below which every batch is in
+/// it, then a snapshot in Kafka's format.
 const PRODUCER_DATA_VERSION: u8 = 1;
 
-/// More than some thousand producers are kept in files only: this goes into a frame of the WAL with each
-/// change of a term.
-const PRODUCER_DATA_MAX: usize = 1 << 20;
+/// Encodes the state as of `offset` for the Raft group's state or a Raft snapshot.
+pub(crate) fn encode_start_state(state: &ProducerTable, offset: KafkaOffset) -> Bytes {
+    if state.is_empty() {
+        return Bytes::new();
+    }
+    [&[PRODUCER_DATA_VERSION][..], &offset.0.to_le_bytes(), &state.encode_with_activity()].concat().into()
+}
 
-pub(super) fn producers_from_data(data: &Bytes) -> Option<ProducerSnapshot> {
+/// The snapshot within an encoded log start state.
+fn snapshot_in(data: &[u8]) -> Option<&[u8]> {
     let (&version, rest) = data.split_first()?;
-    let (offset, _) = rest.split_first_chunk::<8>()?;
-    let offset = KafkaOffset(i64::from_le_bytes(*offset));
-    (version == PRODUCER_DATA_VERSION).then(|| ProducerSnapshot { offset, bytes: data.slice(9..) })
+    rest.get(size_of::<i64>()..).filter(|_| version == PRODUCER_DATA_VERSION)
 }
 
 impl Partition {
-    /// Brings the producer state up to the end of the files, from the newest snapshot (a file, or what the
-    /// group's state keeps) and the batches after it.
+    /// Brings the producer state up to the end of the files, from `snapshot` or else from the log start state
+    /// in `data`. `log_end` is the end of the log with the entries that only the WAL has.
     ///
     /// # Errors
     /// When the files cannot be read.
@@ -43,38 +54,64 @@ impl Partition {
         limits: ProducerLimits,
         wall_ms: i64,
     ) -> Result<(), FilesError> {
-        // A file that speaks of what is lost is not believed: batches that come anew would be taken for
-        // duplicates. What the group's state keeps was taken when the log start moved, where the log may have
-        // ended later than here: a snapshot that took the log's place is durable before the entries after it
-        // have come. Nothing else knows of the producers below the log start, so of that as much is believed
-        // as this log has.
-        let file = snapshot.filter(|snapshot| snapshot.offset <= log_end);
-        let believed = [file, producers_from_data(data)].into_iter().flatten();
-        let believed = believed.max_by_key(|snapshot| snapshot.offset.min(log_end));
-        let mut from = believed.as_ref().map_or(self.files.start().base_offset, |snapshot| snapshot.offset);
-        if let Some(snapshot) = believed {
-            match ProducerTable::decode_snapshot(&snapshot.bytes, limits, wall_ms) {
-                Ok(producers) => {
-                    let mut producers = producers.as_of(snapshot.offset);
-                    if snapshot.offset > log_end {
-                        from = self.files.start().base_offset;
-                        producers.forget_from(log_end, from);
-                    }
-                    self.producers = producers;
-                }
-                Err(error) => {
-                    tracing::warn!(group = self.group.0, %error, "a producer snapshot is read from the log instead");
-                    from = self.files.start().base_offset;
-                }
-            }
-        }
+        // A snapshot file may be ahead: a quorum commits entries without this replica's disk.
+        let end = self.high_watermark.min(log_end);
+        let from_file = snapshot.and_then(|file| {
+            let from = file.offset.min(end);
+            Some((self.base(&file.bytes, from, limits, wall_ms)?, from))
+        });
+        let (base, from) = from_file.unwrap_or_else(|| {
+            let start = self.files.start().base_offset;
+            (self.start_state(data, start, limits, wall_ms), start)
+        });
+        self.producers = base;
+        // ORDER: before the replay too. A transaction whose marker is compacted away would otherwise swallow the
+        // next one of its producer.
+        self.settle_compacted();
         let producers = &mut self.producers;
         // They count as used now: a batch's own time is its client's choice, and compaction may have taken it away.
         replay_files(disk, &self.files, from, &mut |info, batch| {
             producers.apply_any(info, batch, RaftIndex(0), wall_ms);
         })?;
         self.settle_compacted();
+        if is_planted(Bug::CatchUpStateLost) && !data.is_empty() {
+            self.producers.forget_aborted(self.high_watermark);
+        }
         Ok(())
+    }
+
+    /// Decodes the log start state of a log whose first batch is at `start`.
+    pub(super) fn start_state(
+        &self,
+        data: &[u8],
+        start: KafkaOffset,
+        limits: ProducerLimits,
+        wall_ms: i64,
+    ) -> ProducerTable {
+        let state = snapshot_in(data).and_then(|bytes| self.base(bytes, start, limits, wall_ms));
+        state.unwrap_or_else(|| {
+            let mut empty = ProducerTable::new(limits);
+            empty.begin_at(self.log_start);
+            empty
+        })
+    }
+
+    /// Decodes a snapshot for a replay from the offset `from`.
+    fn base(
+        &self,
+        snapshot: &[u8],
+        from: KafkaOffset,
+        limits: ProducerLimits,
+        wall_ms: i64,
+    ) -> Option<ProducerTable> {
+        let decoded = ProducerTable::decode_snapshot(snapshot, limits, wall_ms).inspect_err(|error| {
+            let (topic, partition) = (&*self.name.topic, self.name.index);
+            tracing::warn!(topic, partition, %error, "cannot decode a producer snapshot; replaying the log instead");
+        });
+        let mut table = decoded.ok()?;
+        table.forget_from(from, from);
+        table.begin_at(self.log_start);
+        Some(table.as_of(from))
     }
 
     /// Compaction has gone over everything below an offset on every replica: there is no record of an aborted
@@ -84,23 +121,10 @@ impl Partition {
         self.producers.end_compacted(self.compacted_everywhere);
     }
 
-    /// The producer state as the group's state keeps it when the log start moves: what is deleted from the
-    /// log is not forgotten by a start, and a producer that sends once more is not written once more.
+    /// The whole producer state as of the high watermark, encoded like a log start state.
     #[must_use]
     pub fn producers_as_data(&self) -> Bytes {
-        if self.producers.is_empty() {
-            return Bytes::new();
-        }
-        let mut snapshot = self.producers.encode_snapshot();
-        if snapshot.len() > PRODUCER_DATA_MAX {
-            // What is open or aborted must be known, whatever its size.
-            snapshot = self.producers.encode_transactions();
-        }
-        let mut data = Vec::with_capacity(1 + 8 + snapshot.len());
-        data.push(PRODUCER_DATA_VERSION);
-        data.extend_from_slice(&self.high_watermark.0.to_le_bytes());
-        data.extend_from_slice(&snapshot);
-        data.into()
+        encode_start_state(&self.producers, self.high_watermark)
     }
 }
 

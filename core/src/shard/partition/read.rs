@@ -16,6 +16,9 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, Term};
 use super::Partition;
 use crate::shard::message::{FetchItem, FetchOutcome, Isolation};
 
+/// Abort markers that one fetch of committed records passes in a partition. Bounds its list of aborted transactions.
+const ABORTED_PER_FETCH_MAX: usize = 1_000;
+
 /// Where the records of a fetch come from.
 pub enum Source {
     /// Nothing to read, or refused: the outcome is complete.
@@ -77,7 +80,12 @@ impl Partition {
         }
         let below = match isolation {
             Isolation::ReadUncommitted => self.high_watermark,
-            Isolation::ReadCommitted => self.last_stable_offset(),
+            Isolation::ReadCommitted => {
+                let stable = self.last_stable_offset();
+                self.producers
+                    .after_aborted(item.offset, ABORTED_PER_FETCH_MAX)
+                    .map_or(stable, |end| end.min(stable))
+            }
         };
         if item.offset >= below || (max_bytes == 0 && !at_least_one) {
             return Source::Done(outcome);

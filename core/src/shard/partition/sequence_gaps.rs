@@ -50,7 +50,8 @@ impl Gaps {
             self.open.retain(|_, since_ms| now_ms < *since_ms + PATIENCE_MS);
         }
         if self.open.len() >= OPEN_MAX && !self.open.contains_key(&producer_id) {
-            return false;
+            // Not timed, so it retries until there is room, or until gaps are no longer expected.
+            return true;
         }
         let since_ms = *self.open.entry(producer_id).or_insert(now_ms);
         now_ms < since_ms + PATIENCE_MS
@@ -92,9 +93,9 @@ mod tests {
         let mut gaps = Gaps::default();
         gaps.expect(0);
         for producer_id in 0..2_000 {
-            assert_eq!(gaps.may_close(producer_id, 0), producer_id < 1_000);
+            assert!(gaps.may_close(producer_id, 0), "no producer gets a fatal error for the limit's sake");
         }
-        assert!(gaps.may_close(5, 100) && !gaps.may_close(5_000, 100));
+        assert!(gaps.may_close(5, 100) && gaps.open.len() == OPEN_MAX);
         assert!(gaps.may_close(5_000, 2_000), "those that never closed make room");
         assert!(gaps.open.len() <= OPEN_MAX);
     }

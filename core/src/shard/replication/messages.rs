@@ -16,6 +16,7 @@ use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 
 use super::Replication;
 use crate::metadata::command::Replica;
+use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{PeerMessage, PeerOut};
 
@@ -82,6 +83,7 @@ impl Replication {
         mut message: Message,
     ) {
         if self.early.len() >= EARLY_MAX {
+            context.limit_hit(Limit::EarlyRaftMessages, 1);
             let oldest = self.early.pop_front();
             context.memory.early_bytes -= oldest.map_or(0, |(_, _, message)| message_bytes(&message));
         }

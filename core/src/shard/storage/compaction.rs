@@ -168,7 +168,7 @@ impl Storage {
             segment_bytes: partition.config.segment_bytes,
             delete_retention_ms: i64::try_from(partition.config.delete_retention_ms).unwrap_or(i64::MAX),
             tombstones_end: if early { KafkaOffset(i64::MAX) } else { partition.compacted_everywhere },
-            producers: partition.producers.last_batches(),
+            producers: partition.producers.oldest_batches(),
             aborted: partition.producers.aborted_by_producer(),
             keys_bytes_max: usize::try_from(keys_bytes).unwrap_or(usize::MAX),
             wall_ms: context.now.wall_ms,

@@ -29,7 +29,7 @@ impl Storage {
         let Some(partition) = context.partitions.get(&group) else { return };
         let begins = context.driver.log_start(group).unwrap_or_default();
         let start = self.new_file_start(context, group).unwrap_or(LogStart { offset, ..begins });
-        let producers = partition.producers_as_data();
+        let producers = self.start_state(context, partition, start.base_offset);
         context.driver.compact_to(group, start, producers);
     }
 
@@ -88,7 +88,7 @@ impl Storage {
                 (context.driver.log_start(group), context.partitions.get(&group))
             && start.index > begins.index
         {
-            let producers = partition.producers_as_data();
+            let producers = self.start_state(context, partition, start.base_offset);
             context.driver.compact_to(group, start, producers);
         }
     }

@@ -6,7 +6,7 @@
 //! log start moves ─▶ durable ─▶ file_deletion: segments below it are deleted
 //! ```
 //! Beside that, `compaction.rs` has the closed segments of compacted topics written anew, and `ground.rs` lets
-//! large batches go straight to their files.
+//! large batches go straight to their files. `producers.rs` stores the producer state.
 //!
 //! Invariant: a partition has one job at a time that changes its files.
 
@@ -14,6 +14,7 @@ mod compaction;
 mod deletion_plan;
 mod file_deletion;
 mod ground;
+mod producers;
 mod retention;
 mod wal_recycling;
 mod write_behind;
@@ -25,6 +26,7 @@ use chronik_wal::types::RaftGroupId;
 use uuid::Uuid;
 
 pub(super) use self::file_deletion::files_deleted;
+pub(super) use self::producers::complete_snapshot;
 
 use self::compaction::Compactor;
 use self::deletion_plan::DeletionPlan;

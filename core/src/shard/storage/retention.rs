@@ -5,6 +5,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::types::RaftGroupId;
 
 use super::Storage;
+use super::producers::{count_producers, expire_producers};
 use crate::shard::context::ShardContext;
 use crate::shard::{Job, JobOwner};
 
@@ -18,7 +19,11 @@ impl Storage {
             if let Some(job) = job {
                 context.start_job(JobOwner::Deleted, Job::File(job));
             }
+            if context.serves() {
+                self.spill_producers(context, *group);
+            }
         }
+        count_producers(context);
         self.give_back_grounds(context);
         self.look_for_compaction(context);
         let every_ms = u64::try_from(context.config.log_retention_check_interval_ms).unwrap_or(u64::MAX);
@@ -32,10 +37,10 @@ impl Storage {
 
 /// Proposes the log start that retention asks for, and forgets producers that were quiet for too long.
 fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
+    expire_producers(context, group);
     let wall_ms = context.now.wall_ms;
     let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
     let Some(partition) = context.partitions.get_mut(&group) else { return };
-    partition.producers.expire(wall_ms);
     if !leads || partition.trimming || group == RaftGroupId::METADATA || !partition.config.cleanup_delete {
         return;
     }

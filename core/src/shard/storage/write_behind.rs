@@ -34,9 +34,6 @@ const APPEND_BYTES_MAX: u64 = 8 << 20;
 /// one node, 4.25 against 3.15 on three together.
 const READ_LATELY_MS: u64 = 60_000;
 
-/// Bytes of batches that a start replays at most, about, to find a partition's producers again.
-const KEEP_PRODUCERS_BYTES: u64 = 16 << 20;
-
 /// After the disk was full, files are tried again after this long.
 const FULL_RETRY_MS: u64 = 1_000;
 
@@ -181,8 +178,11 @@ impl Storage {
         let policy = RollPolicy { jitter_ms, ..policy };
         let offset = partition.high_watermark;
         let producers = &partition.producers;
-        // Without any producer too: a start reads the log from the newest snapshot on.
-        let mut snapshot = |_| Some(ProducerSnapshot { offset, bytes: producers.encode_snapshot().into() });
+        // Without any producer too: a start reads the log from the newest snapshot on. A large state is not
+        // written for every segment (`producers.rs`).
+        let is_small = producers.snapshot_bytes_max() <= context.limits.producer_state_bytes_max;
+        let mut snapshot =
+            |_| is_small.then(|| ProducerSnapshot { offset, bytes: producers.encode_with_activity().into() });
         let read_at_ms = partition.files_read_at_ms;
         let is_read = read_at_ms.is_some_and(|at_ms| at_ms + READ_LATELY_MS > context.now.mono_ms);
         partition.files.set_past_cache(!is_read);
@@ -294,20 +294,6 @@ impl Storage {
             self.deletions.failed(group);
         } else {
             self.write_behind.urgent.insert(group);
-        }
-    }
-
-    /// Keeps the producer state in a file when a start would have much to replay without it.
-    fn keep_producers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let Some(partition) = context.partitions.get_mut(&group) else { return };
-        if partition.unkept_bytes < KEEP_PRODUCERS_BYTES {
-            return;
-        }
-        let offset = partition.high_watermark;
-        let bytes = partition.producers.encode_snapshot().into();
-        if let Some(job) = partition.files.keep_snapshot(ProducerSnapshot { offset, bytes }) {
-            partition.unkept_bytes = 0;
-            self.start_file_job(context, group, job);
         }
     }
 

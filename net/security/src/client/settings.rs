@@ -3,9 +3,9 @@
 //! Only what the protocol needs is looked at: a file whose protocol was set back to `PLAINTEXT` may keep its old
 //! stores. Blanks around values do not count, in Kafka neither.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
+
+use chronik_text::file::{self, Latin1};
 
 use super::jaas::{self, LoginModule};
 use super::pem::{self, Content};
@@ -14,7 +14,7 @@ use super::{ClientLogin, ClientSecurity, PemSource, PropertiesError, Protocol, k
 use crate::sasl::Mechanism;
 
 /// More than any token that a server takes in one message before the login.
-const TOKEN_BYTES_MAX: u64 = 64 * 1024;
+const TOKEN_BYTES_MAX: u64 = 256 * 1024;
 
 const JAAS_REMEDY: &str = "write sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \
                            username=\"NAME\" password=\"PASSWORD\"; in one line, or with a \\ at the end of each \
@@ -289,12 +289,8 @@ impl Settings {
             return Err(wrong(url, "is no file, and tokens are not fetched from servers here", remedy));
         };
         let path = path.strip_prefix("//").unwrap_or(path);
-        let mut token = String::new();
-        let read =
-            File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX + 1).read_to_string(&mut token));
-        if let Err(error) = read {
-            return Err(wrong(url, format!("cannot be read ({error})"), remedy));
-        }
+        let token = file::read(path, Latin1::Nowhere)
+            .map_err(|error| wrong(url, format!("cannot be read ({error})"), &remedy))?;
         let token = token.trim();
         if token.is_empty()
             || token.len() as u64 > TOKEN_BYTES_MAX

@@ -66,6 +66,7 @@ impl Bucket {
 #[derive(Clone, Debug, Default)]
 pub struct Buckets {
     by_entity: BTreeMap<Entity, Bucket>,
+    evicted: usize,
 }
 
 impl Buckets {
@@ -79,9 +80,15 @@ impl Buckets {
                 && self.by_entity.len() >= BUCKETS_MAX
             {
                 self.by_entity.remove(&fullest);
+                self.evicted += 1;
             }
         }
         self.by_entity.entry(entity).or_default()
+    }
+
+    /// Number of buckets that were evicted before they were full again, since the last call.
+    pub fn take_evicted(&mut self) -> usize {
+        std::mem::take(&mut self.evicted)
     }
 }
 

@@ -25,30 +25,40 @@ pub struct Counters {
 struct Rates {
     by_entity: BTreeMap<(QuotaKey, Entity), Arc<Rate>>,
     swept_at_ms: u64,
+    /// For the entities that found the table full.
+    overflow: BTreeMap<QuotaKey, Arc<Rate>>,
 }
 
 impl Counters {
     /// The count of this entity for this key; a new one, if it has none.
     ///
-    /// When there are too many, the new one is nobody else's: its client is still limited, but by itself.
+    /// When there are too many, further entities share one: stricter than their quota, never weaker.
     #[must_use]
     pub fn rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Arc<Rate> {
+        self.own_rate(key, entity, now_ms).unwrap_or_else(|shared| shared)
+    }
+
+    /// As [`Self::rate`].
+    ///
+    /// # Errors
+    /// The shared count, when the entity gets none of its own.
+    pub fn own_rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Result<Arc<Rate>, Arc<Rate>> {
         // A thread that died here left whole entries behind.
         let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = (key, entity);
         if let Some(rate) = rates.by_entity.get(&wanted) {
-            return Arc::clone(rate);
+            return Ok(Arc::clone(rate));
         }
         if rates.by_entity.len() >= RATES_FEW && now_ms >= rates.swept_at_ms.saturating_add(SWEEP_EVERY_MS) {
             rates.swept_at_ms = now_ms;
             // Who owes something keeps its count, or coming back would be a way out of waiting.
             rates.by_entity.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.owes_nothing(now_ms));
         }
-        let rate = Arc::new(Rate::new(key));
-        if rates.by_entity.len() < RATES_MAX {
-            rates.by_entity.insert(wanted, Arc::clone(&rate));
+        let new = || Arc::new(Rate::new(key));
+        match rates.by_entity.len() < RATES_MAX {
+            true => Ok(Arc::clone(rates.by_entity.entry(wanted).or_insert_with(new))),
+            false => Err(Arc::clone(rates.overflow.entry(key).or_insert_with(new))),
         }
-        rate
     }
 }
 
@@ -98,6 +108,7 @@ mod tests {
         let counters = Counters::default();
         let held: Vec<_> = (0..RATES_MAX + 10).map(|name| counters.rate(KEY, client(name), 0)).collect();
         assert_eq!(count(&counters), RATES_MAX);
+        assert!(Arc::ptr_eq(&held[RATES_MAX], &held[RATES_MAX + 9]), "beyond the limit they share a count");
         drop(held);
         let _ = counters.rate(KEY, client(RATES_MAX + 10), 5000);
         assert_eq!(count(&counters), 1);

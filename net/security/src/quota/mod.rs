@@ -17,6 +17,7 @@ mod counters;
 mod entity;
 mod filter;
 mod rate;
+mod reservation;
 mod set;
 
 pub use bucket::{Bucket, Buckets};
@@ -24,6 +25,7 @@ pub use counters::Counters;
 pub use entity::{Entity, Name};
 pub use filter::{Filter, FilterError, Match};
 pub use rate::Rate;
+pub use reservation::Reservation;
 pub use set::QuotaSet;
 
 /// What is limited.

@@ -6,7 +6,7 @@
 //! # Invariants
 //! - Nothing in a token counts before its signature has been verified, except which key it names.
 //! - The key says which algorithms it may be used with, never the token: so there is neither `none` nor HMAC.
-//! - A token names one of our audiences and our issuer; one that names none is refused.
+//! - A token names our issuer, and one of our audiences if any is configured.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ use super::server::Login;
 pub struct Settings {
     /// The identity provider's key set: a path, or an `https` URL.
     pub jwks: String,
-    /// Who tokens may be for; one of these has to be in `aud`.
+    /// Who tokens may be for; one of these has to be in `aud`. Empty accepts any.
     pub audience: Vec<String>,
     /// Who has to have made them: `iss`.
     pub issuer: String,
@@ -44,8 +44,8 @@ pub struct Settings {
 /// Why tokens cannot be taken with these settings.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// Without it, a token for any other service of the same provider would do.
-    #[error("the audience of the tokens is not set")]
+    /// An empty name among the audiences.
+    #[error("an audience of the tokens is empty")]
     Audience,
     /// Without it, nobody says whose word counts.
     #[error("the issuer of the tokens is not set")]
@@ -91,7 +91,7 @@ pub enum TokenError {
     /// Past `exp`.
     #[error("it has expired")]
     Expired,
-    /// Before `nbf` or `iat`.
+    /// Before `nbf`.
     #[error("it is not valid yet")]
     NotYet,
     /// Another `aud`.
@@ -123,7 +123,7 @@ impl Keys {
     /// A file is read at once, so that a wrong path shows at the start. A URL may answer later: until then no token is
     /// good. `trusted` is a PEM file with authorities for the URL, besides those of the system.
     pub fn start(settings: Settings, trusted: Option<PathBuf>) -> Result<Self, SettingsError> {
-        if settings.audience.is_empty() || settings.audience.iter().any(String::is_empty) {
+        if settings.audience.iter().any(String::is_empty) {
             return Err(SettingsError::Audience);
         }
         if settings.issuer.is_empty() {
@@ -177,17 +177,16 @@ impl Keys {
         if end_ms <= now_ms {
             return Err(TokenError::Expired);
         }
-        let mut begin_ms = time_ms(claims, "iat")?;
-        if claims.contains_key("nbf") {
-            begin_ms = begin_ms.max(time_ms(claims, "nbf")?);
-        }
-        if begin_ms > now_ms.saturating_add(skew_ms) {
+        // As in Kafka, `iat` must be there but may be ahead: it tells the provider's clock, and restricts nothing.
+        time_ms(claims, "iat")?;
+        if claims.contains_key("nbf") && time_ms(claims, "nbf")? > now_ms.saturating_add(skew_ms) {
             return Err(TokenError::NotYet);
         }
 
         let is_ours =
             |name: &Value| name.as_str().is_some_and(|name| audience.iter().any(|ours| ours == name));
         match claims.get("aud") {
+            _ if audience.is_empty() => {}
             Some(name @ Value::String(_)) if is_ours(name) => {}
             Some(Value::Array(names)) if names.iter().any(is_ours) => {}
             Some(Value::String(_) | Value::Array(_)) => return Err(TokenError::Audience),

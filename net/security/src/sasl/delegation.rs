@@ -79,6 +79,7 @@ impl Secret {
     /// One line: what is wrong with the file.
     pub fn read(path: &Path) -> Result<Self, String> {
         let bytes = std::fs::read(path).map_err(|error| error.to_string());
+        // Not decoded: the bytes are the key of stored tokens, and a secret need not be text.
         bytes.and_then(|bytes| Self::new(&bytes)).map_err(|why| format!("{}: {why}", path.display()))
     }
 

@@ -3,12 +3,11 @@
 //! Blocks, for at most [`TIMEOUT`]: for `keeper`'s thread only. Takes no more than [`SET_BYTES_MAX`], and follows nobody
 //! to another host.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_text::file::{self, Latin1};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use ureq::http::{Uri, header};
@@ -103,11 +102,9 @@ impl Source {
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, ReadError> {
-    let mut json = Vec::new();
-    let file = File::open(path).and_then(|file| file.take(SET_BYTES_MAX + 1).read_to_end(&mut json));
-    match file {
-        Ok(bytes) if bytes as u64 > SET_BYTES_MAX => Err(ReadError::TooLong),
-        Ok(_) => Ok(json),
+    match file::read(path, Latin1::Nowhere) {
+        Ok(json) if json.len() as u64 > SET_BYTES_MAX => Err(ReadError::TooLong),
+        Ok(json) => Ok(json.into_bytes()),
         Err(error) => Err(ReadError::File(path.into(), error)),
     }
 }
@@ -161,7 +158,9 @@ fn authorities(trusted: Option<&Path>) -> Result<Vec<Certificate<'static>>, Read
     let mut authorities = Vec::new();
     for path in system.as_deref().into_iter().chain(trusted) {
         let failed = |error| ReadError::Authorities(path.into(), error);
-        for certificate in CertificateDer::pem_file_iter(path).map_err(failed)? {
+        let text = file::read(path, Latin1::Everywhere)
+            .map_err(|error| failed(rustls_pki_types::pem::Error::Io(error)))?;
+        for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
             authorities.push(Certificate::from_der(&certificate.map_err(failed)?).to_owned());
         }
     }

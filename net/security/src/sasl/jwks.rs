@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde::Deserialize;
@@ -73,7 +75,8 @@ impl KeySet {
 }
 
 impl Key {
-    fn new(json: Value) -> Option<Self> {
+    fn new(mut json: Value) -> Option<Self> {
+        normalize_numbers(&mut json);
         let jwk: Jwk = serde_json::from_value(json).ok()?;
         if !matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature)) {
             return None;
@@ -90,6 +93,20 @@ impl Key {
         }
         let key = DecodingKey::from_jwk(&jwk).ok()?;
         (!algorithms.is_empty()).then_some(Self { id: jwk.common.key_id, algorithms, key })
+    }
+}
+
+/// Writes the numbers of a key as RFC 7518 wants them. Providers add padding, use the standard base64 alphabet, keep
+/// the sign byte of Java's `BigInteger`, or drop the leading zeros of a coordinate.
+fn normalize_numbers(key: &mut Value) {
+    let coordinate_bytes = if key["crv"] == "P-384" { 48 } else { 32 };
+    for (name, width) in [("n", 0), ("e", 0), ("x", coordinate_bytes), ("y", coordinate_bytes)] {
+        let text =
+            key[name].as_str().map(|text| text.trim_end_matches('=').replace('+', "-").replace('/', "_"));
+        let Some(bytes) = text.and_then(|text| URL_SAFE_NO_PAD.decode(text).ok()) else { continue };
+        let digits = &bytes[bytes.iter().take_while(|byte| **byte == 0).count()..];
+        let zeros = vec![0; usize::saturating_sub(width, digits.len())];
+        key[name] = URL_SAFE_NO_PAD.encode([&zeros, digits].concat()).into();
     }
 }
 

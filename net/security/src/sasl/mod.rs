@@ -92,7 +92,7 @@ impl Mechanism {
     /// More than any honest token has. Tokens with many groups in them are long.
     const fn token_bytes_max(self) -> usize {
         match self {
-            Self::OauthBearer => 64 * 1024,
+            Self::OauthBearer => 256 * 1024,
             Self::Plain | Self::ScramSha256 | Self::ScramSha512 => 8 * 1024,
         }
     }

@@ -33,8 +33,9 @@ impl ResolvesServerCert for ByName {
 
 /// Whether one of a certificate's names stands for this host.
 pub(super) fn cover(names: &[String], host: &str) -> bool {
-    let host = Name::of_host(host).to_string();
-    names.iter().any(|name| match name.strip_prefix("*.") {
+    let host = Name::of_host(host);
+    let (is_address, host) = (matches!(host, Name::Ip(_)), host.to_string());
+    names.iter().any(|name| match name.strip_prefix("*.").filter(|_| !is_address) {
         Some(parent) => host.split_once('.').is_some_and(|(label, rest)| !label.is_empty() && rest == parent),
         None => *name == host,
     })

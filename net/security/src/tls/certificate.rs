@@ -1,4 +1,4 @@
-//! What a certificate says of itself: for whom it is, by whom, how long. Proves nothing: that is rustls's work.
+//! What a certificate says of itself: for whom it is, by whom, how long. Proves nothing: that is the work of `trust.rs`.
 
 use std::net::IpAddr;
 
@@ -14,6 +14,8 @@ pub(super) struct Facts {
     /// Seconds since 1970.
     pub expires_at_s: i64,
     pub names: Vec<Name>,
+    /// The most specific common name of the subject.
+    pub common_name: Option<String>,
     pub is_ca: bool,
     pub is_self_issued: bool,
     /// With its algorithm, as in the certificate.
@@ -51,13 +53,18 @@ impl Name {
 
     fn of_san(name: &GeneralName<'_>) -> Option<Self> {
         match name {
-            GeneralName::DNSName(name) => Some(Self::Dns(name.trim_end_matches('.').to_ascii_lowercase())),
+            // Nothing is normalized beyond what name constraints are checked on, and a DNS name is no address.
+            GeneralName::DNSName(name) => {
+                let name = name.strip_suffix('.').unwrap_or(name);
+                let is_host = !name.ends_with('.') && matches!(Self::of_host(name), Self::Dns(_));
+                is_host.then(|| Self::Dns(name.to_ascii_lowercase()))
+            }
             GeneralName::IPAddress(bytes) => {
                 let address = <[u8; 4]>::try_from(*bytes)
                     .map(IpAddr::from)
                     .or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from))
                     .ok()?;
-                Some(Self::Ip(address.to_canonical()))
+                Some(Self::Ip(address)).filter(|_| address == address.to_canonical())
             }
             _ => None,
         }
@@ -73,6 +80,12 @@ impl Facts {
             starts_at_s: parsed.validity().not_before.timestamp(),
             expires_at_s: parsed.validity().not_after.timestamp(),
             names: sans.iter().flat_map(|san| &san.value.general_names).filter_map(Name::of_san).collect(),
+            common_name: parsed
+                .subject()
+                .iter_common_name()
+                .last()
+                .and_then(|name| name.as_str().ok())
+                .map(str::to_owned),
             is_ca: parsed.is_ca(),
             is_self_issued: parsed.subject().as_raw() == parsed.issuer().as_raw(),
             public_key: parsed.public_key().raw.to_vec(),

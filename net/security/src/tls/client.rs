@@ -1,16 +1,16 @@
 //! What our own clients are set up with: the command line, the benchmark, fetches of keys over HTTPS.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
-use rustls::client::WebPkiServerVerifier;
 use rustls_pki_types::UnixTime;
 
 use super::error::TlsError;
 use super::identity::Identity;
 use super::pem;
-use super::trust::{self, AnyHost};
+use super::trust::Trust;
+use super::verifier::{HostCheck, Verifier};
 use crate::client::{ClientSecurity, PemSource};
 
 /// How to recognise a server, and how to be recognised by it.
@@ -33,11 +33,9 @@ impl Default for ClientSettings {
 /// Reads the files and builds the configuration.
 pub fn client(settings: &ClientSettings) -> Result<Arc<ClientConfig>, TlsError> {
     let file = |path: &PathBuf| Ok::<_, TlsError>(Pem { bytes: pem::read(path)?, place: path.clone() });
-    let key_file =
-        |path: &PathBuf| Ok::<_, TlsError>(Pem { bytes: pem::read_key(path)?, place: path.clone() });
     let trusted = settings.trusted.as_ref().map(file).transpose()?;
     let identity = match &settings.identity {
-        Some((certificate, key)) => Some((file(certificate)?, key_file(key)?)),
+        Some((certificate, key)) => Some((file(certificate)?, file(key)?)),
         None => None,
     };
     configuration(trusted, identity, settings.verify_host)
@@ -45,18 +43,16 @@ pub fn client(settings: &ClientSettings) -> Result<Arc<ClientConfig>, TlsError> 
 
 /// The same from the settings of Kafka's tools, in which certificates and keys may stand themselves.
 pub fn client_of(security: &ClientSecurity) -> Result<Arc<ClientConfig>, TlsError> {
-    let read = |source: &PemSource, property: &str, read: fn(&Path) -> Result<Vec<u8>, TlsError>| match source
-    {
-        PemSource::File(path) => Ok::<_, TlsError>(Pem { bytes: read(path)?, place: path.clone() }),
+    let read = |source: &PemSource, property: &str| match source {
+        PemSource::File(path) => Ok::<_, TlsError>(Pem { bytes: pem::read(path)?, place: path.clone() }),
         PemSource::Text(text) => Ok(Pem { bytes: text.clone().into_bytes(), place: property.into() }),
     };
-    let trusted = security.trusted.as_ref();
-    let trusted = trusted.map(|pem| read(pem, "ssl.truststore.certificates", pem::read)).transpose()?;
+    let trusted =
+        security.trusted.as_ref().map(|pem| read(pem, "ssl.truststore.certificates")).transpose()?;
     let identity = match &security.identity {
-        Some((certificate, key)) => Some((
-            read(certificate, "ssl.keystore.certificate.chain", pem::read)?,
-            read(key, "ssl.keystore.key", pem::read_key)?,
-        )),
+        Some((certificate, key)) => {
+            Some((read(certificate, "ssl.keystore.certificate.chain")?, read(key, "ssl.keystore.key")?))
+        }
         None => None,
     };
     configuration(trusted, identity, security.verify_host)
@@ -81,19 +77,14 @@ fn configuration(
         ));
     };
     let provider = Arc::new(super::cryptography::fastest());
-    let authorities = pem::certificates(&trusted.place, &trusted.bytes)?;
-    let roots = Arc::new(trust::roots(&trusted.place, &authorities)?);
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
-        .build()
-        .map_err(|error| TlsError::new(trusted.place.display(), error, "have it issued again"))?;
+    let trust = Arc::new(Trust::of(&trusted.place, pem::certificates(&trusted.place, &trusted.bytes)?)?);
+    let host_check = if verify_host { HostCheck::OrCommonName } else { HostCheck::Off };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::new("TLS", error, "this is a fault of the program: report it"))?;
-    let builder = if verify_host {
-        builder.with_webpki_verifier(verifier)
-    } else {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyHost(verifier)))
-    };
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Verifier::of_servers(&trust, &provider, host_check));
     let Some((certificate, key)) = &identity else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };

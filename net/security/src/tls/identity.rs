@@ -4,18 +4,18 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
-use rustls::server::ParsedCertificate;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, ClientConnection, Connection, Error, InconsistentKeys};
-use rustls::{RootCertStore, ServerConfig, ServerConnection};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
+use rustls::{ClientConfig, ClientConnection, Connection, Error, ServerConfig, ServerConnection};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::time::ASN1Time;
 
+use super::algorithms::{PssKey, is_certificate_of};
 use super::certificate::Facts;
 use super::error::TlsError;
 use super::pem;
+use super::rejection::{ISSUE_COMMAND, Problem, Rejection};
+use super::trust::{Role, Trust};
 
 /// What we show to peers, and how we prove that it is ours.
 pub(super) struct Identity {
@@ -36,15 +36,20 @@ impl Identity {
         let leaf = chain.first().and_then(Facts::of).ok_or_else(|| {
             TlsError::new(certificate.display(), "holds no certificate", "write one into it, as PEM")
         })?;
-        let signer = provider
-            .key_provider
-            .load_private_key(pem::key(key, key_bytes)?)
+        let private = pem::key(key, key_bytes)?;
+        let signer = match PssKey::load(&private) {
+            Some(pss) => Arc::new(pss),
             // The reason is left out: it could tell something about the key.
-            .map_err(|_| {
-                TlsError::new(key.display(), "is no key of a known kind", "use ECDSA P-256 or RSA 2048")
-            })?;
+            None => provider.key_provider.load_private_key(private).map_err(|_| {
+                TlsError::new(
+                    key.display(),
+                    "is no key of a known kind, or too short",
+                    format!("use ECDSA P-256 or RSA 2048: {ISSUE_COMMAND}"),
+                )
+            })?,
+        };
+        fits(certificate, key, &chain, &*signer)?;
         let certified = CertifiedKey::new(chain.clone(), signer);
-        fits(certificate, key, &certified)?;
         is_valid_at(certificate, &leaf, now)?;
         Ok(Self { resolver: Arc::new(SingleCertAndKey::from(certified)), chain, facts: leaf })
     }
@@ -53,8 +58,7 @@ impl Identity {
     pub fn check_chain(
         &self,
         path: &Path,
-        trusted: Option<&RootCertStore>,
-        provider: &CryptoProvider,
+        trusted: Option<&Trust>,
         now: UnixTime,
     ) -> Result<Option<String>, TlsError> {
         let place = path.display();
@@ -66,48 +70,36 @@ impl Identity {
         }
         // A listener's certificate may come from an authority that must not vouch for clients, and so is not in
         // `trusted`. The last certificate of the file then stands for it.
-        let mut anchors = trusted.cloned().unwrap_or_else(RootCertStore::empty);
-        if let Some(last) = others.last() {
-            // A certificate that cannot be an authority helps nobody: the check below says what is missing.
-            let _ = anchors.add(last.clone());
-        }
+        let anchors: Vec<_> =
+            trusted.into_iter().flat_map(Trust::certificates).chain(others.last()).cloned().collect();
         if anchors.is_empty() {
             return Ok(Some(format!(
                 "{place}: holds no intermediate certificate; clients must trust '{}' itself",
                 self.facts.issuer
             )));
         }
-        let parsed = ParsedCertificate::try_from(leaf).map_err(|error| unfit(path, &self.facts, &error))?;
-        let algorithms = provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &anchors, others, now, algorithms)
-            .map_err(|error| unfit(path, &self.facts, &error))?;
-        Ok(None)
+        let verified = Trust::of(path, anchors)?.verify(leaf, others, Role::Server, now);
+        verified.map(|()| None).map_err(|rejection| unfit(path, &self.facts, &rejection))
     }
 }
 
-fn fits(certificate: &Path, key: &Path, certified: &CertifiedKey) -> Result<(), TlsError> {
-    match certified.keys_match() {
-        Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => return Ok(()),
-        Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {}
-        Err(error) => {
-            return Err(TlsError::new(
-                certificate.display(),
-                format!("is of no use: {error}"),
-                "have it issued again",
-            ));
+fn fits(
+    certificate: &Path,
+    key: &Path,
+    chain: &[CertificateDer<'_>],
+    signer: &dyn SigningKey,
+) -> Result<(), TlsError> {
+    match chain.iter().position(|one| is_certificate_of(one, signer)) {
+        Some(0) => Ok(()),
+        Some(_) => {
+            let wrong = format!("the certificate of {} is not the first in it", key.display());
+            Err(TlsError::new(certificate.display(), wrong, "put it first, then the intermediates"))
+        }
+        None => {
+            let wrong = format!("is not the key of the certificate in {}", certificate.display());
+            Err(TlsError::new(key.display(), wrong, "name the two files that were issued together"))
         }
     }
-    let fits_another =
-        certified.cert.iter().skip(1).any(|other| {
-            CertifiedKey::new(vec![other.clone()], Arc::clone(&certified.key)).keys_match().is_ok()
-        });
-    Err(if fits_another {
-        let wrong = format!("the certificate of {} is not the first in it", key.display());
-        TlsError::new(certificate.display(), wrong, "put it first, then the intermediates")
-    } else {
-        let wrong = format!("is not the key of the certificate in {}", certificate.display());
-        TlsError::new(key.display(), wrong, "name the two files that were issued together")
-    })
 }
 
 fn is_valid_at(path: &Path, leaf: &Facts, now: UnixTime) -> Result<(), TlsError> {
@@ -128,10 +120,10 @@ fn date(at_s: i64) -> String {
 }
 
 /// Why peers would turn our own certificate away.
-pub(super) fn unfit(path: &Path, leaf: &Facts, error: &Error) -> TlsError {
+pub(super) fn unfit(path: &Path, leaf: &Facts, rejection: &Rejection) -> TlsError {
     let place = path.display();
-    match error {
-        Error::InvalidCertificate(CertificateError::UnknownIssuer) => TlsError::new(
+    match &rejection.problem {
+        Problem::UnknownIssuer(_) => TlsError::new(
             place,
             format!(
                 "an intermediate certificate is missing: nothing leads from '{}' to an authority",
@@ -139,25 +131,21 @@ pub(super) fn unfit(path: &Path, leaf: &Facts, error: &Error) -> TlsError {
             ),
             "append the certificate of that name to the file",
         ),
-        Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
-            TlsError::new(place, "an intermediate certificate has expired", "have it renewed")
-        }
-        Error::InvalidCertificate(CertificateError::Revoked) => {
+        Problem::Revoked(subject) if *subject == rejection.subject => {
             TlsError::new(place, "the certificate is revoked", "have a new one issued")
         }
-        Error::InvalidCertificate(
-            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
-        ) => TlsError::new(
+        Problem::Purpose(_) => TlsError::new(
             place,
             "the certificate is not meant for this use (extended key usage)",
-            "have it issued for servers, and for links between nodes for clients too",
+            format!(
+                "have it issued for servers, and for links between nodes for clients too: {ISSUE_COMMAND}"
+            ),
         ),
-        _ if leaf.is_ca => TlsError::new(
+        problem => TlsError::new(
             place,
-            "the first certificate is an authority's own",
-            "have it sign one for this node, and use that",
+            format!("peers would reject it: {problem}"),
+            format!("issue a valid one: {ISSUE_COMMAND}"),
         ),
-        error => TlsError::new(place, format!("peers would refuse it: {error}"), "have it issued again"),
     }
 }
 
@@ -238,11 +226,19 @@ mod tests {
         );
         place.write("node.pem", "");
         assert_eq!(fault(&place), "node.pem: is empty; write a certificate into it, as PEM");
-        std::fs::set_permissions(place.path("node.key"), Permissions::from_mode(0o640)).unwrap();
+    }
+
+    /// Kubernetes mounts secrets with mode 0644.
+    #[test]
+    fn a_key_that_others_can_read_is_used_with_a_warning() {
+        let place = Place::new();
+        std::fs::set_permissions(place.path("node.key"), Permissions::from_mode(0o644)).unwrap();
+        let warnings = server(&place.settings(ClientAuth::None)).unwrap().warnings;
         assert!(
-            fault(&place)
-                .starts_with("node.key: others can read this private key (mode 0640); run: chmod 600")
+            warnings[0].contains("node.key: others can read this private key (mode 0644); run: chmod 600"),
+            "{warnings:?}"
         );
+        assert!(links(&place.files()).is_ok());
     }
 
     #[test]

@@ -5,18 +5,21 @@
 
 use std::sync::Arc;
 
-use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::client::Resumption;
+use rustls::server::NoServerSessionStorage;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, Error, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use super::by_name::cover;
 use super::certificate::{Facts, Name};
 use super::error::TlsError;
 use super::files::Files;
 use super::identity::{Identity, shake_hands, unfit};
 use super::pem::Contents;
-use super::trust::Trust;
+use super::rejection::ISSUE_COMMAND;
+use super::trust::{Role, Trust};
+use super::verifier::{HostCheck, Verifier};
 
 /// What nodes show each other, ready to use.
 pub struct LinkIdentity {
@@ -51,7 +54,7 @@ pub(super) fn from_contents(
         &provider,
         now,
     )?;
-    let Some(trust) = Trust::load(files, contents, now)? else {
+    let Some(trust) = Trust::load(files, contents, now)?.map(Arc::new) else {
         return Err(TlsError::new(
             "tls.trusted",
             "is not set, so no node can recognise another",
@@ -59,28 +62,22 @@ pub(super) fn from_contents(
         ));
     };
     let place = files.certificate.display();
-    let own_name = identity.facts.names.iter().find(|name| !name.to_string().starts_with('*'));
-    let Some(own_name) = own_name.and_then(|name| ServerName::try_from(name.to_string()).ok()) else {
+    let as_host = |name: &Name| ServerName::try_from(name.to_string().replacen('*', "node", 1)).ok();
+    let Some(own_name) = identity.facts.names.iter().find_map(as_host) else {
         return Err(TlsError::new(
             place,
-            "names no single host (subject alternative name), so other nodes cannot tell whose it is",
-            "have it issued for the host of this node's raft address",
+            "names no host (subject alternative name), so other nodes cannot tell it from a client's certificate",
+            format!("have it issued for the host of this node's raft address: {ISSUE_COMMAND}"),
         ));
     };
+    for role in [Role::Server, Role::Node] {
+        let verified = trust.verify(&identity.chain[0], &identity.chain[1..], role, now);
+        verified.map_err(|rejection| unfit(&files.certificate, &identity.facts, &rejection))?;
+    }
 
     let broken = |error: &dyn std::fmt::Display| TlsError::new(&place, error, "have the files issued again");
-    let clients =
-        WebPkiClientVerifier::builder_with_provider(Arc::clone(&trust.roots), Arc::clone(&provider))
-            .with_crls(trust.revoked.iter().cloned())
-            .allow_unknown_revocation_status()
-            .build()
-            .map_err(|error| broken(&error))?;
-    let servers =
-        WebPkiServerVerifier::builder_with_provider(Arc::clone(&trust.roots), Arc::clone(&provider))
-            .with_crls(trust.revoked.iter().cloned())
-            .allow_unknown_revocation_status()
-            .build()
-            .map_err(|error| broken(&error))?;
+    let clients = Verifier::of_clients(&trust, &provider, Role::Node, true);
+    let servers = Verifier::of_servers(&trust, &provider, HostCheck::AlternativeNames);
 
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS13])
@@ -92,28 +89,26 @@ pub(super) fn from_contents(
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| broken(&error))?
-        .with_webpki_verifier(servers)
+        .dangerous()
+        .with_custom_certificate_verifier(servers)
         .with_client_cert_resolver(identity.resolver);
     client.resumption = Resumption::disabled();
 
     let (server, client) = (Arc::new(server), Arc::new(client));
-    match shake_hands(Arc::clone(&client), Arc::clone(&server), own_name) {
-        Ok(_) => Ok(LinkIdentity {
-            server,
-            client,
-            expires_at_s: identity.facts.expires_at_s,
-            names: identity.facts.names.iter().map(Name::to_string).collect(),
-            warnings: trust.warnings,
-        }),
-        Err(error @ Error::InvalidCertificate(_)) => Err(unfit(&files.certificate, &identity.facts, &error)),
-        Err(error) => Err(broken(&error)),
-    }
+    shake_hands(Arc::clone(&client), Arc::clone(&server), own_name).map_err(|error| broken(&error))?;
+    Ok(LinkIdentity {
+        server,
+        client,
+        expires_at_s: identity.facts.expires_at_s,
+        names: identity.facts.names.iter().map(Name::to_string).collect(),
+        warnings: [&contents.warnings[..], &trust.warnings].concat(),
+    })
 }
 
-/// Whether a certificate names exactly this host, by name or address. A pattern such as `*.example` names no single
-/// node, so it does not count.
+/// Whether a subject alternative name of the certificate covers this host. A wildcard such as `*.example` stands for
+/// one label. The common name does not count: that is where clients have their user names.
 #[must_use]
 pub fn is_for_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    let host = Name::of_host(host);
-    Facts::of(certificate).is_some_and(|facts| facts.names.contains(&host))
+    Facts::of(certificate)
+        .is_some_and(|facts| cover(&facts.names.iter().map(Name::to_string).collect::<Vec<_>>(), host))
 }

@@ -7,7 +7,8 @@
 //! 3. `identity`: a certificate with its key, tried out before anybody else sees it.
 //! 4. [`mod@server`], [`mod@client`], [`mod@links`]: configurations for listeners, for clients, for nodes among each other.
 //!    `cryptography`: whose code they encrypt with.
-//! 5. [`names`], [`rules`]: from a client's certificate to its principal.
+//! 5. `verifier`, `trust`: whether a peer's certificate is accepted, with `path`, `algorithms`, `revocation` and
+//!    `rejection`. [`names`], [`rules`]: from a client's certificate to its principal.
 //! 6. [`keeper`]: new files without a restart.
 //! 7. [`mint`]: certificates of our own making.
 //!
@@ -17,6 +18,7 @@
 //! - A private key is in no error, no `Debug` and no log line.
 //! - No configuration uses the process's default cryptography: what another crate installs there changes nothing.
 
+mod algorithms;
 mod by_name;
 mod certificate;
 pub mod client;
@@ -30,12 +32,18 @@ pub mod keeper;
 pub mod links;
 pub mod mint;
 pub mod names;
+mod path;
 mod pem;
+#[cfg(test)]
+mod recipes;
+mod rejection;
+mod revocation;
 pub mod rules;
 pub mod server;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod verifier;
 
 pub use client::{ClientSettings, client, client_of};
 pub use error::TlsError;

@@ -49,7 +49,7 @@ pub fn principal(certificates: Option<&[CertificateDer<'_>]>, rules: &MappingRul
     }
 }
 
-fn java_name(name: &X509Name<'_>) -> String {
+pub(super) fn java_name(name: &X509Name<'_>) -> String {
     let parts: Vec<String> =
         name.iter_rdn().map(|part| part.iter().map(java_attribute).collect::<Vec<_>>().join("+")).collect();
     parts.into_iter().rev().collect::<Vec<_>>().join(",")

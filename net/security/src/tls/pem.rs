@@ -2,20 +2,18 @@
 //! compared, checked and served is the same.
 
 use std::fs::File;
-use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256};
+use chronik_text::file::{self, Latin1};
+use chronik_text::path::expand_home;
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use super::certificate::Facts;
 use super::error::TlsError;
 use super::files::Files;
-
-/// Lists of revoked certificates grow to some megabytes; whatever is larger than this is another file.
-const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// What the files of an identity hold. Has no `Debug`: the key is in it.
 pub(super) struct Contents {
@@ -24,17 +22,24 @@ pub(super) struct Contents {
     pub trusted: Option<Vec<u8>>,
     pub revoked: Option<Vec<u8>>,
     pub by_name: Vec<Vec<u8>>,
+    /// About keys that others can read.
+    pub warnings: Vec<String>,
 }
 
 impl Contents {
-    /// Reads all files; refuses a key that others can read.
+    /// Reads all files.
     pub fn read(files: &Files) -> Result<Self, TlsError> {
         Ok(Self {
             certificate: read(&files.certificate)?,
-            key: read_key(&files.key)?,
+            key: read(&files.key)?,
             trusted: files.trusted.as_deref().map(read).transpose()?,
             revoked: files.revoked.as_deref().map(read).transpose()?,
-            by_name: files.by_name.iter().map(|path| read_key(path)).collect::<Result<_, _>>()?,
+            by_name: files.by_name.iter().map(|path| read(path)).collect::<Result<_, _>>()?,
+            warnings: [&files.key]
+                .into_iter()
+                .chain(&files.by_name)
+                .filter_map(|path| exposure(path))
+                .collect(),
         })
     }
 
@@ -53,42 +58,35 @@ impl Contents {
     }
 }
 
-/// The content of a file that is no secret.
+/// The text of a file. What is no text stays as it is, so that the error can name its kind.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    read_open(path, &mut open(path)?)
-}
-
-/// The content of a private key's file.
-pub(super) fn read_key(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let mut file = open(path)?;
-    let about = file.metadata().map_err(|error| unreadable(path, &error))?;
-    if is_open_to_others(about.mode(), about.uid(), own_user()) {
-        return Err(TlsError::new(
-            path.display(),
-            format!("others can read this private key (mode {:04o})", about.mode() & 0o7777),
-            format!("run: chmod 600 {}", path.display()),
-        ));
+    let bytes =
+        File::open(expand_home(path)).and_then(file::read_bytes).map_err(|error| unreadable(path, &error))?;
+    match file::decode(&bytes, Latin1::Everywhere) {
+        Ok(text) if text.contains("-----BEGIN") => Ok(text.into_bytes()),
+        Err(error) if binary_kind(&bytes).is_none() => Err(unreadable(path, &error)),
+        _ => Ok(bytes),
     }
-    read_open(path, &mut file)
 }
 
-fn open(path: &Path) -> Result<File, TlsError> {
-    File::open(path).map_err(|error| unreadable(path, &error))
-}
-
-fn read_open(path: &Path, file: &mut File) -> Result<Vec<u8>, TlsError> {
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| unreadable(path, &error))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(TlsError::new(path.display(), "is too large for a PEM file", "name the right file"));
-    }
-    Ok(bytes)
+/// A warning if others can read the private key at `path`. It is used all the same: Kubernetes mounts secrets with
+/// mode 0644.
+fn exposure(path: &Path) -> Option<String> {
+    let about = std::fs::metadata(expand_home(path)).ok()?;
+    let (place, mode) = (path.display(), about.mode() & 0o7777);
+    is_open_to_others(about.mode(), about.uid(), own_user()).then(|| {
+        format!("{place}: others can read this private key (mode {mode:04o}); run: chmod 600 {place}")
+    })
 }
 
 fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
     let place =
         if path.as_os_str().is_empty() { "(no file named)".to_owned() } else { path.display().to_string() };
-    TlsError::new(place, format!("cannot be read: {error}"), "check the path and who owns the file")
+    let remedy = match error.kind() {
+        std::io::ErrorKind::InvalidData | std::io::ErrorKind::FileTooLarge => "name a PEM file",
+        _ => "check the path and who owns the file",
+    };
+    TlsError::new(place, format!("cannot be read: {error}"), remedy)
 }
 
 /// Whether more people than needed can read a key. A file of root may be shared with a group, if we are not root:
@@ -156,17 +154,23 @@ fn no_use(path: &Path, bytes: &[u8], wanted: &str, error: &pem::Error) -> TlsErr
     if let Some(label) = first_label(bytes) {
         return TlsError::new(place, format!("holds {label}, not {wanted}"), "name the right file");
     }
-    let (what, mend) = match bytes {
-        [0xFE, 0xED, 0xFE, 0xED, ..] => (
+    let (what, mend) =
+        binary_kind(bytes).unwrap_or(("no PEM", "name a file that has a line with -----BEGIN"));
+    TlsError::new(place, format!("is {what}"), mend)
+}
+
+/// The binary format that a file has, and how to convert it.
+fn binary_kind(bytes: &[u8]) -> Option<(&'static str, &'static str)> {
+    match bytes {
+        [0xFE, 0xED, 0xFE, 0xED, ..] => Some((
             "a Java keystore",
             "convert it with keytool -importkeystore to PKCS12, then with openssl pkcs12 -nodes",
-        ),
+        )),
         [0x30, 0x80..=0x84, ..] => {
-            ("binary (DER or PKCS12)", "convert it: openssl pkcs12 -nodes, or openssl x509 -inform der")
+            Some(("binary (DER or PKCS12)", "convert it: openssl pkcs12 -nodes, or openssl x509 -inform der"))
         }
-        _ => ("no PEM", "name a file that has a line with -----BEGIN"),
-    };
-    TlsError::new(place, format!("is {what}"), mend)
+        _ => None,
+    }
 }
 
 fn first_label(bytes: &[u8]) -> Option<String> {
@@ -179,9 +183,6 @@ fn first_label(bytes: &[u8]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::Permissions;
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
 
     fn wrong(bytes: &[u8]) -> String {
@@ -220,18 +221,6 @@ mod tests {
         assert!(is_open_to_others(0o100_444, 0, Some(7)));
         assert!(is_open_to_others(0o100_440, 0, Some(0)));
         assert!(is_open_to_others(0o100_440, 0, None));
-    }
-
-    #[test]
-    fn a_key_that_others_can_read_is_refused_by_its_mode() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("node.key");
-        std::fs::write(&path, "secret").unwrap();
-        std::fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
-        let error = read_key(&path).unwrap_err().to_string();
-        assert!(error.contains("others can read this private key (mode 0644); run: chmod 600"), "{error}");
-        std::fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-        assert_eq!(read_key(&path).unwrap(), b"secret");
     }
 
     #[test]

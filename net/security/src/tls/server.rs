@@ -18,7 +18,8 @@ use super::error::TlsError;
 use super::files::{ClientAuth, TlsSettings, TlsVersion};
 use super::identity::{Identity, shake_hands};
 use super::pem::Contents;
-use super::trust::{Ourselves, Trust};
+use super::trust::{Role, Trust};
+use super::verifier::Verifier;
 
 /// Who a listener is, ready to serve.
 pub struct ServerIdentity {
@@ -71,11 +72,11 @@ pub(super) fn from_contents(
         &provider,
         now,
     )?;
-    let trust = Trust::load(files, contents, now)?;
-    let roots = trust.as_ref().map(|trust| &*trust.roots);
+    let trust = Trust::load(files, contents, now)?.map(Arc::new);
+    let roots = trust.as_deref();
 
-    let mut warnings = Vec::new();
-    warnings.extend(identity.check_chain(&files.certificate, roots, &provider, now)?);
+    let mut warnings = contents.warnings.clone();
+    warnings.extend(identity.check_chain(&files.certificate, roots, now)?);
     if identity.facts.names.is_empty() {
         warnings.push(format!(
             "{}: names no host (subject alternative name); most clients refuse it",
@@ -86,12 +87,12 @@ pub(super) fn from_contents(
     let mut identities = vec![identity];
     for (path, bytes) in files.by_name.iter().zip(&contents.by_name) {
         let other = Identity::load((path, bytes), (path, bytes), &provider, now)?;
-        warnings.extend(other.check_chain(path, roots, &provider, now)?);
+        warnings.extend(other.check_chain(path, roots, now)?);
         warnings.extend(try_out(&other, &provider, &versions)?);
         identities.push(other);
     }
     let verifier = verifier(settings.client_auth, trust.as_ref(), &provider)?;
-    warnings.extend(trust.into_iter().flat_map(|trust| trust.warnings));
+    warnings.extend(roots.into_iter().flat_map(|trust| trust.warnings.clone()));
 
     let mut config = build(&provider, &versions, verifier, &identities[0])?;
     if identities.len() > 1 {
@@ -132,7 +133,7 @@ fn sessions(count: usize) -> Arc<dyn StoresServerSessions> {
 
 fn verifier(
     client_auth: ClientAuth,
-    trust: Option<&Trust>,
+    trust: Option<&Arc<Trust>>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     if client_auth == ClientAuth::None {
@@ -145,12 +146,7 @@ fn verifier(
             "name its certificate: trusted = FILE",
         ));
     };
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&trust.roots), Arc::clone(provider))
-        .with_crls(trust.revoked.iter().cloned())
-        .allow_unknown_revocation_status();
-    let builder =
-        if client_auth == ClientAuth::Requested { builder.allow_unauthenticated() } else { builder };
-    builder.build().map_err(|error| TlsError::new("trusted", error, "have the files issued again"))
+    Ok(Verifier::of_clients(trust, provider, Role::Client, client_auth == ClientAuth::Required))
 }
 
 /// Shakes hands with ourselves in each version. A key that no cipher suite fits is an error, or a warning when
@@ -167,7 +163,7 @@ fn try_out(
             .with_protocol_versions(&[version])
             .map_err(|error| TlsError::new("ssl.cipher.suites", error, "leave it out"))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Ourselves(Arc::clone(provider))))
+            .with_custom_certificate_verifier(Verifier::of_ourselves(provider))
             .with_no_client_auth();
         let host = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
         if let Err(error) = shake_hands(Arc::new(client), Arc::clone(&server), host) {
@@ -271,7 +267,7 @@ mod tests {
         let identity = server(&place.settings(ClientAuth::None)).unwrap();
         assert!(identity.warnings[0].contains("has signed itself"), "{:?}", identity.warnings);
         assert!(identity.warnings[1].contains("names no host"), "{:?}", identity.warnings);
-        assert!(links(&place.files()).unwrap_err().to_string().contains("names no single host"));
+        assert!(links(&place.files()).unwrap_err().to_string().contains("names no host"));
     }
 
     #[test]

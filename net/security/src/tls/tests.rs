@@ -4,7 +4,7 @@
 use std::fs::Permissions;
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
@@ -156,17 +156,18 @@ fn a_bad_certificate_ends_the_handshake_in_both_modes() {
         place.odd(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
     for client_auth in [ClientAuth::Requested, ClientAuth::Required] {
         let identity = server(&place.settings(client_auth)).unwrap();
-        for (issued, reason) in [(&stranger, "BadSignature"), (&expired, "xpired"), (&servers_only, "usage")]
+        for (issued, reason) in
+            [(&stranger, "BadSignature"), (&expired, "xpired"), (&servers_only, "Purpose")]
         {
             // Our own client would refuse to show some of these, so it is built by hand.
             let config =
                 ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
                     .with_safe_default_protocol_versions()
                     .unwrap()
-                    .with_root_certificates(
-                        super::trust::roots(Path::new("ca"), &[der(&place.authority.certificate_pem())])
-                            .unwrap(),
-                    )
+                    .dangerous()
+                    .with_custom_certificate_verifier(super::verifier::Verifier::of_ourselves(
+                        &rustls::crypto::aws_lc_rs::default_provider(),
+                    ))
                     .with_client_auth_cert(
                         vec![der(&issued.certificate_pem)],
                         rustls_pki_types::PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap(),
@@ -286,7 +287,16 @@ fn nodes_know_each_other_and_tell_clients_apart() {
     assert!(!is_for_host(&server.peer_certificates().unwrap()[0], HOST), "a client's common name is no host");
 
     let other = place.authority.node(&["node2.example".to_owned(), "*.example".to_owned()], 1).unwrap();
-    assert!(!is_for_host(&der(&other.certificate_pem), HOST), "a pattern is no single node");
+    let wildcard = der(&other.certificate_pem);
+    assert!(is_for_host(&wildcard, HOST));
+    assert!(
+        !is_for_host(&wildcard, "example") && !is_for_host(&wildcard, "a.b.example"),
+        "it stands for one label"
+    );
+    place.issue(&place.authority.node(&["*.example".to_owned()], 1).unwrap());
+    let (listening, dialling, _) = links(&place.files()).unwrap();
+    assert!(connect(&dialling, &listening).is_ok(), "one certificate for all nodes");
+    assert!(!super::by_name::cover(&["*.0.0.1".to_owned()], "10.0.0.1"), "a wildcard stands for no address");
 }
 
 #[test]

@@ -1,30 +1,64 @@
-//! Whom we believe: authorities, lists of what they took back, and the two ways in which a server may be looked at
-//! with less than full rigour.
+//! Decides whether a certificate chain is trusted, for listeners, peer connections and clients alike. Immutable,
+//! and shared by the shards.
+//!
+//! As in Kafka, a certificate is trusted if it is itself in the trust store, or if a path leads to a CA in it.
+//!
+//! Invariants
+//! - A trusted certificate that is no CA vouches for itself alone.
+//! - A self-signed certificate of version 1 has no CA flag. A node takes it for a CA only if it has issued the
+//!   node's own certificate: otherwise it may as well be a client's.
+//! - Purposes are not checked on a certificate that is itself trusted, as in Kafka.
+//! - Every certificate below the trust anchor is valid now, strongly signed, and allows the use. The anchor's own
+//!   dates and signature do not count (RFC 5280, section 6.1.1), as in Kafka.
+//! - Every key of the path is strong, and no certificate of it is revoked, the anchor included.
 
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
-use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
+use rustls_pki_types::{CertificateDer, UnixTime};
+use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
+use super::algorithms::{is_strong_key, is_strong_signature};
 use super::error::TlsError;
 use super::files::Files;
+use super::path::{Parsed, PathError};
 use super::pem::{self, Contents};
+use super::rejection::{Problem, Rejection};
+use super::revocation::Revocations;
 
-/// The authorities of `trusted`, with the lists of `revoked`.
+/// Certificates that a peer may send after its own.
+const INTERMEDIATES_MAX: usize = 10;
+
+/// What a certificate is shown for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// A client of a listener.
+    Client,
+    /// A node that connects to another one.
+    Node,
+    /// A listener, or a node that accepts another one.
+    Server,
+}
+
+/// The certificates of `trusted`, with the lists of `revoked`.
+#[derive(Debug, Default)]
 pub(super) struct Trust {
-    pub roots: Arc<RootCertStore>,
-    pub revoked: Vec<CertificateRevocationListDer<'static>>,
+    anchors: Vec<(CertificateDer<'static>, Parsed)>,
+    /// Anchors of version 1 that vouch for themselves alone.
+    not_issuers: Vec<CertificateDer<'static>>,
+    revoked: Revocations,
     /// What works otherwise than it may seem to.
     pub warnings: Vec<String>,
 }
 
+/// A certificate as both parsers see it.
+struct Presented<'a> {
+    fields: X509Certificate<'a>,
+    parsed: Parsed,
+}
+
 impl Trust {
-    /// `None` when no authorities are named.
+    /// `None` when no trust store is named.
     pub fn load(files: &Files, contents: &Contents, now: UnixTime) -> Result<Option<Self>, TlsError> {
         let (Some(path), Some(bytes)) = (&files.trusted, &contents.trusted) else {
             return match &files.revoked {
@@ -36,144 +70,257 @@ impl Trust {
                 )),
             };
         };
-        let authorities = pem::certificates(path, bytes)?;
-        let mut trust =
-            Self { roots: Arc::new(roots(path, &authorities)?), revoked: Vec::new(), warnings: Vec::new() };
+        let mut trust = Self::of(path, pem::certificates(path, bytes)?)?;
+        let (now_s, mut warnings) = (seconds(now), Vec::new());
         if let (Some(path), Some(bytes)) = (&files.revoked, &contents.revoked) {
-            trust.revoked = pem::revocations(path, bytes)?;
-            trust.warnings = gaps(path, &trust.revoked, &authorities, now)?;
+            trust.revoked = Revocations::new(path, &pem::revocations(path, bytes)?, now_s, &mut warnings)?;
         }
-        Ok(Some(trust))
+        let own = pem::certificates(&files.certificate, &contents.certificate).unwrap_or_default();
+        let own: Vec<_> = own.iter().filter_map(|der| Some((der, Parsed::new(der)?))).collect();
+        for (der, anchor) in trust.anchors.iter().filter(|(_, anchor)| anchor.is_ca()) {
+            let Some(ca) = fields(der) else { continue };
+            if ca.version() == X509Version::V1
+                && !own.iter().any(|(own_der, own)| *own_der != der && own.is_signed_by(anchor))
+            {
+                trust.not_issuers.push(der.clone());
+                continue;
+            }
+            if ca.subject_alternative_name().is_ok_and(|names| names.is_some()) && ca.key_usage() == Ok(None)
+            {
+                warnings.push(format!(
+                    "{}: '{}' looks like a host's certificate but has CA:TRUE: its owner can issue certificates \
+                     with any name",
+                    path.display(),
+                    ca.subject()
+                ));
+            }
+            if let Some(revoked) = files.revoked.as_ref().filter(|_| !trust.revoked.has_list_of(ca.subject()))
+            {
+                let (place, subject) = (revoked.display(), ca.subject());
+                warnings.push(format!(
+                    "{place}: has no list of '{subject}', whose certificates are all taken as valid"
+                ));
+            }
+        }
+        Ok(Some(Self { warnings, ..trust }))
     }
-}
 
-/// A store of these authorities; `path` is where they come from.
-pub(super) fn roots(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for (index, authority) in authorities.iter().enumerate() {
-        roots.add(authority.clone()).map_err(|error| {
-            let wrong = format!("certificate {} in it cannot be an authority: {error}", index + 1);
-            TlsError::new(path.display(), wrong, "take it out of the file")
-        })?;
-    }
-    Ok(roots)
-}
-
-/// A list concerns its own issuer only, and an old one still counts: both would otherwise go unseen, because a
-/// missing or late list must not lock all clients out.
-fn gaps(
-    path: &Path,
-    lists: &[CertificateRevocationListDer<'static>],
-    authorities: &[CertificateDer<'static>],
-    now: UnixTime,
-) -> Result<Vec<String>, TlsError> {
-    let mut warnings = Vec::new();
-    let mut issuers = Vec::new();
-    let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    for (index, list) in lists.iter().enumerate() {
-        let Ok((_, list)) = CertificateRevocationList::from_der(list) else {
-            let wrong = format!("list {} in it cannot be understood", index + 1);
-            return Err(TlsError::new(path.display(), wrong, "have it issued again"));
+    /// Trusts these certificates; `path` is where they come from.
+    pub fn of(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
+        let anchor = |(index, der): (usize, CertificateDer<'static>)| {
+            let wrong = || format!("certificate {} in it cannot be understood", index + 1);
+            let parsed = Parsed::new(&der)
+                .ok_or_else(|| TlsError::new(path.display(), wrong(), "take it out of the file"))?;
+            Ok((der, parsed))
         };
-        if list.next_update().is_some_and(|due| due.timestamp() < now_s) {
-            warnings.push(format!("{}: the list of '{}' is out of date", path.display(), list.issuer()));
-        }
-        issuers.push(list.issuer().as_raw().to_vec());
+        let anchors = certificates.into_iter().enumerate().map(anchor).collect::<Result<_, _>>()?;
+        Ok(Self { anchors, ..Self::default() })
     }
-    for authority in authorities {
-        let Ok((_, authority)) = X509Certificate::from_der(authority) else { continue };
-        if !issuers.iter().any(|issuer| issuer == authority.subject().as_raw()) {
-            warnings.push(format!(
-                "{}: has no list of '{}', whose certificates are all taken as valid",
-                path.display(),
-                authority.subject()
-            ));
-        }
+
+    /// The trusted certificates.
+    pub fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.anchors.iter().map(|(der, _)| der)
     }
-    Ok(warnings)
-}
 
-/// Wants a certificate of a trusted authority, for whatever host: `ssl.endpoint.identification.algorithm=`.
-#[derive(Debug)]
-pub(super) struct AnyHost(pub Arc<WebPkiServerVerifier>);
+    /// Whether a CA that could be on the path has name constraints. `others` are the peer's intermediates.
+    pub fn may_constrain_names(&self, others: &[CertificateDer<'_>]) -> bool {
+        let has = |der: &[u8]| fields(der).is_some_and(|ca| ca.name_constraints() != Ok(None));
+        self.certificates().any(|der| has(der)) || others.iter().any(|der| has(der))
+    }
 
-impl ServerCertVerifier for AnyHost {
-    fn verify_server_cert(
+    /// The encoded names by which a client chooses its certificate. Java looks for the issuer of its own among
+    /// them, also where that certificate is trusted itself.
+    pub fn issuer_names(&self) -> Vec<Vec<u8>> {
+        let names = |certificate: X509Certificate<'_>| {
+            [certificate.subject(), certificate.issuer()].map(|name| name.as_raw().to_vec())
+        };
+        let mut names: Vec<Vec<u8>> =
+            self.certificates().filter_map(|der| fields(der)).flat_map(names).collect();
+        names.sort();
+        names.dedup();
+        names
+    }
+
+    /// Checks a peer's certificate, with the others that it has sent. Host names are not checked here.
+    pub fn verify(
         &self,
         leaf: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
-        host: &ServerName<'_>,
-        ocsp: &[u8],
+        role: Role,
         now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        // ORDER: rustls looks at the name last, so a certificate that fails by its name only is good otherwise.
-        match self.0.verify_server_cert(leaf, others, host, ocsp, now) {
-            Err(Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            answer => answer,
+    ) -> Result<(), Rejection> {
+        self.check(leaf, others, role, seconds(now)).map_err(|problem| Rejection {
+            subject: fields(leaf).map(|leaf| leaf.subject().to_string()).unwrap_or_default(),
+            problem,
+        })
+    }
+
+    fn check(
+        &self,
+        der: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        role: Role,
+        now_s: i64,
+    ) -> Result<(), Problem> {
+        let leaf = Presented::new(der).ok_or(Problem::Malformed)?;
+        self.check_issued(&leaf.fields, now_s)?;
+        if self.certificates().any(|trusted| trusted == der) {
+            return Ok(());
         }
+        check_purpose(&leaf.fields, role)?;
+        if (role == Role::Client || leaf.parsed.is_ca())
+            && leaf
+                .fields
+                .key_usage()
+                .is_ok_and(|usage| usage.is_some_and(|usage| !usage.value.digital_signature()))
+        {
+            return Err(Problem::Purpose(leaf.fields.subject().to_string()));
+        }
+        if others.len() > INTERMEDIATES_MAX {
+            return Err(Problem::Path(format!("it has more than {INTERMEDIATES_MAX} certificates")));
+        }
+        let others: Vec<_> = others.iter().filter_map(Presented::new).collect();
+        // An unfit intermediate is left out, so that a path around it is found: chains often end with an expired
+        // or SHA-1 root.
+        let (mut usable, mut problem) = (Vec::new(), None);
+        for other in &others {
+            let subject = || other.fields.subject().to_string();
+            let checked =
+                self.check_issued(&other.fields, now_s).and_then(|()| check_purpose(&other.fields, role));
+            match checked.and_then(|()| {
+                if other.parsed.is_ca() { Ok(()) } else { Err(Problem::IssuerIsNoCa(subject())) }
+            }) {
+                Ok(()) => usable.push(other),
+                Err(unfit) if !other.parsed.names_issuer(&other.parsed) => problem = problem.or(Some(unfit)),
+                Err(_) => {}
+            }
+        }
+        // AWS-LC tries one issuer of a name only. So each anchor gets a validation of its own, and where
+        // intermediates are cross-signed, each of them comes first once.
+        let subjects: BTreeSet<_> = usable.iter().map(|one| one.fields.subject().as_raw()).collect();
+        let orders = if subjects.len() < usable.len() { usable.len() } else { 1 };
+        for (der, anchor) in &self.anchors {
+            if !std::iter::once(&leaf)
+                .chain(usable.iter().copied())
+                .any(|one| one.parsed.names_issuer(anchor))
+            {
+                continue;
+            }
+            for _ in 0..orders {
+                match self.check_path(&leaf, &usable, der, anchor) {
+                    Ok(()) => return Ok(()),
+                    Err(Problem::UnknownIssuer(_)) => {}
+                    // An anchor that only has the issuer's name does not hide the real reason.
+                    Err(Problem::BadSignature) if problem.is_some() => {}
+                    Err(other) => problem = Some(other),
+                }
+                usable.rotate_left(usize::from(orders > 1));
+            }
+        }
+        Err(problem.unwrap_or_else(|| Problem::UnknownIssuer(leaf.fields.issuer().to_string())))
     }
 
-    fn verify_tls12_signature(
+    fn check_path(
         &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        leaf: &Presented<'_>,
+        intermediates: &[&Presented<'_>],
+        anchor_der: &CertificateDer<'_>,
+        anchor: &Parsed,
+    ) -> Result<(), Problem> {
+        let ca = fields(anchor_der).ok_or(Problem::Malformed)?;
+        if !anchor.is_ca() || self.not_issuers.iter().any(|der| der == anchor_der) {
+            return Err(Problem::IssuerIsNoCa(ca.subject().to_string()));
+        }
+        self.check_key(&ca)?;
+        let parsed: Vec<&Parsed> = intermediates.iter().map(|one| &one.parsed).collect();
+        let path = leaf.parsed.path_to(anchor, &parsed).or_else(|error| {
+            // AWS-LC finds no issuer for a leaf that has its CA's subject and no key identifier, which two
+            // `openssl req` with the same answers make, or that names the serial number of a CA certificate that was
+            // renewed since. Neither makes the path invalid.
+            let is_direct = error.is_unknown_issuer() && leaf.parsed.names_issuer(anchor);
+            let is_plain = ca.name_constraints() == Ok(None)
+                && anchor.has_valid_extensions()
+                && leaf.parsed.has_valid_extensions();
+            if is_direct && is_plain && leaf.parsed.is_signed_by(anchor) {
+                Ok(Vec::new())
+            } else {
+                Err(error)
+            }
+        });
+        let path = path.map_err(|error| path_problem(error, leaf, anchor))?;
+        // AWS-LC ignores the path length of a self-issued CA.
+        let mut below = 0;
+        for issuer in path.iter().map(|place| &intermediates[*place].fields).chain([&ca]) {
+            let allowed =
+                issuer.basic_constraints().ok().flatten().and_then(|basic| basic.value.path_len_constraint);
+            if allowed.is_some_and(|allowed| below > allowed) {
+                return Err(Problem::Path("path length constraint exceeded".to_owned()));
+            }
+            below += u32::from(issuer.subject().as_raw() != issuer.issuer().as_raw());
+        }
+        Ok(())
     }
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+    /// What holds for every certificate below the anchor.
+    fn check_issued(&self, certificate: &X509Certificate<'_>, now_s: i64) -> Result<(), Problem> {
+        let subject = || certificate.subject().to_string();
+        if now_s > certificate.validity().not_after.timestamp() {
+            return Err(Problem::Expired(subject()));
+        }
+        if now_s < certificate.validity().not_before.timestamp() {
+            return Err(Problem::NotValidYet(subject()));
+        }
+        if !is_strong_signature(&certificate.signature_algorithm) {
+            return Err(Problem::WeakSignature(subject()));
+        }
+        self.check_key(certificate)
     }
 
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+    /// What holds for the anchor too.
+    fn check_key(&self, certificate: &X509Certificate<'_>) -> Result<(), Problem> {
+        if !is_strong_key(certificate.public_key()) {
+            return Err(Problem::WeakKey(certificate.subject().to_string()));
+        }
+        if self.revoked.is_revoked(certificate) {
+            Err(Problem::Revoked(certificate.subject().to_string()))
+        } else {
+            Ok(())
+        }
     }
 }
 
-/// Wants only that the server holds the certificate's key. For the handshake with ourselves, whose chain has been
-/// looked at before; never for a peer.
-#[derive(Debug)]
-pub(super) struct Ourselves(pub Arc<CryptoProvider>);
-
-impl ServerCertVerifier for Ourselves {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
+impl<'a> Presented<'a> {
+    fn new(der: &'a CertificateDer<'_>) -> Option<Self> {
+        Some(Self { fields: fields(der)?, parsed: Parsed::new(der)? })
     }
+}
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
+fn fields(der: &[u8]) -> Option<X509Certificate<'_>> {
+    X509Certificate::from_der(der).ok().map(|(_, fields)| fields)
+}
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
+fn seconds(time: UnixTime) -> i64 {
+    i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
+}
 
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+/// An extended key usage must name the role, or any purpose.
+fn check_purpose(certificate: &X509Certificate<'_>, role: Role) -> Result<(), Problem> {
+    let allows = certificate.extended_key_usage().is_ok_and(|usage| {
+        usage.is_none_or(|usage| {
+            usage.value.any
+                || if role == Role::Server { usage.value.server_auth } else { usage.value.client_auth }
+        })
+    });
+    if allows { Ok(()) } else { Err(Problem::Purpose(certificate.subject().to_string())) }
+}
+
+fn path_problem(error: PathError, leaf: &Presented<'_>, anchor: &Parsed) -> Problem {
+    // A key identifier that differs from the anchor's ends the search before any signature is checked.
+    let is_of_namesake = || leaf.parsed.names_issuer(anchor) && !leaf.parsed.is_signed_by(anchor);
+    match error.is_unknown_issuer() {
+        true if is_of_namesake() => Problem::BadSignature,
+        true => Problem::UnknownIssuer(leaf.fields.issuer().to_string()),
+        false if error.is_bad_signature() => Problem::BadSignature,
+        false => Problem::Path(error.text()),
     }
 }

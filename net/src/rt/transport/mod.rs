@@ -24,7 +24,7 @@ use super::writev::{OutQueue, send_some};
 use tls::{HANDSHAKE_BYTES_MAX, RECORD_BYTES, Sealed};
 
 pub(crate) use tls::HANDSHAKE_RECORD;
-pub use tls::{Tls, TlsFailure};
+pub use tls::{Tls, TlsFailure, describe};
 
 #[cfg(test)]
 pub(crate) mod authority;

@@ -366,3 +366,10 @@ fn a_peer_that_says_farewell_and_waits_is_heard() {
     assert_eq!(client.read(&mut [0]).map_err(|error| error.kind()), Ok::<_, ErrorKind>(0));
     shards.join();
 }
+
+#[test]
+fn the_reason_for_a_rejected_certificate_is_plain_text() {
+    let reason = rustls::OtherError(std::sync::Arc::new(std::io::Error::other("its issuer is not a CA")));
+    let error = rustls::Error::InvalidCertificate(rustls::CertificateError::Other(reason));
+    assert_eq!(super::TlsFailure::Protocol(error).to_string(), "TLS: its issuer is not a CA");
+}

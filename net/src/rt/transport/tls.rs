@@ -33,11 +33,20 @@ pub enum TlsFailure {
     #[error("a handshake message of more than {HANDSHAKE_BYTES_MAX} bytes")]
     TooLong,
     /// What rustls says.
-    #[error("TLS: {0}")]
+    #[error("TLS: {}", describe(.0))]
     Protocol(#[from] rustls::Error),
     /// A state that this build never asks for.
     #[error("TLS: unexpected state")]
     Unexpected,
+}
+
+/// The text of a rustls error. rustls prints the reasons that our own verifier gives in their `Debug` form.
+#[must_use]
+pub fn describe(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InvalidCertificate(rustls::CertificateError::Other(reason)) => reason.to_string(),
+        error => error.to_string(),
+    }
 }
 
 /// The state of a connection. Public as far as the fuzzer drives it.

@@ -73,7 +73,7 @@ pub struct CompactionPolicy {
     pub delete_retention_ms: i64,
     /// Every replica is compacted up to here, so that none can miss a tombstone that goes.
     pub tombstones_end: KafkaOffset,
-    /// The last batch of each producer that is known: its header stays.
+    /// By producer: the offset from which its markers and the headers of its batches stay.
     pub producers: BTreeMap<i64, KafkaOffset>,
     /// Aborted transactions: by producer and offset of the marker, where each began.
     pub aborted: BTreeMap<(i64, KafkaOffset), KafkaOffset>,

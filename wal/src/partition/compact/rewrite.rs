@@ -131,19 +131,20 @@ impl Rewriter {
         policy: &CompactionPolicy,
     ) -> Result<Option<Bytes>, BatchError> {
         let info = peek(batch)?;
-        let is_last_of_producer = policy.producers.get(&info.producer_id) == Some(&info.base_offset);
+        let holds_state =
+            policy.producers.get(&info.producer_id).is_some_and(|from| info.base_offset >= *from);
         if info.is_without_records() {
-            return Ok(is_last_of_producer.then(|| batch.clone()));
+            return Ok(holds_state.then(|| batch.clone()));
         }
         if info.is_control() {
             let is_settled = info.base_offset < policy.tombstones_end && Marker::read(batch).is_some();
-            return Ok((!is_settled).then(|| batch.clone()));
+            return Ok((holds_state || !is_settled).then(|| batch.clone()));
         }
         if info.base_offset >= keys_end {
             return Ok(Some(batch.clone()));
         }
         if policy.is_aborted(&info) {
-            return Ok(is_last_of_producer.then(|| removed::without_records(batch)));
+            return Ok(holds_state.then(|| removed::without_records(batch)));
         }
         let horizon_ms = policy.wall_ms.saturating_add(policy.delete_retention_ms);
         let is_due = info.has_delete_horizon() && info.base_timestamp <= policy.wall_ms;
@@ -169,7 +170,7 @@ impl Rewriter {
                 }
                 Some(rest.freeze())
             }
-            Retained::None => is_last_of_producer.then(|| removed::without_records(batch)),
+            Retained::None => holds_state.then(|| removed::without_records(batch)),
         })
     }
 

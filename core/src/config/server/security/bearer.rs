@@ -26,9 +26,9 @@ impl Settings {
         let jwks = self.one(JWKS, |key| self.jwks(key))?;
         let issuer = self.one(ISSUER, text)?;
         let audience = self.one(AUDIENCE, |key| Ok(self.list(key).filter(|list| !list.is_empty())))?;
-        let missing = [(JWKS, jwks.is_none()), (ISSUER, issuer.is_none()), (AUDIENCE, audience.is_none())];
+        let missing = [(JWKS, jwks.is_none()), (ISSUER, issuer.is_none())];
         let missing: Vec<&str> = missing.into_iter().filter(|(_, is)| *is).map(|(keys, _)| keys[0]).collect();
-        let (Some(jwks), Some(issuer), Some(audience)) = (jwks, issuer, audience) else {
+        let (Some(jwks), Some(issuer)) = (jwks, issuer) else {
             let there = self.values.keys().find(|key| key.starts_with("oauth."));
             let asked = [&format!("listeners.{listener}.sasl_mechanisms"), "kafka.sasl.enabled.mechanisms"];
             let asked = asked.into_iter().find(|key| self.text(key).is_some()).unwrap_or_default();
@@ -41,7 +41,7 @@ impl Settings {
         Ok(bearer::Settings {
             jwks,
             issuer,
-            audience,
+            audience: audience.unwrap_or_default(),
             subject_claim: self.one(SUBJECT_CLAIM, text)?.unwrap_or_else(|| "sub".to_owned()),
             clock_skew_s: self.one(CLOCK_SKEW_S, |key| self.number(key, 0, SKEW_S_MAX))?.unwrap_or(SKEW_S),
         })

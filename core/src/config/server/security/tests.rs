@@ -202,3 +202,19 @@ fn what_may_not_be_as_meant_is_told_in_one_line_each() {
     let required = format!("{node}{certificate}links = \"require\"");
     assert_eq!(security(&required).warnings, Vec::<String>::new());
 }
+
+#[test]
+fn tokens_without_an_audience_are_accepted_with_a_warning() {
+    let security = security(&SECURED.replace("audience = [\"chronik\", \"kafka\"]\n", ""));
+    assert_eq!(security.warnings.len(), 1, "{:?}", security.warnings);
+    assert!(security.warnings[0].starts_with("oauth.audience is not set"), "{:?}", security.warnings);
+}
+
+#[test]
+fn a_tilde_in_the_node_file_is_the_home_directory() {
+    let Some(home) = std::env::home_dir() else { return };
+    let text = SECURED.replace("/var/lib/chronik", "~/data").replace("users.txt", "~/users.txt");
+    let config = from_file(&format!("wal_dir = \"~/wal\"{text}")).unwrap();
+    assert_eq!((config.data_dir, config.wal_dir), (home.join("data"), Some(home.join("wal"))));
+    assert_eq!(config.security.first_users, Some(home.join("users.txt")));
+}

@@ -16,6 +16,7 @@ pub(in crate::config::server) fn warnings(config: &ServerConfig) -> Vec<String> 
         open_listeners(config),
         misnamed(config),
         open_tokens(config),
+        any_audience(config),
         unasked(config),
         links(config),
         lists(config),
@@ -71,6 +72,14 @@ fn open_tokens(config: &ServerConfig) -> Option<String> {
         "listener {name} takes tokens without TLS: whoever reads one on the way may use it; \
          set its security_protocol to SASL_SSL"
     ))
+}
+
+fn any_audience(config: &ServerConfig) -> Option<String> {
+    config.security.bearer.as_ref().filter(|bearer| bearer.audience.is_empty())?;
+    Some(
+        "oauth.audience is not set: a token that the issuer made for any other service is accepted too"
+            .to_owned(),
+    )
 }
 
 /// As in Kafka, which says so as well.

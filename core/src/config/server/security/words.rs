@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use chronik_security::client::Protocol;
 use chronik_security::sasl::Mechanism;
 use chronik_security::tls::{ClientAuth, TlsVersion};
+use chronik_text::path::expand_home;
 
 use super::LinksMode;
 use crate::config::definition::split_list;
@@ -103,7 +104,7 @@ impl Settings {
             Origin::File(file, _) => Path::new(file).parent(),
             _ => None,
         };
-        (!text.is_empty()).then(|| beside.unwrap_or(Path::new("")).join(text))
+        (!text.is_empty()).then(|| beside.unwrap_or(Path::new("")).join(expand_home(text)))
     }
 
     /// The one value that several keys give, and the first of them that does.

@@ -226,6 +226,13 @@ impl SnapshotBuilder {
         self.dirty = true;
     }
 
+    /// Whether a node that asks to join would be ignored, because too many others are joining.
+    #[must_use]
+    pub fn has_no_room_for_guest(&self, node: NodeId) -> bool {
+        let Snapshot { guests, brokers, .. } = &self.working;
+        guests.len() >= GUESTS_MAX && !guests.contains_key(&node) && !brokers.contains_key(&node)
+    }
+
     /// A broker can be reached, or not.
     pub fn broker_reachable(&mut self, node: NodeId, reachable: bool) {
         if reachable == self.working.fenced.contains(&node) {

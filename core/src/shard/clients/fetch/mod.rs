@@ -3,9 +3,10 @@
 //! A fetch that waits is registered with each of its partitions; when a high watermark moves, only that
 //! partition is read again. The decision to wait and the registration happen in one step on the owner, so no
 //! wake-up is lost. Records below the tail are read by a helper thread; the fetch is decided when its last
-//! read is back.
+//! read is back. Batches that compaction has emptied are passed over (`skipping.rs`).
 
 mod found;
+mod skipping;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use chronik_wal::partition::{FileDone, FilesError};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use self::found::Rest;
+use self::skipping::{end_marker, hide_empty, skip_to};
 use crate::shard::clients::ClientRequests;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Call, FetchItem, FetchOutcome, FetchSlice, LeaderHint, Reply, Request};
@@ -43,8 +45,10 @@ pub struct PendingFetch {
     deadline_ms: u64,
     registered: bool,
     now: bool,
-    /// Items whose segment went away while it was read.
+    /// Items to be read again: their segment went away, or had nothing for a consumer.
     gone: Vec<usize>,
+    /// Items whose offset has moved on, past batches without records.
+    skipped: BTreeSet<usize>,
 }
 
 impl PendingFetch {
@@ -75,7 +79,7 @@ impl ClientRequests {
         &mut self,
         context: &mut ShardContext,
         call: Call,
-        slice: FetchSlice,
+        mut slice: FetchSlice,
         rack: Option<Arc<str>>,
     ) {
         if self.is_full(context) {
@@ -90,19 +94,23 @@ impl ClientRequests {
         let mut empty_so_far = true;
         let mut reads = Vec::new();
         let mut outcomes = Vec::with_capacity(slice.items.len());
-        for (place, item) in slice.items.iter().enumerate() {
-            let max_bytes = budget.min(item.max_bytes as usize);
-            let outcome =
-                match self.read_item(context, item, &slice, rack.as_deref(), max_bytes, empty_so_far) {
-                    Source::Done(outcome) | Source::Memory(outcome) => outcome,
-                    Source::Files { outcome, from, below } => {
-                        let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
-                        reads.push((place, item.group, from, below, max_bytes, empty_so_far));
-                        budget = budget.saturating_sub(max_bytes);
-                        empty_so_far = false;
-                        outcome
-                    }
-                };
+        let mut skipped = BTreeSet::new();
+        for (place, item) in slice.items.iter_mut().enumerate() {
+            let (asked, max_bytes) = (item.offset, budget.min(item.max_bytes as usize));
+            let reading = Reading { isolation: slice.isolation, max_bytes, at_least_one: empty_so_far };
+            let outcome = match self.read_visible(context, item, &reading, rack.as_deref()) {
+                Source::Done(outcome) | Source::Memory(outcome) => outcome,
+                Source::Files { outcome, from, below } => {
+                    let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
+                    reads.push((place, item.group, from, below, max_bytes, empty_so_far));
+                    budget = budget.saturating_sub(max_bytes);
+                    empty_so_far = false;
+                    outcome
+                }
+            };
+            if item.offset != asked {
+                skipped.insert(place);
+            }
             budget = budget.saturating_sub(outcome.bytes());
             empty_so_far &= outcome.records.is_empty();
             outcomes.push(outcome);
@@ -131,6 +139,7 @@ impl ClientRequests {
             registered: false,
             now: false,
             gone: Vec::new(),
+            skipped,
         };
         self.fetches.insert(number, pending);
         self.fetch_calls.insert(call, number);
@@ -171,24 +180,39 @@ impl ClientRequests {
         refused
     }
 
-    fn read_item(
-        &mut self,
-        context: &mut ShardContext,
-        item: &FetchItem,
-        slice: &FetchSlice,
+    /// Reads an item; moves its offset on while memory has only batches without records there.
+    fn read_visible(
+        &self,
+        context: &ShardContext,
+        item: &mut FetchItem,
+        reading: &Reading,
         rack: Option<&str>,
-        max_bytes: usize,
-        at_least_one: bool,
+    ) -> Source {
+        loop {
+            let mut source = self.read_item(context, item, reading, rack);
+            let Source::Memory(outcome) = &mut source else { return source };
+            match hide_empty(&mut outcome.records, item.offset) {
+                Some(next) => skip_to(item, next),
+                None => return source,
+            }
+        }
+    }
+
+    fn read_item(
+        &self,
+        context: &ShardContext,
+        item: &FetchItem,
+        reading: &Reading,
+        rack: Option<&str>,
     ) -> Source {
         let Some(partition) = context.partitions.get(&item.group) else {
             return Source::Done(FetchOutcome::refused(context.absence(item.group)));
         };
-        let reading = Reading { isolation: slice.isolation, max_bytes, at_least_one };
         if let (Some(Leadership::Follower { term, .. }), Some(tail), Some(_)) =
             (context.driver.leadership(item.group), context.driver.tail(item.group), rack)
         {
             let log = LeaderLog { term, tail, end: partition.high_watermark };
-            return self.name_leader(context, item.group, partition.read_follower(item, &reading, &log));
+            return self.name_leader(context, item.group, partition.read_follower(item, reading, &log));
         }
         let (Some(Leadership::Leader { term }), Some(tail)) =
             (context.driver.leadership(item.group), context.driver.tail(item.group))
@@ -202,7 +226,7 @@ impl ClientRequests {
             return self.name_leader(context, item.group, elsewhere);
         }
         let end = context.driver.log_end_offset(item.group).unwrap_or_default();
-        let source = partition.read(item, &reading, &LeaderLog { term, tail, end });
+        let source = partition.read(item, reading, &LeaderLog { term, tail, end });
         self.name_leader(context, item.group, source)
     }
 
@@ -257,7 +281,9 @@ impl ClientRequests {
     ) {
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         partition.files_read_at_ms = Some(context.now.mono_ms);
-        let Some(job) = partition.files.read(from, below, max_bytes, at_least_one) else { return };
+        let Some(job) = partition.files.read_for_consumer(from, below, max_bytes, at_least_one) else {
+            return;
+        };
         if let Some(pending) = self.fetches.get_mut(&fetch) {
             pending.reads += 1;
         }
@@ -278,6 +304,11 @@ impl ClientRequests {
         let mut rest = None;
         if let Some(outcome) = pending.outcomes.get_mut(place) {
             match result {
+                Ok(read) if read.data.is_empty() && read.next_offset > pending.slice.items[place].offset => {
+                    skip_to(&mut pending.slice.items[place], read.next_offset);
+                    pending.skipped.insert(place);
+                    pending.gone.push(place);
+                }
                 Ok(read) => {
                     rest = Some(Rest::of(&read));
                     outcome.records = vec![read.data];
@@ -351,6 +382,14 @@ impl ClientRequests {
         self.fetch_calls.remove(&pending.call);
         // ORDER: not before. Another read may be under way, whose records need them.
         pending.outcomes.iter_mut().for_each(FetchOutcome::leave_later_aborted);
+        for place in &pending.skipped {
+            let (item, outcome) = (&pending.slice.items[*place], &mut pending.outcomes[*place]);
+            if outcome.error == ErrorCode::None && outcome.bytes() == 0 {
+                let partition = context.partitions.get(&item.group);
+                outcome.records =
+                    partition.and_then(|partition| end_marker(partition, item.offset)).into_iter().collect();
+            }
+        }
         if pending.registered {
             context.timers.remove(&(pending.deadline_ms, Timer::Fetch(fetch)));
             for item in &pending.slice.items {
@@ -409,11 +448,17 @@ impl ClientRequests {
         let Some(pending) = self.fetches.get(&fetch) else { return };
         let Some(place) = pending.slice.items.iter().position(|item| item.group == group) else { return };
         let others: usize = pending.bytes() - pending.outcomes[place].bytes();
-        let item = pending.slice.items[place];
-        let slice = FetchSlice { items: Vec::new(), elsewhere: None, ..pending.slice };
-        let rack = pending.rack.clone();
-        let max_bytes = (slice.max_bytes as usize).saturating_sub(others).min(item.max_bytes as usize);
-        match self.read_item(context, &item, &slice, rack.as_deref(), max_bytes, others == 0) {
+        let mut item = pending.slice.items[place];
+        let max_bytes =
+            (pending.slice.max_bytes as usize).saturating_sub(others).min(item.max_bytes as usize);
+        let reading = Reading { isolation: pending.slice.isolation, max_bytes, at_least_one: others == 0 };
+        let source = self.read_visible(context, &mut item, &reading, pending.rack.as_deref());
+        if let Some(pending) = self.fetches.get_mut(&fetch)
+            && std::mem::replace(&mut pending.slice.items[place], item).offset != item.offset
+        {
+            pending.skipped.insert(place);
+        }
+        match source {
             Source::Done(outcome) | Source::Memory(outcome) => {
                 if let Some(pending) = self.fetches.get_mut(&fetch) {
                     pending.outcomes[place] = outcome;

@@ -55,6 +55,39 @@ impl Provider {
     }
 }
 
+/// Checks a token against a key set of one key, in a file as Windows saves it.
+fn check_with(jwk: &Value, token: &str, change: impl FnOnce(&mut Settings)) -> Result<String, TokenError> {
+    let mut file = NamedTempFile::new().unwrap();
+    write!(file, "\u{feff}{}\r\n", json!({ "keys": [jwk] })).unwrap();
+    let mut settings = settings(file.path().to_str().unwrap());
+    change(&mut settings);
+    Keys::start(settings, None).unwrap().check(token, NOW_S * 1_000).map(|login| login.user)
+}
+
+#[test]
+fn keys_are_read_as_providers_write_them() {
+    use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+    for (provider, number) in [(Provider::rsa(Algorithm::RS256, "k"), "n"), (Provider::ecdsa("k"), "x")] {
+        let plain = URL_SAFE_NO_PAD.decode(provider.jwk()[number].as_str().unwrap()).unwrap();
+        let signed = [&[0][..], &plain].concat();
+        for written in [URL_SAFE_NO_PAD.encode(&signed), URL_SAFE.encode(&plain), STANDARD.encode(&signed)] {
+            let mut jwk = provider.jwk();
+            jwk[number] = written.into();
+            assert_eq!(check_with(&jwk, &provider.sign(&claims()), |_| ()).as_deref(), Ok("alice"), "{jwk}");
+        }
+    }
+}
+
+#[test]
+fn without_a_configured_audience_any_is_accepted() {
+    let provider = Provider::ecdsa("k");
+    for audience in [json!("another-service"), Value::Null] {
+        let token = provider.sign(&claims_with("aud", audience));
+        assert!(check_with(&provider.jwk(), &token, |_| ()).is_err());
+        assert!(check_with(&provider.jwk(), &token, |settings| settings.audience.clear()).is_ok());
+    }
+}
+
 fn message(header: &Value, claims: &Value) -> String {
     let part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
     format!("{}.{}", part(header), part(claims))
@@ -156,7 +189,7 @@ fn each_claim_is_needed_and_checked() {
     assert_eq!(with("exp", json!(NOW_S as f64 + 0.5)), Ok("alice".into()));
     assert_eq!(with("exp", json!(-1)), missing("exp"));
     assert_eq!(with("exp", json!(1e300)), Ok("alice".into()));
-    assert_eq!(with("iat", json!(NOW_S + 31)), Err(TokenError::NotYet));
+    assert_eq!(with("iat", json!(NOW_S + 120)).map(drop), Ok(()), "the provider's clock is ahead");
     assert_eq!(with("nbf", json!(NOW_S + 30)), Ok("alice".into()));
     assert_eq!(with("nbf", json!(NOW_S + 31)), Err(TokenError::NotYet));
     assert_eq!(with("nbf", json!("soon")), missing("nbf"));
@@ -187,13 +220,12 @@ fn a_token_that_was_changed_or_cut_is_not_good() {
 }
 
 #[test]
-fn settings_without_audience_issuer_or_safe_key_set_are_refused() {
+fn settings_without_issuer_or_safe_key_set_are_refused() {
     let start = |change: fn(&mut Settings)| {
         let mut settings = settings("/nowhere/jwks.json");
         change(&mut settings);
         Keys::start(settings, None).unwrap_err()
     };
-    assert!(matches!(start(|settings| settings.audience.clear()), SettingsError::Audience));
     assert!(matches!(start(|settings| settings.audience.push(String::new())), SettingsError::Audience));
     assert!(matches!(start(|settings| settings.issuer.clear()), SettingsError::Issuer));
     assert!(matches!(start(|settings| settings.subject_claim.clear()), SettingsError::SubjectClaim));
@@ -273,4 +305,14 @@ fn the_thread_ends_with_its_keys() {
         Arc::strong_count(&shared) == 1
     });
     assert!(is_alone);
+}
+
+#[test]
+fn a_token_of_100_kb_passes_the_exchange() {
+    let provider = Provider::ecdsa("e");
+    let token = provider.sign(&claims_with("groups", json!("g".repeat(77_000))));
+    assert!(token.len() > 100 * 1024);
+    let (node, first) = (Node(Some(keys_of(&[&provider]))), ClientExchange::bearer(&token).first());
+    let step = Exchange::new(Mechanism::OauthBearer).step(&first, &node, NOW_S * 1000);
+    assert!(matches!(step, Step::Done { .. }));
 }

@@ -40,12 +40,12 @@ fn settings_that_do_not_fit_together_are_refused() {
         (
             TLS,
             "security_protocol = \"SASL_SSL\"\nsasl_mechanisms = \"OAUTHBEARER\"",
-            "node.toml:7: listener X takes OAUTHBEARER, and nothing says which tokens are good: add oauth.jwks, oauth.issuer, oauth.audience",
+            "node.toml:7: listener X takes OAUTHBEARER, and nothing says which tokens are good: add oauth.jwks, oauth.issuer",
         ),
         (
             TLS,
             "security_protocol = \"SASL_SSL\"\nsasl_mechanisms = \"OAUTHBEARER\"\n[oauth]\nissuer = \"i\"",
-            "node.toml:9: listener X takes OAUTHBEARER, and nothing says which tokens are good: add oauth.jwks, oauth.audience",
+            "node.toml:9: listener X takes OAUTHBEARER, and nothing says which tokens are good: add oauth.jwks",
         ),
         (
             PLAIN,

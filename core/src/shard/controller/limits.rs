@@ -1,0 +1,87 @@
+//! Keeps the cluster metadata within what one WAL frame and one Raft snapshot hold. Runs on shard 0.
+//!
+//! The image is written as one frame on every node, so a node that could not write it would stop, and all others
+//! with it. The active controller therefore rejects what would grow the metadata beyond its limit. Deletions and
+//! the cluster's own bookkeeping are accepted at any size of the metadata.
+
+use std::collections::VecDeque;
+
+use chronik_wal::types::RaftGroupId;
+
+use super::ControllerHost;
+use crate::metadata::command::{self, Command};
+use crate::metadata::names::is_internal;
+use crate::metadata::state::{Change, DEPARTED_KEPT_MAX, REQUESTS_KEPT_MAX};
+use crate::metrics::limits::Limit;
+use crate::shard::context::ShardContext;
+
+/// One change is one batch. It must fit a prepared WAL segment, or all later changes would wait behind it.
+const CHANGE_BYTES_MAX: u64 = 16 << 20;
+
+/// A node sends a request again after 2 s without a response, or when the controller changes.
+const RESENT_WITHIN_MS: u64 = 5_000;
+
+/// When the remembered admin requests were applied, oldest first (monotonic ms).
+#[derive(Debug, Default)]
+pub(super) struct RequestTimes(VecDeque<u64>);
+
+impl ControllerHost {
+    /// The limit that these commands would exceed, if any.
+    pub(super) fn exceeded_limit(&mut self, context: &ShardContext, commands: &[Command]) -> Option<Limit> {
+        let bytes = encoded_bytes(commands);
+        if bytes > CHANGE_BYTES_MAX {
+            return Some(Limit::MetadataChange);
+        }
+        if !commands.iter().any(grows) {
+            return None;
+        }
+        // The log since the image counts in full, deletions included. A new image makes the estimate exact.
+        let image = context.driver.state(RaftGroupId::METADATA).map_or(0, |state| state.snapshot_data.len());
+        let pending: u64 = self.plans.values().filter(|plan| !plan.applied).map(|plan| plan.bytes).sum();
+        if image as u64 + self.bytes_since_image + pending + bytes <= context.limits.metadata_bytes_max {
+            return None;
+        }
+        self.wants_image = self.bytes_since_image > 0;
+        Some(Limit::MetadataSize)
+    }
+
+    /// Reports what a change that was just applied has evicted from the metadata.
+    pub(super) fn note_evictions(&mut self, context: &ShardContext, change: &Change) {
+        match change {
+            Change::BrokerUnregistered(_) if self.state.departed_count() == DEPARTED_KEPT_MAX => {
+                context.limit_hit(Limit::RemovedBrokers, 1);
+            }
+            Change::RequestCompleted(_) if self.leads() => {
+                let (times, now_ms) = (&mut self.request_times.0, context.now.mono_ms);
+                times.push_back(now_ms);
+                let evicted = if times.len() > REQUESTS_KEPT_MAX { times.pop_front() } else { None };
+                // Only requests of other nodes are sent again.
+                if evicted.is_some_and(|at_ms| now_ms < at_ms + RESENT_WITHIN_MS)
+                    && !context.nodes_up.is_empty()
+                {
+                    context.limit_hit(Limit::AdminRequestIds, 1);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The size of the commands in the metadata log.
+pub(super) fn encoded_bytes(commands: &[Command]) -> u64 {
+    command::encode(commands).into_iter().map(|value| value.len() as u64).sum()
+}
+
+/// Whether a command adds what users can ask for without bound.
+fn grows(command: &Command) -> bool {
+    match command {
+        Command::CreateTopic { name, .. } => !is_internal(name),
+        Command::AddPartitions { .. } => true,
+        Command::ChangeConfigs { changes, .. } => changes.values().any(Option::is_some),
+        Command::SetCredential { credential, .. } => credential.is_some(),
+        Command::ChangeAcls { added, .. } => !added.is_empty(),
+        Command::ChangeQuotas { changes, .. } => changes.iter().any(|(_, value)| value.is_some()),
+        Command::ChangeTokens { stored, .. } => stored.is_some(),
+        _ => false,
+    }
+}

@@ -1,0 +1,87 @@
+//! Producer state is complete on every replica, however the replica got its log and however large the state is.
+
+use chronik_net::codec::ErrorCode;
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use super::*;
+use crate::shard::message::*;
+
+const PRODUCERS: i64 = 40;
+
+/// Limits under which the state of [`PRODUCERS`] is too large for the WAL, or is not.
+fn setups() -> [Setup; 2] {
+    let mut spilling = Setup::default();
+    spilling.limits.producer_state_bytes_max = 200;
+    [spilling, Setup::default()]
+}
+
+/// The offset that a retry of each producer's first batch gets.
+fn retried(mut produce: impl FnMut(bytes::BytesMut) -> ProduceOutcome) -> Vec<i64> {
+    (0..PRODUCERS).map(|id| produce(idempotent(id, 0, 0, 1)).base_offset.0).collect()
+}
+
+#[test]
+fn producers_of_deleted_records_survive_a_crash_at_any_time() {
+    for (setup, wait_ms) in setups().iter().flat_map(|setup| [0, 300, 1_000, 20_000].map(|ms| (setup, ms))) {
+        let mut rig = Rig::with(setup.clone());
+        let group = rig.topic(TOPIC, 1, &[]);
+        let first = retried(|batch| rig.produce(group, batch));
+        assert_eq!(rig.delete_records(group, PRODUCERS - 1), Ok(KafkaOffset(PRODUCERS - 1)));
+        for _ in 0..2 {
+            rig.advance(wait_ms);
+            rig = rig.crash();
+            assert_eq!(retried(|batch| rig.produce(group, batch)), first, "after {wait_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn a_large_state_moves_from_the_wal_to_a_snapshot_file() {
+    let [spilling, _] = setups();
+    let mut rig = Rig::with(spilling);
+    let group = rig.topic(TOPIC, 1, &[]);
+    retried(|batch| rig.produce(group, batch));
+    assert!(rig.delete_records(group, PRODUCERS).is_ok());
+    rig.advance(20_000);
+    assert!(rig.shard.driver().state(group).unwrap().snapshot_data.len() < 200);
+    assert_eq!(rig.files(TOPIC, 0, "snapshot").len(), 1);
+}
+
+/// The producers of a replica, with their sequence numbers.
+fn producers_on(cluster: &Cluster, node: i32, group: RaftGroupId) -> Vec<(i64, i32)> {
+    let views = cluster[node].shard.partitions()[&group].producers.views();
+    views.map(|view| (view.producer_id, view.last_sequence)).collect()
+}
+
+#[test]
+fn a_replica_that_restarts_at_any_step_of_its_catch_up_has_all_producers() {
+    for (setup, steps) in setups().iter().flat_map(|setup| [1, 3, 6, 10, 20, 60].map(|steps| (setup, steps)))
+    {
+        let mut cluster = Cluster::with(setup);
+        let group = cluster.topic(TOPIC, 1, &[]);
+        let leader = cluster.leader(group);
+        let behind = cluster.others(leader)[0];
+        cluster.kill(behind, true);
+        retried(|batch| cluster.produce(leader, group, batch, Acks::All));
+        for sequence in 1..30 {
+            let outcome = cluster.produce(leader, group, idempotent(0, 0, sequence, 1), Acks::All);
+            assert_eq!(outcome.error, ErrorCode::None);
+        }
+        let items = vec![DeleteItem { group, before: KafkaOffset(PRODUCERS) }];
+        cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+        cluster.advance(20_000);
+
+        cluster.restart(behind);
+        (0..steps).for_each(|_| _ = cluster.step());
+        cluster.kill(behind, true);
+        cluster.restart(behind);
+        cluster
+            .wait_until("it catches up", |cluster| cluster.high_watermark(behind, group) == PRODUCERS + 29);
+        cluster.advance(3_000);
+        cluster.kill(behind, true);
+        cluster.restart(behind);
+        cluster.advance(3_000);
+        assert_eq!(producers_on(&cluster, behind, group).len(), PRODUCERS as usize, "{steps} steps");
+        assert_eq!(producers_on(&cluster, behind, group), producers_on(&cluster, leader, group));
+    }
+}

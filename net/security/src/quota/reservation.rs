@@ -1,0 +1,91 @@
+//! Gives the consumers that share a quota their turns in the order of their arrival. Owned by one connection.
+//!
+//! A fetch over the quota gets an empty response and a wait. If its bytes were then taken back, a consumer with
+//! small responses would use every gap, and one with large responses would never be served. So the bytes stay
+//! counted, and the connection's next fetch after the wait is served whatever the others owe.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use super::Rate;
+
+/// Bytes that a connection has paid for and not received yet. Atomic only because connections move between shards.
+#[derive(Debug, Default)]
+pub struct Reservation {
+    bytes: AtomicU64,
+    due_ms: AtomicU64,
+}
+
+impl Reservation {
+    /// Counts a response of `bytes`. Returns 0 if it may be sent, else the milliseconds until one may be.
+    #[must_use]
+    pub fn admit(&self, rate: &Rate, per_second: f64, bytes: u64, now_ms: u64) -> u64 {
+        let reserved = self.bytes.load(Relaxed);
+        if reserved == 0 {
+            rate.record(bytes, now_ms);
+            let wait_ms = rate.throttle_ms(per_second, now_ms);
+            if wait_ms > 0 {
+                self.bytes.store(bytes, Relaxed);
+                self.due_ms.store(now_ms.saturating_add(wait_ms), Relaxed);
+            }
+            return wait_ms;
+        }
+        let wait_ms = self.due_ms.load(Relaxed).saturating_sub(now_ms);
+        if wait_ms == 0 {
+            self.bytes.store(0, Relaxed);
+            rate.record(bytes.saturating_sub(reserved), now_ms);
+            rate.take_back(reserved.saturating_sub(bytes));
+        }
+        wait_ms
+    }
+
+    /// Gives back what is reserved: the connection is closed, or its quota has changed.
+    pub fn cancel(&self, rate: &Rate) {
+        rate.take_back(self.bytes.swap(0, Relaxed));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::QuotaKey;
+    use super::*;
+
+    const LIMIT: u64 = 2_000_000;
+    const RUN_MS: u64 = 200_000;
+
+    /// Responses received by consumers with these response sizes. Later ones react more slowly.
+    fn responses(sizes: &[u64]) -> Vec<u64> {
+        let rate = Rate::new(QuotaKey::ConsumerByteRate);
+        let mut consumers: Vec<(Reservation, u64, u64)> = sizes.iter().map(|_| Default::default()).collect();
+        for now_ms in 0..RUN_MS {
+            for (place, (reservation, next_ms, count)) in consumers.iter_mut().enumerate() {
+                if *next_ms <= now_ms {
+                    let wait_ms = reservation.admit(&rate, LIMIT as f64, sizes[place], now_ms);
+                    *count += u64::from(wait_ms == 0);
+                    *next_ms = now_ms + wait_ms + 1 + 7 * place as u64;
+                }
+            }
+        }
+        consumers.into_iter().map(|(.., count)| count).collect()
+    }
+
+    #[test]
+    fn every_consumer_is_served_and_together_they_keep_the_quota() {
+        for sizes in [&[1_000_000, 4_000_000][..], &[10_000, 8_000_000], &[500_000; 8], &[100_000]] {
+            let counts = responses(sizes);
+            assert!(counts.iter().all(|count| *count >= 20), "{sizes:?}: {counts:?}");
+            let bytes: u64 = std::iter::zip(sizes, &counts).map(|(size, count)| size * count).sum();
+            let share = bytes as f64 / (LIMIT * RUN_MS / 1_000) as f64;
+            assert!((0.95..1.05).contains(&share), "{sizes:?}: {share}");
+        }
+    }
+
+    #[test]
+    fn an_early_retry_waits_and_a_closed_connection_owes_nothing() {
+        let (rate, reservation) = (Rate::new(QuotaKey::ConsumerByteRate), Reservation::default());
+        assert_eq!(reservation.admit(&rate, 100.0, 300, 0), 0);
+        assert_eq!(reservation.admit(&rate, 100.0, 300, 0), 3_000);
+        assert_eq!(reservation.admit(&rate, 100.0, 1, 1_000), 2_000);
+        reservation.cancel(&rate);
+        assert_eq!(Reservation::default().admit(&rate, 100.0, 300, 3_000), 0);
+    }
+}

@@ -1,0 +1,192 @@
+//! Certification path validation (RFC 5280, section 6) by AWS-LC's `X509_verify_cert`: signatures, the CA flag
+//! and `keyCertSign` of every issuer, path length, name constraints, policies and critical extensions.
+//!
+//! rustls's own validator rejects X.509 version 1 and takes every trusted certificate for a CA, so it is not used.
+//! Dates, key strength, purposes and revocation are checked in `trust.rs`.
+//!
+//! Invariants: this is the only module that calls C. A [`Parsed`] never changes after [`Parsed::new`]. AWS-LC's
+//! error queue, which aws-lc-rs shares, is empty when a function returns.
+
+use std::ffi::{CStr, c_int, c_long, c_ulong};
+use std::ptr::{self, NonNull};
+
+use aws_lc_sys as sys;
+
+/// Certificates between a leaf and its trust anchor.
+const DEPTH_MAX: c_int = 8;
+
+/// A certificate as AWS-LC has parsed it.
+#[derive(Debug)]
+pub(super) struct Parsed(NonNull<sys::X509>);
+
+// SAFETY: the certificate is only read, and its reference count is atomic. The cache of its extensions, the only
+// state that AWS-LC fills later, is filled in `new`, and is behind a lock besides.
+unsafe impl Send for Parsed {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for Parsed {}
+
+/// Why there is no valid path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PathError(c_int);
+
+impl PathError {
+    pub(super) fn is_unknown_issuer(self) -> bool {
+        matches!(
+            self.0,
+            sys::X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT
+                | sys::X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
+                | sys::X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT
+                | sys::X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN
+        )
+    }
+
+    pub(super) fn is_bad_signature(self) -> bool {
+        self.0 == sys::X509_V_ERR_CERT_SIGNATURE_FAILURE
+    }
+
+    /// AWS-LC's description.
+    pub(super) fn text(self) -> String {
+        // SAFETY: for any code the function returns a static string that ends with NUL.
+        unsafe { CStr::from_ptr(sys::X509_verify_cert_error_string(self.0.into())) }
+            .to_string_lossy()
+            .into_owned()
+    }
+}
+
+impl Parsed {
+    /// None unless `der` is exactly one certificate.
+    pub(super) fn new(der: &[u8]) -> Option<Self> {
+        let (mut next, length) = (der.as_ptr(), c_long::try_from(der.len()).ok()?);
+        // SAFETY: `next` points to `length` readable bytes. The result is null, or ours to free; it copies them.
+        let parsed = NonNull::new(cleared(unsafe { sys::d2i_X509(ptr::null_mut(), &raw mut next, length) }))
+            .map(Self)?;
+        parsed.flags();
+        (next == der.as_ptr_range().end).then_some(parsed)
+    }
+
+    fn flags(&self) -> u32 {
+        // SAFETY: `self` owns a valid certificate.
+        cleared(unsafe { sys::X509_get_extension_flags(self.0.as_ptr()) })
+    }
+
+    /// Whether it may sign certificates: it has the CA flag, and `keyCertSign` if it names key usages; or it is a
+    /// self-signed certificate of version 1, which has no extensions to say so.
+    pub(super) fn is_ca(&self) -> bool {
+        // SAFETY: `self` owns a valid certificate.
+        cleared(unsafe { sys::X509_check_ca(self.0.as_ptr()) }) == 1
+    }
+
+    /// Whether every extension is well-formed, and every critical one known.
+    pub(super) fn has_valid_extensions(&self) -> bool {
+        self.flags() & (sys::EXFLAG_INVALID | sys::EXFLAG_CRITICAL).cast_unsigned() == 0
+    }
+
+    /// Whether the issuer that it names is the subject of `other`.
+    pub(super) fn names_issuer(&self, other: &Self) -> bool {
+        // SAFETY: both certificates are valid, and the names are borrowed from them for this call.
+        let order = unsafe {
+            sys::X509_NAME_cmp(
+                sys::X509_get_issuer_name(self.0.as_ptr()),
+                sys::X509_get_subject_name(other.0.as_ptr()),
+            )
+        };
+        cleared(order) == 0
+    }
+
+    /// Whether the key of `issuer` has made its signature.
+    pub(super) fn is_signed_by(&self, issuer: &Self) -> bool {
+        // SAFETY: both certificates are valid. The key is borrowed from `issuer`, and is not used if it is null.
+        cleared(unsafe {
+            let key = sys::X509_get0_pubkey(issuer.0.as_ptr());
+            !key.is_null() && sys::X509_verify(self.0.as_ptr(), key) == 1
+        })
+    }
+
+    /// Validates a path from this certificate to `anchor`, whatever the time. Returns the positions in
+    /// `intermediates` of the certificates between the two, from the leaf's issuer on.
+    pub(super) fn path_to(&self, anchor: &Self, intermediates: &[&Self]) -> Result<Vec<usize>, PathError> {
+        let failed = PathError(sys::X509_V_ERR_UNSPECIFIED);
+        let (trusted, untrusted) =
+            (Stack::of(&[anchor]).ok_or(failed)?, Stack::of(intermediates).ok_or(failed)?);
+        // SAFETY: both constructors take no arguments, and both destructors accept null.
+        let context = unsafe { Context { store: sys::X509_STORE_new(), context: sys::X509_STORE_CTX_new() } };
+        if context.store.is_null() || context.context.is_null() {
+            return Err(cleared(failed));
+        }
+        let flags =
+            sys::X509_V_FLAG_PARTIAL_CHAIN | sys::X509_V_FLAG_POLICY_CHECK | sys::X509_V_FLAG_NO_CHECK_TIME;
+        let raw = context.context;
+        // SAFETY: `raw` is valid. It borrows the store, the stacks and their certificates, all of which outlive
+        // it: `context` is declared last and dropped first. The chain is borrowed from it and read within bounds.
+        cleared(unsafe {
+            if sys::X509_STORE_CTX_init(raw, context.store, self.0.as_ptr(), untrusted.0.cast()) != 1 {
+                return Err(cleared(failed));
+            }
+            sys::X509_STORE_CTX_set0_trusted_stack(raw, trusted.0.cast());
+            sys::X509_STORE_CTX_set_flags(raw, c_ulong::from(flags.cast_unsigned()));
+            sys::X509_STORE_CTX_set_depth(raw, DEPTH_MAX);
+            // A client's common name is no host name, and a server's does not count under name constraints.
+            let never = sys::X509_CHECK_FLAG_NEVER_CHECK_SUBJECT.cast_unsigned();
+            sys::X509_VERIFY_PARAM_set_hostflags(sys::X509_STORE_CTX_get0_param(raw), never);
+            if sys::X509_verify_cert(raw) == 1 {
+                let chain = sys::X509_STORE_CTX_get0_chain(raw).cast::<sys::OPENSSL_STACK>();
+                let between = 1..sys::OPENSSL_sk_num(chain).saturating_sub(1);
+                let certificates = between.map(|at| sys::OPENSSL_sk_value(chain, at).cast::<sys::X509>());
+                let place = |certificate| intermediates.iter().position(|one| one.0.as_ptr() == certificate);
+                certificates.map(place).collect::<Option<_>>().ok_or(failed)
+            } else {
+                Err(PathError(sys::X509_STORE_CTX_get_error(raw)))
+            }
+        })
+    }
+}
+
+impl Drop for Parsed {
+    fn drop(&mut self) {
+        // SAFETY: `self` owns this reference.
+        unsafe { sys::X509_free(self.0.as_ptr()) }
+    }
+}
+
+/// A list that borrows certificates.
+struct Stack(*mut sys::OPENSSL_STACK);
+
+impl Stack {
+    fn of(certificates: &[&Parsed]) -> Option<Self> {
+        // SAFETY: takes no arguments.
+        let stack = Self(unsafe { sys::OPENSSL_sk_new_null() });
+        // SAFETY: called only when the stack is not null. It stores the pointer and does not follow it.
+        let push = |one: &&Parsed| unsafe { sys::OPENSSL_sk_push(stack.0, one.0.as_ptr().cast()) } != 0;
+        cleared(!stack.0.is_null() && certificates.iter().all(push)).then_some(stack)
+    }
+}
+
+impl Drop for Stack {
+    fn drop(&mut self) {
+        // SAFETY: `self` owns the stack, which may be null. Its elements are not freed.
+        unsafe { sys::OPENSSL_sk_free(self.0) }
+    }
+}
+
+/// The state of one validation, and the empty store that it needs.
+struct Context {
+    store: *mut sys::X509_STORE,
+    context: *mut sys::X509_STORE_CTX,
+}
+
+impl Drop for Context {
+    fn drop(&mut self) {
+        // SAFETY: `self` owns both, and either may be null. The context borrows the store, so it goes first.
+        unsafe {
+            sys::X509_STORE_CTX_free(self.context);
+            sys::X509_STORE_free(self.store);
+        }
+    }
+}
+
+/// Empties this thread's error queue, and returns its argument.
+fn cleared<T>(result: T) -> T {
+    // SAFETY: takes no arguments, and touches this thread's state only.
+    unsafe { sys::ERR_clear_error() };
+    result
+}

@@ -1,0 +1,71 @@
+//! The certificate revocation lists of `tls.revoked`. Pure.
+//!
+//! Every list counts, also several of one issuer, and also after its next update is due: a missing or late list
+//! must not lock all clients out, and must not let a revoked one in. The file is the operator's configuration, like
+//! the trusted certificates, so an entry counts without a check of the list's signature.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use rustls_pki_types::CertificateRevocationListDer;
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate, X509Name};
+
+use super::error::TlsError;
+
+/// The revoked serial numbers, by issuer. A list's key identifier does not narrow its scope: after a key rollover
+/// the new key signs the list for the old key's certificates too (RFC 5280, section 6.3.3).
+#[derive(Debug, Default)]
+pub(super) struct Revocations(BTreeMap<String, BTreeSet<Vec<u8>>>);
+
+impl Revocations {
+    /// Parses the lists of the file at `path`; adds a warning for each that is out of date.
+    pub fn new(
+        path: &Path,
+        lists: &[CertificateRevocationListDer<'_>],
+        now_s: i64,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, TlsError> {
+        let mut all = Self::default();
+        for (index, list) in lists.iter().enumerate() {
+            let wrong = |problem: &str, remedy| {
+                TlsError::new(path.display(), format!("list {} in it {problem}", index + 1), remedy)
+            };
+            let (_, list) = CertificateRevocationList::from_der(list)
+                .map_err(|_| wrong("cannot be understood", "have it issued again"))?;
+            // The only critical extension of an entry names another issuer.
+            if list
+                .iter_revoked_certificates()
+                .flat_map(|entry| entry.extensions())
+                .any(|extension| extension.critical)
+            {
+                return Err(wrong(
+                    "is an indirect CRL",
+                    "use a list that the certificates' own CA has issued",
+                ));
+            }
+            if list.next_update().is_some_and(|due| due.timestamp() < now_s) {
+                warnings.push(format!("{}: the list of '{}' is out of date", path.display(), list.issuer()));
+            }
+            let serials = list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be());
+            all.0.entry(name_key(list.issuer())).or_default().extend(serials);
+        }
+        Ok(all)
+    }
+
+    /// Whether there is a list of this issuer.
+    pub fn has_list_of(&self, issuer: &X509Name<'_>) -> bool {
+        self.0.contains_key(&name_key(issuer))
+    }
+
+    /// Whether any list of its issuer names the certificate.
+    pub fn is_revoked(&self, certificate: &X509Certificate<'_>) -> bool {
+        let serials = self.0.get(&name_key(certificate.issuer()));
+        serials.is_some_and(|serials| serials.contains(&certificate.serial.to_bytes_be()))
+    }
+}
+
+/// Names are equal whatever their case, repeated spaces and string types (RFC 5280, section 7.1).
+fn name_key(name: &X509Name<'_>) -> String {
+    let name = super::names::java_name(name).to_lowercase().replace("\\ ", " ");
+    name.split_whitespace().collect::<Vec<_>>().join(" ")
+}

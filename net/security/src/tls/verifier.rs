@@ -1,0 +1,193 @@
+//! Connects [`Trust`] to rustls: checks the certificate of a client or a server during the handshake, and logs why
+//! one is rejected. One verifier belongs to one configuration; the shards share it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use super::algorithms::HandshakeSignatures;
+use super::by_name::cover;
+use super::certificate::{Facts, Name};
+use super::rejection::ISSUE_COMMAND;
+use super::trust::{Role, Trust};
+
+/// Rejections that are logged in one second. Anyone who reaches the port can cause one.
+const LOGGED_PER_SECOND_MAX: u64 = 10;
+
+/// Which host a server's certificate must name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HostCheck {
+    /// None: `ssl.endpoint.identification.algorithm` is empty.
+    Off,
+    /// The one that was dialled, as a subject alternative name.
+    AlternativeNames,
+    /// The same, or as the common name of a certificate without DNS names, as Kafka's clients take it.
+    OrCommonName,
+}
+
+/// Checks peers.
+#[derive(Debug)]
+pub(super) struct Verifier {
+    /// None accepts every chain: for the handshake with ourselves, never for a peer.
+    trust: Option<Arc<Trust>>,
+    signatures: HandshakeSignatures,
+    role: Role,
+    host_check: HostCheck,
+    is_required: bool,
+    issuers: Vec<DistinguishedName>,
+    /// The second of the last rejection, and how many that second had.
+    logged: (AtomicU64, AtomicU64),
+}
+
+impl Verifier {
+    /// For the certificates of those who connect, in this role.
+    pub fn of_clients(
+        trust: &Arc<Trust>,
+        provider: &CryptoProvider,
+        role: Role,
+        is_required: bool,
+    ) -> Arc<Self> {
+        let issuers = trust.issuer_names().into_iter().map(DistinguishedName::from).collect();
+        Arc::new(Self { trust: Some(Arc::clone(trust)), role, is_required, issuers, ..Self::new(provider) })
+    }
+
+    /// For the certificates of servers.
+    pub fn of_servers(trust: &Arc<Trust>, provider: &CryptoProvider, host_check: HostCheck) -> Arc<Self> {
+        Arc::new(Self { trust: Some(Arc::clone(trust)), host_check, ..Self::new(provider) })
+    }
+
+    /// Checks only that the server has its certificate's key: for trying out our own identity.
+    pub fn of_ourselves(provider: &CryptoProvider) -> Arc<Self> {
+        Arc::new(Self::new(provider))
+    }
+
+    fn new(provider: &CryptoProvider) -> Self {
+        Self {
+            trust: None,
+            signatures: HandshakeSignatures(provider.signature_verification_algorithms),
+            role: Role::Server,
+            host_check: HostCheck::Off,
+            is_required: true,
+            issuers: Vec::new(),
+            logged: Default::default(),
+        }
+    }
+
+    fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let Some(trust) = &self.trust else { return Ok(()) };
+        trust.verify(leaf, others, self.role, now).map_err(|rejection| {
+            self.log(now, &rejection);
+            rejection.into()
+        })
+    }
+
+    fn log(&self, now: UnixTime, rejection: &dyn std::fmt::Display) {
+        let (second, count) = &self.logged;
+        if second.swap(now.as_secs(), Ordering::Relaxed) != now.as_secs() {
+            count.store(0, Ordering::Relaxed);
+        }
+        if count.fetch_add(1, Ordering::Relaxed) < LOGGED_PER_SECOND_MAX {
+            tracing::warn!("{rejection}");
+        }
+    }
+
+    fn check_host(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let facts = Facts::of(leaf).ok_or(CertificateError::BadEncoding)?;
+        let has_dns_name = facts.names.iter().any(|name| matches!(name, Name::Dns(_)));
+        let counts = self.host_check == HostCheck::OrCommonName
+            && !has_dns_name
+            && matches!(host, ServerName::DnsName(_))
+            && self.trust.as_ref().is_none_or(|trust| !trust.may_constrain_names(others));
+        let common_name = facts.common_name.filter(|_| counts).map(|name| Name::of_host(&name));
+        let presented: Vec<String> = facts.names.iter().chain(&common_name).map(Name::to_string).collect();
+        if cover(&presented, &host.to_str()) {
+            return Ok(());
+        }
+        let (host_name, names) = (host.to_str(), format!("{presented:?}"));
+        self.log(now, &format_args!("a certificate for {names:.300} is rejected: it does not name the host {host_name}. To issue a valid one: {ISSUE_COMMAND}"));
+        Err(CertificateError::NotValidForNameContext { expected: host.to_owned(), presented }.into())
+    }
+}
+
+/// The methods that both of rustls's traits have.
+macro_rules! handshake_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.signatures.tls12(message, certificate, signed)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.signatures.tls13(message, certificate, signed)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.signatures.schemes()
+        }
+    };
+}
+
+impl ClientCertVerifier for Verifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_required
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.issuers
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.verify(leaf, others, now).map(|()| ClientCertVerified::assertion())
+    }
+
+    handshake_signatures!();
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.verify(leaf, others, now)?;
+        if self.host_check != HostCheck::Off {
+            self.check_host(leaf, others, host, now)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    handshake_signatures!();
+}

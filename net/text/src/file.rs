@@ -1,0 +1,172 @@
+//! The one reader for text files that users save: node files, properties, PEM, passwords, key sets, scenarios.
+//!
+//! Invariant: a file means the same with or without a byte order mark, in UTF-8 or UTF-16 (which Windows
+//! PowerShell writes), and with LF, CRLF or CR line endings. Other bytes are never guessed at where they could
+//! change a value.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use crate::path::expand_home;
+
+/// Revocation lists grow to some megabytes. A larger file is not one of ours.
+pub const BYTES_MAX: u64 = 64 << 20;
+
+/// The byte order mark in UTF-8.
+pub const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
+
+/// Where a file that is not UTF-8 is read as Latin-1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Latin1 {
+    /// Everywhere: the encoding of Java properties.
+    Everywhere,
+    /// In lines that begin with `#`.
+    InComments,
+    /// Nowhere.
+    Nowhere,
+}
+
+/// Reads a text file; its lines end with LF.
+///
+/// # Errors
+/// Those of the file system, or what is wrong with the text and how to fix it.
+pub fn read(path: impl AsRef<Path>, latin1: Latin1) -> io::Result<String> {
+    decode(&read_bytes(File::open(expand_home(path))?)?, latin1)
+}
+
+/// Reads at most [`BYTES_MAX`] bytes.
+///
+/// # Errors
+/// Those of the reader, or that there is more.
+pub fn read_bytes(file: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > BYTES_MAX {
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            format!("it is larger than {} MiB", BYTES_MAX >> 20),
+        ));
+    }
+    Ok(bytes)
+}
+
+/// The text of a file's bytes; its lines end with LF.
+///
+/// # Errors
+/// What is wrong with the text and how to fix it. The message has nothing of the text, which may be a secret.
+pub fn decode(bytes: &[u8], latin1: Latin1) -> io::Result<String> {
+    let text = match Utf16::of(bytes) {
+        Some(order) => order.decode(&bytes[2..])?,
+        None => from_utf8(bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes), latin1)?,
+    };
+    if text.starts_with("{\\rtf") {
+        return Err(invalid("it is rich text (RTF); save it as plain text"));
+    }
+    if text.contains('\0') {
+        return Err(invalid(
+            "it contains NUL bytes, so it is binary or UTF-16 without a byte order mark; save it as UTF-8",
+        ));
+    }
+    // `cat` of files with a byte order mark leaves one at the start of a line.
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
+}
+
+fn from_utf8(bytes: &[u8], latin1: Latin1) -> io::Result<String> {
+    let mut text = String::with_capacity(bytes.len());
+    for (index, line) in bytes.split_inclusive(|byte| *byte == b'\n').enumerate() {
+        let is_comment = latin1 == Latin1::InComments && line.trim_ascii_start().starts_with(b"#");
+        match std::str::from_utf8(line) {
+            Ok(line) => text.push_str(line),
+            Err(_) if is_comment || latin1 == Latin1::Everywhere => {
+                text.extend(line.iter().map(|byte| char::from(*byte)))
+            }
+            Err(_) => {
+                return Err(invalid(format!("line {} is not UTF-8; save the file as UTF-8", index + 1)));
+            }
+        }
+    }
+    Ok(text)
+}
+
+/// The byte order of UTF-16 text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Utf16 {
+    /// What Windows writes.
+    LittleEndian,
+    /// The other one.
+    BigEndian,
+}
+
+impl Utf16 {
+    /// The order that the byte order mark at the start of `bytes` names, if there is one.
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> Option<Self> {
+        match bytes {
+            [0xFF, 0xFE, ..] => Some(Self::LittleEndian),
+            [0xFE, 0xFF, ..] => Some(Self::BigEndian),
+            _ => None,
+        }
+    }
+
+    fn decode(self, bytes: &[u8]) -> io::Result<String> {
+        let (pairs, rest) = bytes.as_chunks::<2>();
+        let unit = if self == Self::LittleEndian { u16::from_le_bytes } else { u16::from_be_bytes };
+        let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
+        let text = text.ok().filter(|_| rest.is_empty());
+        text.ok_or_else(|| invalid("it begins as UTF-16 but is not valid UTF-16; save it as UTF-8"))
+    }
+}
+
+fn invalid(problem: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, problem.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "# für alle 🙂\nname = \"Zoë\"\n";
+
+    #[test]
+    fn every_way_of_saving_gives_the_same_text() {
+        for ending in ["\n", "\r\n", "\r"] {
+            let text = TEXT.replace('\n', ending);
+            let marked = format!("\u{feff}{text}");
+            let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
+                assert_eq!(decode(bytes, Latin1::Nowhere).unwrap(), TEXT, "{bytes:?}");
+            }
+        }
+        let joined = format!("\u{feff}{TEXT}\u{feff}{TEXT}");
+        assert_eq!(decode(joined.as_bytes(), Latin1::Nowhere).unwrap(), TEXT.repeat(2));
+    }
+
+    #[test]
+    fn latin1_is_read_only_where_it_is_allowed() {
+        let (comment, value) = (b"a=1\n # f\xfcr\n", b"# f\xfcr\na=Zo\xeb\n");
+        assert_eq!(decode(comment, Latin1::InComments).unwrap(), "a=1\n # für\n");
+        assert_eq!(decode(value, Latin1::Everywhere).unwrap(), "# für\na=Zoë\n");
+        for (bytes, latin1) in [(&comment[..], Latin1::Nowhere), (value, Latin1::InComments)] {
+            let error = decode(bytes, latin1).unwrap_err().to_string();
+            assert_eq!(error, "line 2 is not UTF-8; save the file as UTF-8");
+        }
+    }
+
+    #[test]
+    fn what_is_no_plain_text_is_named() {
+        for (bytes, problem) in [
+            (&b"{\\rtf1\\ansi a=1}"[..], "rich text"),
+            (b"a\0=\0", "NUL bytes"),
+            (b"\xFF\xFEa\0b", "not valid UTF-16"),
+            (b"\xFF\xFE\0\xD8a\0", "not valid UTF-16"),
+        ] {
+            assert!(
+                decode(bytes, Latin1::Everywhere).unwrap_err().to_string().contains(problem),
+                "{bytes:?}"
+            );
+        }
+        assert_eq!(read_bytes(io::repeat(b'a')).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+    }
+}

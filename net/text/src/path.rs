@@ -1,0 +1,37 @@
+//! Paths as users write them. A shell expands `~` only at the start of a word, so not in `--file=~/x`, and
+//! nothing expands it in a configuration file.
+
+use std::path::{Path, PathBuf};
+
+/// Replaces a leading `~` with the home directory. A path that exists as written stays as it is: older versions
+/// created a directory named `~` for such a data directory.
+#[must_use]
+pub fn expand_home(path: impl AsRef<Path>) -> PathBuf {
+    expand(path.as_ref(), std::env::home_dir().as_deref())
+}
+
+fn expand(path: &Path, home: Option<&Path>) -> PathBuf {
+    match (path.strip_prefix("~"), home) {
+        (Ok(rest), Some(home)) if !path.exists() => home.components().chain(rest.components()).collect(),
+        _ => path.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_leading_tilde_component_is_the_home_directory() {
+        for (written, meant) in [
+            ("~", "/home/me"),
+            ("~/certs/ca.pem", "/home/me/certs/ca.pem"),
+            ("~other/ca.pem", "~other/ca.pem"),
+            ("certs/~/ca.pem", "certs/~/ca.pem"),
+            ("/~/ca.pem", "/~/ca.pem"),
+        ] {
+            assert_eq!(expand(Path::new(written), Some(Path::new("/home/me"))), Path::new(meant));
+        }
+        assert_eq!(expand(Path::new("~/ca.pem"), None), Path::new("~/ca.pem"));
+    }
+}

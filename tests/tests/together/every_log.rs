@@ -1,0 +1,532 @@
+//! Every client reads every kind of log from three nodes: empty, compacted, truncated by DeleteRecords,
+//! transactional, and their combinations.
+//!
+//! The logs are written once. Then one reader for each client and isolation level follows all of them and
+//! prints `topic offset key value` lines. When the readers have caught up, open transactions are committed
+//! and each log gets one more record: a reader that stalls, rewinds or overshoots at the end fails there.
+
+use chronik_net::codec::{ApiKey, ErrorCode};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::process::{Process, eventually, soon};
+use chronik_tests::program::{go, java, node, python};
+use chronik_tests::records::now_ms;
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::topics::{create_replicated, text};
+use chronik_tests::transactions::{TRANSACTION, UNCOMMITTED, end_offset, find_coordinator};
+use chronik_tests::wire::Connection;
+use chronik_tests::{lock, report};
+use chronik_wal::compress::{Compression, CompressionLevels, DecompressCaps};
+use chronik_wal::records::{BatchBuilder, Records};
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{
+    DeleteRecordsRequest, DeleteRecordsResponse, EndTxnRequest, EndTxnResponse, InitProducerIdRequest,
+    InitProducerIdResponse, ProduceRequest, ProduceResponse,
+};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use Step::{Abort, Commit, DeleteBefore, Gzip, Idempotent, Large, Plain, Roll, Tombstones, Transactional};
+
+/// Segments roll by record timestamps, which [`Roll`] advances by more than this. Markers carry the wall
+/// time, so it must exceed the test's duration. Timestamps may be an hour ahead, which allows eleven rolls.
+const SEGMENT_MS: i64 = 300_000;
+/// The smallest `segment.bytes`. Compaction does not join two segments that each hold a [`Large`] record.
+const SEGMENT_BYTES: usize = 1 << 20;
+/// How long the readers together may take to catch up on a busy machine.
+const READ_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long the readers stay at the end of the logs: several fetches for each.
+const IDLE: Duration = Duration::from_millis(1_500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// One step in writing a log. A string lists the keys of one batch; a number selects a transactional
+/// producer.
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Plain(&'static str),
+    Gzip(&'static str),
+    Tombstones(&'static str),
+    /// A record with a header of more than half a segment.
+    Large(&'static str),
+    /// From a new idempotent producer. Compaction keeps the header of such a batch, whereas it merges
+    /// adjacent removed batches that have no producer.
+    Idempotent(&'static str),
+    Transactional(u8, &'static str),
+    Commit(u8),
+    Abort(u8),
+    /// The next batch starts a segment. Compaction covers everything before the last roll.
+    Roll,
+    DeleteBefore(i64),
+}
+
+/// Topics and their contents. Those with a [`Roll`] are compacted.
+#[rustfmt::skip]
+const LOGS: &[(&str, &[Step])] = &[
+    ("empty", &[]),
+    ("plain", &[Plain("a b"), Gzip("a b"), Tombstones("a")]),
+    ("removed-first", &[Plain("a"), Plain("b a"), Plain("a b"), Roll, Plain("z")]),
+    ("removed-between", &[Plain("a"), Plain("b b"), Plain("c"), Tombstones("b"), Roll, Plain("z")]),
+    ("removed-in-a-row", &[
+        Idempotent("a"), Idempotent("a a"), Idempotent("a"), Idempotent("a"), Plain("b"),
+        Idempotent("a"), Idempotent("a a"), Idempotent("a"), Plain("a"), Roll, Plain("z"),
+    ]),
+    ("removed-segment-ends", &[
+        Large("a"), Plain("x x"), Roll, Large("b"), Idempotent("x x"), Idempotent("x"), Roll,
+        Plain("x"), Plain("x x"), Roll, Plain("x"), Large("c"), Plain("x"), Roll, Plain("z"),
+    ]),
+    ("removed-batch-ends", &[
+        Large("a"), Plain("b x x"), Roll, Large("c"), Gzip("x d x x"), Roll,
+        Large("e"), Gzip("x f"), Plain("x"), Roll, Plain("z"),
+    ]),
+    ("truncated-in-a-batch", &[Plain("a b"), Gzip("c d e"), Plain("f"), DeleteBefore(3)]),
+    ("truncated-entirely", &[Plain("a b"), Plain("c"), DeleteBefore(3)]),
+    ("truncated-in-a-gap", &[
+        Plain("a"), Plain("x x x"), Idempotent("x"), Idempotent("x"), Plain("x"), Roll, Plain("z"),
+        DeleteBefore(2),
+    ]),
+    ("transactions", &[
+        Transactional(0, "a b"), Transactional(1, "c"), Plain("d"), Abort(1), Commit(0),
+        Transactional(1, "e"), Commit(1), Transactional(0, "f g"), Abort(0),
+    ]),
+    ("only-aborted", &[Transactional(0, "a b"), Abort(0), Transactional(0, "c"), Abort(0)]),
+    ("open", &[Plain("a"), Transactional(0, "b"), Plain("c")]),
+    ("truncated-transactions", &[
+        Transactional(0, "a"), Transactional(1, "b"), Transactional(0, "c"), Transactional(1, "d"),
+        Abort(0), Commit(1), Transactional(0, "e"), Commit(0), DeleteBefore(2),
+    ]),
+    ("compacted-transactions", &[
+        Transactional(0, "a b"), Commit(0), Transactional(0, "a c"), Abort(0),
+        Transactional(1, "d"), Abort(1), Transactional(0, "b"), Commit(0), Transactional(1, "a"), Roll,
+        Transactional(1, "e"), Abort(1), Transactional(1, "f"), Commit(1),
+    ]),
+    // A removed batch is the last one below the last stable offset.
+    ("removed-before-open", &[
+        Plain("a"), Plain("b"), Transactional(0, "c d"), Roll, Transactional(1, "e"), Abort(0),
+    ]),
+    ("everything", &[
+        Plain("a"), Transactional(0, "b c"), Large("g"), Abort(0), Idempotent("x"), Roll,
+        Large("h"), Transactional(0, "d x"), Commit(0), Idempotent("x"), Idempotent("x"), Gzip("e x"),
+        Tombstones("x"), Transactional(1, "e"), Roll, Transactional(0, "f"), Abort(1), Plain("z"),
+        DeleteBefore(2),
+    ]),
+];
+
+/// What became of a record's transaction. A record outside a transaction counts as committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Committed,
+    Aborted,
+    Open(u8),
+}
+
+#[derive(Debug)]
+struct Written {
+    offset: i64,
+    key: &'static str,
+    /// Empty for a tombstone.
+    value: String,
+    outcome: Outcome,
+}
+
+#[derive(Debug)]
+struct Producer {
+    transactional_id: Option<String>,
+    id: i64,
+    epoch: i16,
+    sequence: i32,
+}
+
+/// Connections to all nodes.
+struct Nodes(Vec<Connection>);
+
+impl Nodes {
+    /// Tries the nodes in turn until one, the leader or coordinator, returns the error code 0.
+    fn ask<T>(&mut self, what: &str, mut request: impl FnMut(&mut Connection) -> (i16, T)) -> T {
+        let (mut result, mut codes) = (None, Vec::new());
+        soon(FORM_TIMEOUT, || {
+            codes.clear();
+            result = self.0.iter_mut().find_map(|connection| {
+                let (code, value) = request(connection);
+                codes.push(code);
+                (code == 0).then_some(value)
+            });
+            result.is_some()
+        });
+        result.unwrap_or_else(|| panic!("{what}: the nodes return the errors {codes:?}"))
+    }
+
+    fn producer(&mut self, transactional_id: Option<String>) -> Producer {
+        if let Some(id) = &transactional_id {
+            find_coordinator(&mut self.0[0], TRANSACTION, id);
+        }
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(transactional_id.as_deref().map(|id| text(id).into()))
+            .with_transaction_timeout_ms(600_000)
+            .with_producer_id((-1).into())
+            .with_producer_epoch(-1);
+        let (id, epoch) = self.ask("InitProducerId", |connection| {
+            let answer: InitProducerIdResponse =
+                connection.ask(ApiKey::InitProducerId, 5, &request).expect("an answer");
+            (answer.error_code, (answer.producer_id.0, answer.producer_epoch))
+        });
+        Producer { transactional_id, id, epoch, sequence: 0 }
+    }
+}
+
+/// A topic of one partition, and the model of what was written to it.
+#[derive(Debug, Default)]
+struct Log {
+    topic: &'static str,
+    records: Vec<Written>,
+    markers: Vec<i64>,
+    producers: BTreeMap<u8, Producer>,
+    start: i64,
+    end: i64,
+    /// Where the active segment starts.
+    compacted_to: i64,
+    timestamp: i64,
+}
+
+impl Log {
+    fn write(nodes: &mut Nodes, topic: &'static str, steps: &[Step]) -> Self {
+        let is_compacted = steps.iter().any(|step| matches!(step, Roll));
+        let (segment_ms, segment_bytes) = (SEGMENT_MS.to_string(), SEGMENT_BYTES.to_string());
+        let configs = [
+            ("cleanup.policy", if is_compacted { "compact,delete" } else { "delete" }),
+            ("segment.ms", segment_ms.as_str()),
+            ("segment.bytes", segment_bytes.as_str()),
+            ("min.cleanable.dirty.ratio", "0"),
+        ];
+        create_replicated(&mut nodes.0[0], topic, 1, &configs);
+        let mut log = Self { topic, timestamp: now_ms(), ..Self::default() };
+        for step in steps {
+            log.apply(nodes, *step);
+        }
+        log
+    }
+
+    fn apply(&mut self, nodes: &mut Nodes, step: Step) {
+        match step {
+            Plain(keys) | Tombstones(keys) | Large(keys) => {
+                self.produce(nodes, step, keys, BatchBuilder::new(), None);
+            }
+            Gzip(keys) => {
+                let batch = BatchBuilder::new().compression(Compression::Gzip, CompressionLevels::default());
+                self.produce(nodes, step, keys, batch, None);
+            }
+            Idempotent(keys) => {
+                let Producer { id, epoch, .. } = nodes.producer(None);
+                self.produce(nodes, step, keys, BatchBuilder::new().producer(id, epoch, 0), None);
+            }
+            Transactional(number, keys) => {
+                let name = format!("{}-{number}", self.topic);
+                let producer = self.producers.entry(number).or_insert_with(|| nodes.producer(Some(name)));
+                let batch = BatchBuilder::new().producer(producer.id, producer.epoch, producer.sequence);
+                producer.sequence += i32::try_from(keys.split(' ').count()).expect("a few keys");
+                let id = producer.transactional_id.clone();
+                self.produce(nodes, step, keys, batch.transactional(), id.as_deref());
+            }
+            Commit(number) => self.end_transaction(nodes, number, Outcome::Committed),
+            Abort(number) => self.end_transaction(nodes, number, Outcome::Aborted),
+            Roll => {
+                self.timestamp += SEGMENT_MS + 1;
+                self.compacted_to = self.end;
+            }
+            DeleteBefore(offset) => self.delete_before(nodes, offset),
+        }
+    }
+
+    fn produce(
+        &mut self,
+        nodes: &mut Nodes,
+        step: Step,
+        keys: &'static str,
+        mut batch: BatchBuilder,
+        transactional_id: Option<&str>,
+    ) {
+        let base = self.end;
+        let outcome = match step {
+            Transactional(number, _) => Outcome::Open(number),
+            _ => Outcome::Committed,
+        };
+        for key in keys.split(' ') {
+            let value = (!matches!(step, Tombstones(_))).then(|| format!("v{}", self.end));
+            let padding = vec![0_u8; if matches!(step, Large(_)) { SEGMENT_BYTES * 6 / 10 } else { 1 }];
+            let (headers, bytes) = ([(&b"padding"[..], Some(&padding[..]))], value.as_deref());
+            batch.push_with_headers(self.timestamp, Some(key.as_bytes()), bytes.map(str::as_bytes), &headers);
+            self.records.push(Written { offset: self.end, key, value: value.unwrap_or_default(), outcome });
+            self.end += 1;
+        }
+        let records = batch.build().expect("a batch").freeze();
+        let partition = PartitionProduceData::default().with_index(0).with_records(Some(records));
+        let topic = TopicProduceData::default().with_name(text(self.topic).into());
+        let request = ProduceRequest::default()
+            .with_transactional_id(transactional_id.map(|id| text(id).into()))
+            .with_acks(-1)
+            .with_timeout_ms(20_000)
+            .with_topic_data(vec![topic.with_partition_data(vec![partition])]);
+        let what = format!("{step:?} in {}", self.topic);
+        let offset = nodes.ask(&what, |connection| {
+            // From this version on, the broker adds the partition to the transaction.
+            let answer: ProduceResponse = connection.ask(ApiKey::Produce, 12, &request).expect("an answer");
+            let partition = &answer.responses[0].partition_responses[0];
+            (partition.error_code, partition.base_offset)
+        });
+        assert_eq!(offset, base, "the offset of {what}");
+    }
+
+    fn end_transaction(&mut self, nodes: &mut Nodes, number: u8, outcome: Outcome) {
+        let producer = self.producers.get_mut(&number).expect("the producer has written");
+        let request = EndTxnRequest::default()
+            .with_transactional_id(text(producer.transactional_id.as_deref().expect("an id")).into())
+            .with_producer_id(producer.id.into())
+            .with_producer_epoch(producer.epoch)
+            .with_committed(outcome == Outcome::Committed);
+        (producer.id, producer.epoch) = nodes.ask("EndTxn", |connection| {
+            let answer: EndTxnResponse = connection.ask(ApiKey::EndTxn, 5, &request).expect("an answer");
+            (answer.error_code, (answer.producer_id.0, answer.producer_epoch))
+        });
+        producer.sequence = 0;
+        for record in self.records.iter_mut().filter(|record| record.outcome == Outcome::Open(number)) {
+            record.outcome = outcome;
+        }
+        self.markers.push(self.end);
+        self.end += 1;
+        // The marker is written after the response, and the next batch must not overtake it.
+        eventually("the marker is written", FORM_TIMEOUT, || {
+            nodes.0.iter_mut().any(|connection| end_offset(connection, self.topic, UNCOMMITTED) == self.end)
+        });
+    }
+
+    fn delete_before(&mut self, nodes: &mut Nodes, offset: i64) {
+        let partition = DeleteRecordsPartition::default().with_offset(offset);
+        let topic = DeleteRecordsTopic::default().with_name(text(self.topic).into());
+        let request = DeleteRecordsRequest::default()
+            .with_timeout_ms(20_000)
+            .with_topics(vec![topic.with_partitions(vec![partition])]);
+        nodes.ask("DeleteRecords", |connection| {
+            let answer: DeleteRecordsResponse =
+                connection.ask(ApiKey::DeleteRecords, 2, &request).expect("an answer");
+            (answer.topics[0].partitions[0].error_code, ())
+        });
+        self.start = offset;
+    }
+
+    /// The first offset and the producer of the oldest open transaction.
+    fn oldest_open(&self) -> Option<(i64, u8)> {
+        self.records.iter().find_map(|record| match record.outcome {
+            Outcome::Open(number) => Some((record.offset, number)),
+            _ => None,
+        })
+    }
+
+    /// The records that truncation and compaction leave.
+    fn retained(&self) -> impl Iterator<Item = &Written> {
+        self.records.iter().filter(|record| record.offset >= self.start && !self.is_removed(record))
+    }
+
+    fn is_removed(&self, record: &Written) -> bool {
+        let replaces = |other: &Written| {
+            other.key == record.key
+                && other.outcome == Outcome::Committed
+                && (record.offset + 1..self.compacted_to).contains(&other.offset)
+        };
+        record.offset < self.compacted_to
+            && (record.outcome == Outcome::Aborted || self.records.iter().any(replaces))
+    }
+
+    /// The offsets of the data records that a replica serves; none until it has caught up.
+    fn stored(&self, connection: &mut Connection) -> Option<Vec<i64>> {
+        let (mut offsets, mut next) = (Vec::new(), self.start);
+        while next < self.end {
+            let answer = connection.fetch(self.topic, 0, next, 0).expect("an answer");
+            let (bytes, from) = (answer.records.concat(), next);
+            for (info, batch) in chronik_wal::batch::batches(&bytes).flatten() {
+                if !info.is_control() {
+                    let records = Records::open(batch, &DecompressCaps::default()).expect("a batch");
+                    let all = records.iter().map(|record| record.expect("a record").offset.0);
+                    offsets.extend(all.filter(|offset| *offset >= from));
+                }
+                next = info.next_offset().0;
+            }
+            if answer.error != ErrorCode::None || next <= from {
+                return None;
+            }
+        }
+        Some(offsets)
+    }
+
+    fn wait_compacted(&self, nodes: &mut Nodes) {
+        let wanted: Vec<i64> = self.retained().map(|record| record.offset).collect();
+        for (id, connection) in (1..).zip(&mut nodes.0) {
+            let mut found = None;
+            let is_done = soon(FORM_TIMEOUT, || {
+                found = self.stored(connection);
+                found.as_ref() == Some(&wanted)
+            });
+            assert!(is_done, "node {id} has the offsets {found:?} of {}, expected {wanted:?}", self.topic);
+        }
+    }
+}
+
+/// A client, and the scenario of its program that takes `HOST:PORT ISOLATION TOPIC...` and runs until it is
+/// killed.
+#[derive(Debug, Clone, Copy)]
+struct Client {
+    name: &'static str,
+    toolchain: Toolchain,
+    scenario: &'static str,
+}
+
+const CLIENTS: [Client; 9] = [
+    Client { name: "java", toolchain: Toolchain::Java, scenario: "follow" },
+    Client { name: "confluent-kafka", toolchain: Toolchain::Python, scenario: "confluent" },
+    Client { name: "kafka-python", toolchain: Toolchain::Python, scenario: "kafka-python" },
+    Client { name: "aiokafka", toolchain: Toolchain::Python, scenario: "aiokafka" },
+    Client { name: "franz-go", toolchain: Toolchain::Go, scenario: "follow" },
+    Client { name: "sarama", toolchain: Toolchain::Go, scenario: "sarama-follow" },
+    Client { name: "kafka-go", toolchain: Toolchain::Go, scenario: "kafka-go-follow" },
+    Client { name: "kafkajs", toolchain: Toolchain::Node, scenario: "follow" },
+    Client { name: "kcat", toolchain: Toolchain::Kcat, scenario: "" },
+];
+
+impl Client {
+    /// Its command, without the topics.
+    fn command(self, bootstrap: &str, isolation: &str) -> Command {
+        let mut command = match self.toolchain {
+            Toolchain::Java => java(),
+            Toolchain::Python => python("follow.py"),
+            Toolchain::Go => go(),
+            Toolchain::Node => node(),
+            _ => return kcat(bootstrap, isolation),
+        };
+        command.args([self.scenario, bootstrap, isolation]);
+        command
+    }
+}
+
+/// kcat reads several topics only as a member of a group.
+fn kcat(bootstrap: &str, isolation: &str) -> Command {
+    let mut command = Command::new("kcat");
+    command.args(["-b", bootstrap, "-q", "-u", "-f", "%t %o %k %s\n", "-X", "auto.offset.reset=earliest"]);
+    command.arg("-X").arg(format!("isolation.level={isolation}")).arg("-G").arg(format!("kcat-{isolation}"));
+    command
+}
+
+/// A running client.
+struct Reader {
+    name: String,
+    reads_committed: bool,
+    /// kafka-go returns markers and aborted records at both isolation levels, from Apache Kafka too.
+    is_unfiltered: bool,
+    process: Process,
+    output: PathBuf,
+    errors: PathBuf,
+}
+
+impl Reader {
+    fn start(cluster: &Cluster, client: Client, reads_committed: bool) -> Self {
+        let isolation = if reads_committed { "read_committed" } else { "read_uncommitted" };
+        let name = format!("{}-{isolation}", client.name);
+        let [output, errors] = ["out", "err"].map(|end| cluster.directory().join(format!("{name}.{end}")));
+        let mut command = client.command(&cluster.bootstrap(), isolation);
+        command.args(LOGS.iter().map(|(topic, _)| topic)).stdin(Stdio::null());
+        command.stdout(File::create(&output).expect("a file")).stderr(File::create(&errors).expect("a file"));
+        let process = Process::spawn(&name, &mut command).expect("a reader starts");
+        Self { name, reads_committed, is_unfiltered: client.name == "kafka-go", process, output, errors }
+    }
+
+    /// The `offset key value` lines that it must print for a log.
+    fn expected(&self, log: &Log) -> Vec<String> {
+        let limit = log.oldest_open().filter(|_| self.reads_committed).map_or(log.end, |(offset, _)| offset);
+        let sees_aborted = self.is_unfiltered || !self.reads_committed;
+        log.retained()
+            .filter(|record| record.offset < limit && (sees_aborted || record.outcome != Outcome::Aborted))
+            .map(|record| format!("{} {} {}", record.offset, record.key, record.value))
+            .collect()
+    }
+
+    /// Describes each log for which the output so far differs from the expected one.
+    fn differences(&self, logs: &[Log]) -> Vec<String> {
+        let bytes = std::fs::read(&self.output).expect("the output can be read");
+        let output = String::from_utf8_lossy(&bytes);
+        let compare = |log: &Log| {
+            // Compaction may remove a marker at any time, so markers are not compared.
+            let is_marker = |line: &str| log.markers.iter().any(|at| line.starts_with(&format!("{at} ")));
+            let lines = output.lines().filter_map(|line| line.strip_prefix(log.topic)?.strip_prefix(' '));
+            let wanted = self.expected(log);
+            // A reader that rewinds prints without end.
+            let found: Vec<&str> = lines
+                .filter(|line| !(self.is_unfiltered && is_marker(line)))
+                .take(wanted.len() + 5)
+                .collect();
+            (found != wanted).then(|| format!("{}, {}: {found:?}, expected {wanted:?}", self.name, log.topic))
+        };
+        logs.iter().filter_map(compare).collect()
+    }
+
+    /// Describes its exit, if it has exited. The Go programs print their reason to standard output.
+    fn exit(&mut self) -> Option<String> {
+        let status = self.process.exited()?;
+        let [output, errors] = [&self.output, &self.errors].map(|path| std::fs::read(path).expect("a file"));
+        let (output, errors) = (String::from_utf8_lossy(&output), String::from_utf8_lossy(&errors));
+        let last = output.lines().next_back().unwrap_or_default();
+        Some(format!("{} exited with {status} after printing: {last}\n{errors}", self.name))
+    }
+}
+
+/// Waits until every reader has printed exactly what is expected. Fails with the faults of all readers.
+fn check(when: &str, readers: &mut [Reader], logs: &[Log]) {
+    let started = Instant::now();
+    loop {
+        let (mut faults, mut is_pending) = (Vec::new(), false);
+        for reader in readers.iter_mut() {
+            let (exit, differences) = (reader.exit(), reader.differences(logs));
+            is_pending |= exit.is_none() && !differences.is_empty();
+            faults.extend(exit.into_iter().chain(differences));
+        }
+        if !is_pending || started.elapsed() > READ_TIMEOUT {
+            assert!(faults.is_empty(), "{when}:\n{}", faults.join("\n"));
+            return report(&format!(
+                "{when}: {} readers agree after {:.1?}",
+                readers.len(),
+                started.elapsed()
+            ));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+#[test]
+fn every_client_reads_every_kind_of_log() {
+    let clients: Vec<Client> = CLIENTS.into_iter().filter(|client| client.toolchain.ready()).collect();
+    let _machine = lock::beside_others();
+    let cluster = Cluster::start_with("every-log", Options::default().kafka("log.cleaner.backoff.ms", "100"));
+    // Followers serve a client that names a rack, so every replica can be checked.
+    let mut nodes = Nodes(cluster.ids().into_iter().map(|id| cluster.connect(id).in_rack("any")).collect());
+    let mut logs: Vec<Log> =
+        LOGS.iter().map(|&(topic, steps)| Log::write(&mut nodes, topic, steps)).collect();
+    for log in &logs {
+        log.wait_compacted(&mut nodes);
+    }
+
+    let mut readers = Vec::new();
+    for client in clients {
+        readers.extend([true, false].map(|reads_committed| Reader::start(&cluster, client, reads_committed)));
+    }
+    check("the logs as written", &mut readers, &logs);
+
+    std::thread::sleep(IDLE);
+    check("at the end of the logs", &mut readers, &logs);
+
+    for log in &mut logs {
+        while let Some((_, number)) = log.oldest_open() {
+            log.apply(&mut nodes, Commit(number));
+        }
+        log.apply(&mut nodes, Plain("last"));
+    }
+    check("after one more record", &mut readers, &logs);
+}

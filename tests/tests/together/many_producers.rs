@@ -1,0 +1,52 @@
+//! Very many idempotent producers on one partition stay deduplicated: through DeleteRecords, kill -9 and restarts.
+//!
+//! `CHRONIK_TEST_PRODUCERS=1000000` runs it with that many. The default is above 1 MiB of producer state.
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::broker::Broker;
+use chronik_tests::records::idempotent_batch;
+use chronik_tests::topics::delete_records;
+use chronik_tests::transactions::{UNCOMMITTED, end_offset};
+use chronik_tests::{lock, number, report};
+
+/// Requests in flight at once.
+const WINDOW: usize = 200;
+
+/// Sends the first batch of each producer. Producer `n` must be told offset `n`.
+fn send(broker: &Broker, producers: &[i64]) {
+    let mut connection = broker.connect();
+    connection.ensure_topic("orders");
+    for ids in producers.chunks(WINDOW) {
+        let send = |id: &i64| {
+            connection.produce_send("orders", 0, idempotent_batch(*id, 0, 0, &["v"])).expect("sent")
+        };
+        let headers: Vec<_> = ids.iter().map(send).collect();
+        for (id, header) in ids.iter().zip(&headers) {
+            let answer = connection.produce_answer(header).expect("an answer");
+            assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, *id));
+        }
+    }
+}
+
+#[test]
+fn a_retry_is_stored_once_among_very_many_producers() {
+    let _machine = lock::beside_others();
+    let count = number::<i64>("CHRONIK_TEST_PRODUCERS").unwrap_or(25_000);
+    let mut broker = Broker::start("many-producers");
+    send(&broker, &(0..count).collect::<Vec<_>>());
+    let sample: Vec<i64> = (0..count).step_by(97).collect();
+    send(&broker, &sample);
+    report(&format!("{count} producers: {} MB resident", broker.process().resident_bytes() / 1_000_000));
+
+    delete_records(&mut broker.connect(), "orders", count - 10);
+    for is_killed in [true, false, true] {
+        if is_killed {
+            broker.kill()
+        } else {
+            broker.stop_cleanly()
+        }
+        broker.restart();
+        send(&broker, &sample);
+    }
+    assert_eq!(end_offset(&mut broker.connect(), "orders", UNCOMMITTED), count);
+}

@@ -1,0 +1,88 @@
+//! A topic is deleted and re-created while a transaction is open: nothing of the old topic applies to the new one.
+
+use chronik_net::codec::ApiKey;
+use chronik_tests::broker::Broker;
+use chronik_tests::lock;
+use chronik_tests::process::eventually;
+use chronik_tests::topics::{create, delete, text};
+use chronik_tests::transactions::{
+    COMMITTED, GROUP, TIMEOUT, Writer, end_offset, fetch, find_coordinator, position,
+};
+use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+
+fn recreate(broker: &Broker) {
+    delete(&mut broker.connect(), "orders");
+    create(&mut broker.connect(), "orders", 1, &[]);
+}
+
+/// What a client of transaction version 1 sends before its first write.
+fn add_partition(writer: &mut Writer) {
+    let topic = AddPartitionsToTxnTopic::default().with_name(text("orders").into()).with_partitions(vec![0]);
+    let request = AddPartitionsToTxnRequest::default()
+        .with_v3_and_below_transactional_id(text(&writer.id).into())
+        .with_v3_and_below_producer_id(writer.producer.into())
+        .with_v3_and_below_producer_epoch(writer.epoch)
+        .with_v3_and_below_topics(vec![topic]);
+    eventually("the partition is added", TIMEOUT, || {
+        let answer: AddPartitionsToTxnResponse =
+            writer.connection.ask(ApiKey::AddPartitionsToTxn, 3, &request).expect("an answer");
+        answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code == 0
+    });
+}
+
+#[test]
+fn a_record_in_the_new_topic_gets_the_marker_of_its_transaction() {
+    let _machine = lock::beside_others();
+    let mut broker = Broker::start("recreated-in-transaction");
+    create(&mut broker.connect(), "orders", 1, &[]);
+    for (version, commits, restarts) in
+        [(1, true, false), (1, false, true), (2, true, true), (2, false, false)]
+    {
+        let mut writer = Writer::start(&broker, &format!("writer-{version}-{commits}"));
+        writer.version = version;
+        if version == 1 {
+            add_partition(&mut writer);
+        }
+        eventually("the old topic takes a record", TIMEOUT, || writer.write("orders", "old") == 0);
+        recreate(&broker);
+        if version == 2 {
+            // As in Kafka, a partition accepts only sequence 0 from a producer of this version that it does not know.
+            writer.sequences.clear();
+        }
+        eventually("the new topic takes a record", TIMEOUT, || writer.write("orders", "new") == 0);
+        if restarts {
+            broker.kill();
+            broker.restart();
+            writer.connection = broker.connect();
+            writer.connection.ensure_topic("orders");
+        }
+        eventually("the transaction ends", TIMEOUT, || writer.end(commits) == 0);
+        let mut reader = broker.connect();
+        eventually("the marker arrives", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
+        let aborted = if commits { vec![] } else { vec![0] };
+        assert_eq!(fetch(&mut reader, "orders", 0, 0), (2, true, aborted), "version {version}");
+    }
+}
+
+#[test]
+fn an_offset_of_the_old_topic_is_not_committed_for_the_new_one() {
+    let _machine = lock::beside_others();
+    let mut broker = Broker::start("recreated-under-offsets");
+    create(&mut broker.connect(), "orders", 1, &[]);
+    create(&mut broker.connect(), "other", 1, &[]);
+    find_coordinator(&mut broker.connect(), GROUP, "readers");
+    let mut writer = Writer::start(&broker, "writer");
+    for topic in ["orders", "other"] {
+        eventually("the offset is taken", TIMEOUT, || writer.commit_offset("readers", topic, 7) == 0);
+    }
+    recreate(&broker);
+    assert_eq!(writer.end(true), 0);
+    for _ in 0..2 {
+        let mut reader = broker.connect();
+        eventually("it is committed", TIMEOUT, || position(&mut reader, "readers", "other", true) == (0, 7));
+        assert_eq!(position(&mut reader, "readers", "orders", true), (0, -1));
+        broker.kill();
+        broker.restart();
+    }
+}

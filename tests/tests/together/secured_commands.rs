@@ -1,0 +1,79 @@
+//! Our own commands against a secured node: with files as editors on Windows and macOS save them, with `~` in
+//! paths, and as a user who lacks an ACL.
+//!
+//! Each test owns its node. Invariant: `~` is a directory of the test, never the real home directory.
+
+use chronik_tests::lock;
+use chronik_tests::secured::{Options, Secured, command_as, password_in};
+
+/// UTF-8 with a byte order mark and CRLF, CR alone, and UTF-16 as Windows PowerShell writes it.
+const EDITORS: [fn(&str) -> Vec<u8>; 3] = [
+    |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(),
+    |text| text.replace('\n', "\r").into_bytes(),
+    |text| {
+        format!("\u{feff}{}", text.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect()
+    },
+];
+
+#[test]
+fn files_are_read_as_any_editor_saves_them() {
+    let _machine = lock::beside_others();
+    let mut cluster = Secured::start("saved-files", &Options::nodes(1));
+    let home = cluster.directory().to_owned();
+    let files = [cluster.files().join("node-1/node.toml"), cluster.admin_properties()];
+    let texts = files.each_ref().map(|path| std::fs::read_to_string(path).unwrap());
+    cluster.done("topic create t --partitions 1");
+    std::fs::write(home.join("records"), "one\n").unwrap();
+    for (number, save) in EDITORS.into_iter().enumerate() {
+        cluster.stop(1);
+        for (path, text) in files.iter().zip(&texts) {
+            std::fs::write(path, save(text)).unwrap();
+        }
+        cluster.spawn(1);
+        cluster.wait_healthy();
+
+        std::fs::write(home.join("password"), save("a-secret\nno part of it\n")).unwrap();
+        let add =
+            format!("user add u{number} --password-file=~/password --write-config=~/u{number}.properties");
+        for line in [add.as_str(), "produce t --file=~/records"] {
+            let words: Vec<&str> = line.split(' ').collect();
+            let mut command = command_as("~/secured/admin.properties".as_ref(), &words);
+            let output = command.env("HOME", &home).output().unwrap();
+            assert!(output.status.success(), "editor {number}: {line}: {output:?}");
+        }
+        assert_eq!(password_in(&home.join(format!("u{number}.properties"))), "a-secret");
+    }
+}
+
+#[test]
+fn a_missing_acl_is_reported_as_such() {
+    let _machine = lock::beside_others();
+    let cluster = Secured::start("missing-acl", &Options::nodes(1));
+    let properties = cluster.directory().join("bob.properties");
+    cluster.done(&format!("user add bob --generate --write-config {}", properties.display()));
+    cluster.done("topic create t --partitions 1");
+    let as_bob = |line: &str| {
+        let output = command_as(&properties, &line.split(' ').collect::<Vec<_>>()).output().unwrap();
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    for line in [
+        "cluster status",
+        "cluster health",
+        "cluster rebalance",
+        "cluster drain 1",
+        "cluster add 1",
+        "cluster move-leader t 0 1",
+        "topic describe t",
+        "consume t --until-end",
+        "group describe g",
+        "user list",
+    ] {
+        let (code, text) = as_bob(line);
+        assert_eq!(code, Some(1), "{line}: {text}");
+        assert!(text.contains("AUTHORIZATION_FAILED") && !text.contains("no leader"), "{line}: {text}");
+    }
+    // The command that the message gives is enough.
+    let text = as_bob("cluster status").1;
+    cluster.done(&text.rsplit_once("chronik-server ").unwrap().1.replace("NAME", "bob"));
+    assert_eq!(as_bob("cluster status").0, Some(0));
+}

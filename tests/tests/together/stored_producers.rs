@@ -1,0 +1,88 @@
+//! What 1c3fe91 stored opens whole: producer state in the WAL after DeleteRecords, transactions that span the log
+//! start, and a compacted log with empty batches.
+//!
+//! To write the archive again, with `CHRONIK_SERVER` naming a build of that commit:
+//! `cargo test -p chronik-tests --test together writes_the_producers -- --ignored`.
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::broker::Broker;
+use chronik_tests::process::eventually;
+use chronik_tests::records::{idempotent_batch, now_ms};
+use chronik_tests::topics::{create, delete_records};
+use chronik_tests::transactions::{COMMITTED, TIMEOUT, UNCOMMITTED, Writer, end_offset, fetch};
+use chronik_tests::wire::Connection;
+use chronik_tests::{lock, paths, stored};
+use chronik_wal::batch::batches;
+use chronik_wal::records::BatchBuilder;
+
+const COMMIT: &str = "1c3fe91";
+
+/// Sends the first batch of a producer to `orders`; returns its offset.
+fn first_batch(connection: &mut Connection, producer: i64) -> i64 {
+    let answer =
+        connection.produce("orders", 0, idempotent_batch(producer, 0, 0, &["v"])).expect("an answer");
+    assert_eq!(answer.error, ErrorCode::None);
+    answer.base_offset
+}
+
+/// Base offset and record count of each batch.
+fn shape(bytes: &[u8]) -> Vec<(i64, i64)> {
+    batches(bytes).flatten().map(|(info, _)| (info.base_offset.0, i64::from(info.record_count))).collect()
+}
+
+#[test]
+fn stored_producers_and_compacted_logs_open_whole() {
+    let _machine = lock::beside_others();
+    let directory = paths::scratch("stored-producers");
+    let mut broker = stored::open(COMMIT, directory.path());
+    for _ in 0..2 {
+        let mut reader = broker.connect();
+        ["orders", "keyed"].into_iter().for_each(|topic| reader.ensure_topic(topic));
+        assert_eq!([1_000, 1_001].map(|producer| first_batch(&mut reader, producer)), [0, 4], "retries");
+        assert_eq!(end_offset(&mut reader, "orders", UNCOMMITTED), 7);
+        let (stable, has_records, aborted) = fetch(&mut reader, "orders", 2, 0);
+        assert_eq!((stable, has_records, aborted.len()), (7, true, 1));
+        assert!(aborted[0] <= 2, "the aborted transaction spans the log start: {aborted:?}");
+
+        let on_disk = shape(&std::fs::read(broker.first_segment("keyed", 0)).expect("the segment"));
+        assert!(on_disk.iter().any(|(_, records)| *records == 0), "{on_disk:?}");
+        let fetched = shape(&reader.fetch("keyed", 0, 0, 0).expect("an answer").records.concat());
+        assert_eq!(fetched[..2], [(3, 1), (7, 1)]);
+        broker.kill();
+        broker.restart();
+    }
+}
+
+#[test]
+#[ignore = "writes the archive"]
+fn writes_the_producers() {
+    let options = stored::options().kafka("log.cleaner.backoff.ms", "100");
+    let broker = Broker::start_with("stored-producers", options);
+    let mut connection = broker.connect();
+    create(&mut connection, "orders", 1, &[]);
+    let mut writer = Writer::start(&broker, "writer");
+    // 0 and 4 are idempotent; 1 and 2 are aborted at 3; 5 is committed at 6.
+    first_batch(&mut connection, 1_000);
+    assert_eq!([writer.write("orders", "1"), writer.write("orders", "2"), writer.end(false)], [0; 3]);
+    eventually("the marker is there", TIMEOUT, || end_offset(&mut connection, "orders", COMMITTED) == 4);
+    first_batch(&mut connection, 1_001);
+    assert_eq!([writer.write("orders", "5"), writer.end(true)], [0; 2]);
+    eventually("the marker is there", TIMEOUT, || end_offset(&mut connection, "orders", COMMITTED) == 7);
+    delete_records(&mut connection, "orders", 2);
+
+    let configs =
+        [("cleanup.policy", "compact"), ("segment.ms", "1000"), ("min.cleanable.dirty.ratio", "0.01")];
+    create(&mut connection, "keyed", 1, &configs);
+    let mut send = |key: &str| {
+        let mut builder = BatchBuilder::new();
+        builder.push(now_ms(), Some(key.as_bytes()), Some(b"v"));
+        let answer = connection.produce("keyed", 0, builder.build().expect("a batch")).expect("an answer");
+        assert_eq!(answer.error, ErrorCode::None);
+    };
+    ["a", "a", "a", "a", "b", "b", "b", "b"].into_iter().for_each(&mut send);
+    for key in ["c", "d", "e"] {
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        send(key);
+    }
+    stored::keep(COMMIT, broker);
+}
