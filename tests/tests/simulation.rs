@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_tests::number;
-use chronik_tests::sim::{Report, RunPlan, run};
+use chronik_tests::sim::{Pairs, Report, RunPlan, run};
 
 /// How long fresh seeds of a node on its own are tried.
 const FRESH: Duration = Duration::from_secs(20);
@@ -33,7 +33,7 @@ fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
     let listed = number("CHRONIK_FIRST");
     let first: u64 = listed.unwrap_or_else(|| rand::random::<u64>() >> 16);
     let (mut failures, mut counts) = (0, BTreeMap::<&str, u64>::new());
-    let (mut steps, mut faults, mut virtual_ms) = (0, 0, 0);
+    let (mut steps, mut faults, mut virtual_ms, mut pairs) = (0, 0, 0, Pairs::default());
     for done in 0.. {
         if count.map_or(begun.elapsed() > for_so_long, |count| done >= count) {
             eprintln!(
@@ -41,6 +41,11 @@ fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
                 virtual_ms / 1_000
             );
             eprintln!("{counts:?}");
+            eprintln!(
+                "pairs of feature and fault: {} missing, the rarest {:?}",
+                pairs.missing().len(),
+                pairs.rarest()
+            );
             assert_eq!(failures, 0, "seeds that failed");
             return;
         }
@@ -60,6 +65,7 @@ fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
                 first + done
             );
         }
+        pairs.add(&report);
         steps += report.steps;
         faults += report.faults();
         virtual_ms += report.virtual_ms;
@@ -67,58 +73,32 @@ fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
     }
 }
 
-/// Half of the fresh seeds have large batches.
-fn places(seed: u64) -> bool {
-    seed.is_multiple_of(2)
-}
-
-/// And half of them, with large batches or without, have users who need rights.
-fn rights(seed: u64) -> bool {
-    (seed / 2).is_multiple_of(2)
-}
-
-/// And half of all these have consumer and share groups.
-fn groups(seed: u64) -> bool {
-    (seed / 4).is_multiple_of(2)
-}
-
-/// In a third of those the consumers are a streams group.
-fn streams(seed: u64) -> bool {
-    seed.is_multiple_of(3)
-}
-
-/// In another third they change between the protocols.
-fn migrates(seed: u64) -> bool {
-    seed % 3 == 1
-}
-
 #[test]
 fn fresh_seeds() {
-    fresh(FRESH, |seed| RunPlan {
-        compacts: true,
-        transacts: true,
-        places: places(seed),
-        rights: rights(seed),
-        groups: groups(seed),
-        streams: streams(seed),
-        migrates: migrates(seed),
-        ..RunPlan::random(seed)
-    });
+    fresh(FRESH, |seed| RunPlan::mixed(seed, 1));
 }
 
 /// Three nodes, of which some are joined by a fourth.
 #[test]
 fn fresh_seeds_of_clusters() {
-    fresh(FRESH_CLUSTERS, |seed| RunPlan {
-        compacts: true,
-        transacts: true,
-        places: places(seed),
-        rights: rights(seed),
-        groups: groups(seed),
-        streams: streams(seed),
-        migrates: migrates(seed),
-        ..RunPlan::cluster(seed, 3)
-    });
+    fresh(FRESH_CLUSTERS, |seed| RunPlan::mixed(seed, 3));
+}
+
+/// Seeds that had all pairs once, so that the suite is quick.
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[];
+
+#[test]
+#[expect(clippy::print_stderr, reason = "the seeds to put into the list")]
+fn every_feature_meets_every_fault() {
+    let (mut pairs, mut useful) = (Pairs::default(), Vec::new());
+    for seed in SEEDS_WITH_ALL_PAIRS.iter().copied().chain(0..300) {
+        let report = run(&RunPlan::mixed(seed, 3)).unwrap_or_else(|why| panic!("{why}"));
+        useful.extend((pairs.add(&report) > 0).then_some(seed));
+        if pairs.missing().is_empty() {
+            return eprintln!("all pairs by the seeds {useful:?}");
+        }
+    }
+    panic!("these features and faults never met: {:?}", pairs.missing());
 }
 
 /// The same seed gives the same run, step by step.
@@ -236,6 +216,24 @@ fn planted_bugs_of_transactions_are_found() {
         });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
+}
+
+/// Bugs that lose producer or transaction state, each found by the mix that fresh seeds draw.
+#[cfg(debug_assertions)]
+#[test]
+fn planted_bugs_of_producer_state_are_found() {
+    use chronik_tests::sim::{Bug, Planted};
+    // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
+    let bugs = [
+        (Bug::AbortedForgotten, 3, 0),
+        (Bug::CatchUpStateLost, 3, 0),
+        (Bug::ProducersEvicted, 1, 0),
+        (Bug::ProducerStateCut, 1, 0),
+        (Bug::VerifiedByName, 1, 0),
+    ];
+    for (bug, nodes, first) in bugs {
+        find_planted(Planted::Within(bug), first, |seed| RunPlan::mixed(seed, nodes));
+    }
 }
 
 /// Bugs of large batches that go straight to their files.

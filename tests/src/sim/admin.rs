@@ -28,6 +28,7 @@ use rand::Rng;
 use rand::seq::SliceRandom;
 use uuid::Uuid;
 
+use super::churn::CHURN;
 use super::clients::Asked;
 use super::model::TopicModel;
 use super::world::World;
@@ -134,7 +135,7 @@ impl World {
         let known = self.clients.admin.known.get(&name).copied().unwrap_or(Name::Absent);
         let Name::Present(id) = known else { return self.create(slot, &name) };
         match self.rng.random_range(0..10) {
-            0..5 if slot != "kept" && slot != "retained" => self.delete(&name, id),
+            0..5 if self.plan.recreates && slot != "kept" && slot != "retained" => self.delete(&name, id),
             5 => self.grow(&name, id),
             6..8 => self.configure(&name, id),
             _ => {}
@@ -145,7 +146,7 @@ impl World {
     fn move_replicas(&mut self) {
         let Some(snapshot) = self.some_snapshot() else { return };
         let known = |topic: &&Arc<TopicView>| {
-            &*topic.name == CONSUMER_OFFSETS || self.model.topics.contains_key(&topic.id)
+            [CONSUMER_OFFSETS, CHURN].contains(&&*topic.name) || self.model.topics.contains_key(&topic.id)
         };
         let topics: Vec<_> = snapshot.topics.values().filter(known).collect();
         if topics.is_empty() {
@@ -219,7 +220,7 @@ impl World {
         }
         let retention = self.model.retention.entry(name.to_owned()).or_default();
         match (slot, self.rng.random_range(0..3)) {
-            _ if is_compacted => {}
+            _ if is_compacted || !self.plan.retains => {}
             ("retained", _) | (_, 0) => {
                 retention.bytes = retention.bytes.min(12_000);
                 configs.push(("retention.bytes", "12000".to_owned()));

@@ -8,7 +8,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::clients::{Asked, InRequest, Pending};
 use super::model::Bounds;
-use super::records::{Place, end_of, read};
+use super::records::{Place, check_no_empty_batch, end_of, read};
 use super::setup::Planted;
 use super::watch::STALE_US_MAX;
 use super::world::World;
@@ -176,6 +176,15 @@ impl World {
                 self.count("producer gave up");
                 return Ok(());
             }
+            // Only a producer that the partition does not know may be refused. It gives up.
+            ErrorCode::ThrottlingQuotaExceeded if self.plan.small_limits => {
+                self.count("refused at a limit");
+                let Some(lane) = self.lane(item).filter(|_| item.again.is_none()) else {
+                    return Err(format!("refused at the limit of producers: {item:?}"));
+                };
+                (lane.dead, lane.timed_out) = (true, true);
+                return Ok(());
+            }
             code => {
                 if let Some(lane) = self.lane(item) {
                     lane.timed_out |=
@@ -289,8 +298,11 @@ impl World {
         if offset < told.log_start {
             return Err(format!("{place:?}: {offset} was read, the log starts at {}", told.log_start));
         }
-        let seen = read(&outcome.records, place).map_err(|why| format!("{place:?} from {offset}: {why}"))?;
+        let seen = read(&outcome.records, place, self.is_compacted(place))
+            .map_err(|why| format!("{place:?} from {offset}: {why}"))?;
         if self.is_compacted(place) {
+            check_no_empty_batch(&outcome.records)
+                .map_err(|why| format!("{place:?} from {offset}: {why}"))?;
             let end = end_of(&outcome.records);
             if end.is_some_and(|end| end <= offset || end > told.high_watermark)
                 || end.is_none() && offset < told.high_watermark && single

@@ -232,8 +232,18 @@ impl World {
         if self.plan.groups {
             self.consumers.troubled_us = self.now_us();
             match self.rng.random_range(0..3) {
-                0 => self.consumer_step(),
-                1 => self.sharer_step(),
+                0 => {
+                    self.count(if self.plan.streams {
+                        "streams group steps"
+                    } else {
+                        "consumer group steps"
+                    });
+                    self.consumer_step();
+                }
+                1 => {
+                    self.count("share group steps");
+                    self.sharer_step();
+                }
                 _ => {}
             }
         }
@@ -247,6 +257,10 @@ impl World {
                 _ => self.member_step(),
             };
         }
+        if self.plan.churns {
+            // More steps than other clients get: a transaction takes many.
+            if self.rng.random_bool(0.04) { self.churn() } else { self.move_on() }
+        }
         if self.plan.transacts && self.rng.random_bool(0.3) {
             return match self.rng.random_range(0..30) {
                 0 => self.replace_some_mover(),
@@ -259,7 +273,7 @@ impl World {
             45..58 => self.produce_plain(),
             58..75 => self.fetch_something(),
             75..80 => self.ask_offsets(),
-            80..83 => self.delete_records(),
+            80..83 if self.plan.deletes_records => self.delete_records(),
             83..91 => self.commit_or_read_offset(),
             91..99 => self.administrate(),
             _ => self.repeat_on_purpose(),

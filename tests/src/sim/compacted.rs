@@ -24,7 +24,7 @@ impl World {
         let batches = entries.iter().filter(|entry| entry.kind == EntryKind::Batch);
         let mut left = Vec::new();
         for batch in batches {
-            left.extend(read(std::slice::from_ref(&batch.data), place)?);
+            left.extend(read(std::slice::from_ref(&batch.data), place, true)?);
         }
         self.model.check_compacted(place, end, &left)
     }

@@ -390,7 +390,8 @@ impl World {
             self.clients.reading.tasks[0] = Asked::Ends(place);
             return Ok(());
         }
-        let seen = read(&outcome.records, place).map_err(|why| format!("{place:?} from {offset}: {why}"))?;
+        let seen = read(&outcome.records, place, self.is_compacted(place))
+            .map_err(|why| format!("{place:?} from {offset}: {why}"))?;
         let end = end_of(&outcome.records).filter(|_| self.is_compacted(place));
         let floor = self.model.floor(place);
         self.fetched(place, offset, floor, outcome, true)?;
@@ -488,10 +489,9 @@ impl World {
                         next = last.index.next();
                         compared += read.len();
                         self.watch.compare(node.number, *group, &read)?;
-                        if is_compacted {
-                            held.extend(read);
-                        }
+                        held.extend(read);
                     }
+                    self.watch.check_producers(node.number, partition, &held)?;
                     if is_compacted {
                         let end = held.last().map_or(0, |entry: &LogEntry| entry.next_offset().0);
                         self.check_replica(place, &held, end)

@@ -17,6 +17,9 @@
 //! answered, every replica is where it is to be, every partition takes a record, and all is read twice,
 //! before and after a last power cut.
 //!
+//! Each fresh seed draws its own features and faults (`mix`). Every replica's producer and transaction state is
+//! compared with the full history (`producers`), also where a topic is truncated and re-created (`churn`).
+//!
 //! `tests/tests/simulation.rs` runs fresh seeds, one script crashed at every writing step, and planted bugs
 //! that must be found. A failure names its seed; `CHRONIK_SEED=n cargo test -p chronik-tests --test
 //! simulation fresh_seeds` is that run.
@@ -26,6 +29,7 @@
 mod admin;
 mod answers;
 mod asks;
+mod churn;
 mod clients;
 mod compacted;
 mod consumers;
@@ -37,11 +41,13 @@ mod followers;
 mod groups;
 mod members;
 mod migrants;
+mod mix;
 mod model;
 mod moved;
 mod movers;
 mod network;
 mod node;
+mod producers;
 mod queue;
 mod records;
 mod rights;
@@ -53,5 +59,6 @@ mod watch;
 mod world;
 
 pub use chronik_wal::planted::Bug;
+pub use mix::Pairs;
 pub use setup::{Planted, RunPlan};
 pub use world::{Report, run};

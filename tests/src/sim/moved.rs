@@ -22,7 +22,7 @@ use rand::Rng;
 
 use super::asks::{fetch_item, group_request};
 use super::clients::Asked;
-use super::movers::{Fate, PARTITIONS, TOPIC, id};
+use super::movers::{Fate, PARTITIONS, TOPIC, id, origin};
 use super::world::World;
 use crate::topics::text;
 
@@ -71,7 +71,7 @@ impl World {
         if reader.is_asking {
             return;
         }
-        let Some(target) = self.moved_target(partition) else { return };
+        let Some(target) = self.partition_target(TOPIC, partition) else { return };
         self.readers.all[partition as usize].is_asking = true;
         let slice = FetchSlice {
             min_bytes: 1,
@@ -162,10 +162,11 @@ impl World {
         if let Some(mover) = missing {
             self.ask_moved_offset(mover);
         }
-        if !behind.is_empty() || missing.is_some() {
+        if !behind.is_empty() || missing.is_some() || self.has_open_churn() {
             return Ok(false);
         }
         self.check_moved()?;
+        self.check_churn()?;
         Ok(true)
     }
 
@@ -271,7 +272,7 @@ fn committed(outcome: &FetchOutcome, from: i64) -> Result<(i64, Vec<Moved>), Str
             let value = record.value.and_then(|value| value.try_into().ok()).map(u64::from_be_bytes);
             let value = value.ok_or("a record without a number")?;
             if record.offset.0 >= from {
-                found.push(((value >> 48) as usize, (value >> 8) as u32, (value & 0xff) as i32));
+                found.push(origin(value));
             }
         }
     }

@@ -28,6 +28,7 @@ use chronik_wal::records::BatchBuilder;
 use rand::Rng;
 
 use super::asks::group_request;
+use super::churn::CHURN;
 use super::clients::{Asked, Target};
 use super::setup::{WALL_START_MS, node_number};
 use super::world::{Phase, World};
@@ -41,7 +42,7 @@ pub(super) const PARTITIONS: i32 = 3;
 const MOVERS: usize = 3;
 /// Longer than a client is ever away.
 const TIMEOUT_MS: i32 = 20_000;
-const ASK_MS: u64 = 5_000;
+pub(super) const ASK_MS: u64 = 5_000;
 
 /// What becomes of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +60,7 @@ pub(super) enum Fate {
 enum Step {
     /// A client of version 1 adds the partitions that it will write to, those of offsets among them.
     Add(Vec<(String, i32)>),
-    Write(i32),
+    Write(&'static str, i32),
     CommitOffset,
     End(bool),
 }
@@ -68,6 +69,8 @@ enum Step {
 #[derive(Clone, Debug)]
 pub enum MoverAsk {
     MakeTopic,
+    /// A deletion in the topic of `churn`.
+    Churn,
     ProducerId(usize),
     Coordinator(usize),
     Write(usize),
@@ -91,7 +94,7 @@ pub(super) struct Mover {
     /// The coordinator has added the partitions of the present transaction (version 1).
     has_begun: bool,
     /// The next sequence number of each partition.
-    sequences: BTreeMap<i32, i32>,
+    sequences: BTreeMap<(&'static str, i32), i32>,
 }
 
 /// All of them.
@@ -104,6 +107,11 @@ pub(super) struct Movers {
 /// The value of a record: who wrote it, in which transaction, and for which partition.
 pub(super) fn value(mover: usize, number: u32, partition: i32) -> [u8; 8] {
     ((mover as u64) << 48 | u64::from(number) << 8 | partition as u64).to_be_bytes()
+}
+
+/// The parts of a [`value`].
+pub(super) fn origin(value: u64) -> (usize, u32, i32) {
+    ((value >> 48) as usize, (value >> 8) as u32, (value & 0xff) as i32)
 }
 
 pub(super) fn id(mover: usize) -> String {
@@ -129,6 +137,7 @@ impl World {
         let Some(snapshot) = self.some_snapshot() else { return false };
         let missing = [TOPIC, TRANSACTION_STATE, CONSUMER_OFFSETS]
             .into_iter()
+            .chain(self.plan.churns.then_some(CHURN))
             .find(|name| snapshot.topic(name).is_none());
         let Some(name) = missing else { return true };
         if std::mem::replace(&mut self.movers.is_making, true) {
@@ -138,8 +147,8 @@ impl World {
             self.movers.is_making = false;
             return false;
         };
-        let request = if name == TOPIC {
-            self.moving_topic()
+        let request = if [TOPIC, CHURN].contains(&name) {
+            self.moving_topic(name)
         } else {
             ControllerRequest::AutoCreate(vec![name.to_owned()])
         };
@@ -148,9 +157,14 @@ impl World {
         false
     }
 
-    fn moving_topic(&self) -> ControllerRequest {
+    fn moving_topic(&self, name: &str) -> ControllerRequest {
         let mut configs = vec![("segment.ms", "1000")];
-        if self.plan.seed.is_multiple_of(2) {
+        if name == CHURN {
+            configs.extend(self.plan.retains.then_some(("retention.ms", "4000")));
+            if self.plan.compacts && self.plan.seed.is_multiple_of(3) {
+                configs.extend([("cleanup.policy", "compact,delete"), ("min.cleanable.dirty.ratio", "0.01")]);
+            }
+        } else if self.plan.seed.is_multiple_of(2) {
             // Every key is another one: only what was aborted is removed.
             configs.extend([("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")]);
         }
@@ -158,8 +172,8 @@ impl World {
             CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
         };
         let topic = CreatableTopic::default()
-            .with_name(text(TOPIC).into())
-            .with_num_partitions(PARTITIONS)
+            .with_name(text(name).into())
+            .with_num_partitions(if name == CHURN { 1 } else { PARTITIONS })
             .with_replication_factor(self.plan.replicas() as i16)
             .with_configs(configs.into_iter().map(config).collect());
         ControllerRequest::CreateTopics(CreateTopicsRequest::default().with_topics(vec![topic]))
@@ -171,7 +185,7 @@ impl World {
         for mover in 0..self.movers.all.len() {
             let is_idle = self.movers.all[mover].steps.is_empty() && !self.movers.all[mover].is_asking;
             are_done &= is_idle;
-            if !is_idle {
+            if !is_idle && (!self.plan.churns || self.has_moving_topics()) {
                 self.step_mover(mover);
             }
         }
@@ -194,10 +208,11 @@ impl World {
                 let partitions = partitions.collect();
                 self.ask_transaction(mover, TransactionQuestion::Add { producer, partitions, version });
             }
-            Step::Write(partition) => {
+            Step::Write(topic, partition) => {
                 let number = self.movers.all[mover].number;
-                let sequence = self.movers.all[mover].sequences.get(&partition).copied().unwrap_or(0);
-                self.write(mover, MoverAsk::Write(mover), producer, partition, sequence, number);
+                let sequence =
+                    self.movers.all[mover].sequences.get(&(topic, partition)).copied().unwrap_or(0);
+                self.write(mover, MoverAsk::Write(mover), producer, (topic, partition), sequence, number);
             }
             Step::CommitOffset => self.commit_with(mover, producer),
             Step::End(commits) => {
@@ -237,12 +252,16 @@ impl World {
         let this = &mut self.movers.all[mover];
         this.number += 1;
         this.transactions.insert(this.number, (partitions.clone(), Fate::Aborted));
+        let churn = self.plan.churns.then_some((CHURN, 0));
+        let places =
+            churn.into_iter().chain(partitions.iter().map(|partition| (TOPIC, *partition))).chain(churn);
         if this.version == 1 {
             let offsets = (CONSUMER_OFFSETS.to_owned(), offsets);
-            let written = partitions.iter().map(|partition| (TOPIC.to_owned(), *partition));
+            let written = places.clone().skip(usize::from(self.plan.churns));
+            let written = written.map(|(topic, partition)| (topic.to_owned(), partition));
             this.steps.push_back(Step::Add(written.chain([offsets]).collect()));
         }
-        this.steps.extend(partitions.into_iter().map(Step::Write));
+        this.steps.extend(places.map(|(topic, partition)| Step::Write(topic, partition)));
         this.steps.extend([Step::CommitOffset, Step::End(commits)]);
         self.count("transactions");
     }
@@ -262,10 +281,10 @@ impl World {
         self.ask(target, vec![target.group], 12, asked, ASK_MS, request);
     }
 
-    /// The partition of the topic, where it is believed to be led.
-    pub(super) fn moved_target(&mut self, partition: i32) -> Option<Target> {
+    /// The leader of a partition, as far as clients know.
+    pub(super) fn partition_target(&mut self, topic: &str, partition: i32) -> Option<Target> {
         let snapshot = self.some_snapshot()?;
-        let view = snapshot.topic(TOPIC)?.partition(partition)?;
+        let view = snapshot.topic(topic)?.partition(partition)?;
         self.target(node_number(view.leader?.node), view.group)
     }
 
@@ -274,11 +293,11 @@ impl World {
         mover: usize,
         ask: MoverAsk,
         producer: ProducerEpoch,
-        partition: i32,
+        (topic, partition): (&str, i32),
         sequence: i32,
         number: u32,
     ) {
-        let Some(target) = self.moved_target(partition) else { return };
+        let Some(target) = self.partition_target(topic, partition) else { return };
         let value = value(mover, number, partition);
         let mut builder = BatchBuilder::new().producer(producer.id, producer.epoch, sequence).transactional();
         builder.push(WALL_START_MS + (self.now_us() / 1_000) as i64, Some(&value), Some(&value));
@@ -325,7 +344,7 @@ impl World {
     pub(super) fn mover_not_decided(&mut self, ask: &MoverAsk) {
         match ask {
             MoverAsk::MakeTopic => self.movers.is_making = false,
-            MoverAsk::ZombieWrites => {}
+            MoverAsk::ZombieWrites | MoverAsk::Churn => {}
             MoverAsk::ProducerId(mover)
             | MoverAsk::Coordinator(mover)
             | MoverAsk::Write(mover)
@@ -337,7 +356,7 @@ impl World {
     pub(super) fn mover_told(&mut self, ask: MoverAsk, reply: Reply) -> Result<(), String> {
         self.mover_not_decided(&ask);
         match (ask, reply) {
-            (MoverAsk::MakeTopic | MoverAsk::ZombieWrites, _) => Ok(()),
+            (MoverAsk::MakeTopic | MoverAsk::ZombieWrites | MoverAsk::Churn, _) => Ok(()),
             (MoverAsk::ProducerId(mover), Reply::ProducerId(given)) => {
                 self.movers.all[mover].spare = given.ok();
                 Ok(())
@@ -349,8 +368,8 @@ impl World {
                 let error = outcomes[0].error;
                 if error == ErrorCode::None {
                     let this = &mut self.movers.all[mover];
-                    if let Some(Step::Write(partition)) = this.steps.pop_front() {
-                        *this.sequences.entry(partition).or_insert(0) += 1;
+                    if let Some(Step::Write(topic, partition)) = this.steps.pop_front() {
+                        *this.sequences.entry((topic, partition)).or_insert(0) += 1;
                     }
                     self.count("transactional writes");
                     return Ok(());
@@ -418,6 +437,11 @@ impl World {
                 self.count("transactional requests to come again");
                 Ok(())
             }
+            ErrorCode::ThrottlingQuotaExceeded if self.plan.small_limits => {
+                self.count("refused at a limit");
+                self.movers.all[mover].steps = [Step::End(false)].into();
+                Ok(())
+            }
             ErrorCode::ProducerFenced
             | ErrorCode::InvalidProducerEpoch
             | ErrorCode::InvalidTxnState
@@ -460,8 +484,8 @@ impl World {
             let number = this.number;
             let partition = self.rng.random_range(0..PARTITIONS);
             self.movers.all[mover].transactions.insert(number, (vec![partition], Fate::Aborted));
-            let sequence = sequences.get(&partition).copied().unwrap_or(0);
-            self.write(mover, MoverAsk::ZombieWrites, old, partition, sequence, number);
+            let sequence = sequences.get(&(TOPIC, partition)).copied().unwrap_or(0);
+            self.write(mover, MoverAsk::ZombieWrites, old, (TOPIC, partition), sequence, number);
         }
     }
 }

@@ -113,17 +113,32 @@ pub fn end_of(pieces: &[bytes::Bytes]) -> Option<i64> {
     batches.last().map(|(info, _)| info.next_offset().0)
 }
 
-/// The records in what a fetch gave, which must be whole batches without a gap between their offsets.
+/// A consumer gets a batch without records only alone, at the end of the log.
+///
+/// # Errors
+/// When there is one beside other batches.
+pub fn check_no_empty_batch(pieces: &[bytes::Bytes]) -> Result<(), String> {
+    let batches = pieces.iter().flat_map(|piece| batch::batches(piece)).flatten();
+    let counts: Vec<_> = batches.map(|(info, _)| info.record_count).collect();
+    match counts.len() > 1 && counts.contains(&0) {
+        true => Err(format!("a response has batches with {counts:?} records")),
+        false => Ok(()),
+    }
+}
+
+/// The records in what a fetch gave, which must be whole batches in order. Only a compacted topic may have gaps.
 ///
 /// # Errors
 /// What is wrong with them.
-pub fn read(pieces: &[bytes::Bytes], place: Place) -> Result<Vec<Seen>, String> {
+pub fn read(pieces: &[bytes::Bytes], place: Place, is_compacted: bool) -> Result<Vec<Seen>, String> {
     let mut seen = Vec::new();
     let mut next = None;
     for piece in pieces {
         for item in batch::batches(piece) {
             let (info, bytes) = item.map_err(|error| format!("a batch that was fetched: {error}"))?;
-            if next.is_some_and(|next| next != info.base_offset.0) {
+            if next
+                .is_some_and(|next| next > info.base_offset.0 || (next < info.base_offset.0 && !is_compacted))
+            {
                 return Err(format!("a batch at {} where {next:?} comes next", info.base_offset));
             }
             next = Some(info.next_offset().0);

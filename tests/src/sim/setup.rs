@@ -101,6 +101,16 @@ pub struct RunPlan {
     pub compacts: bool,
     /// Some producers write in transactions.
     pub transacts: bool,
+    /// They also write to a topic that is truncated, reassigned and re-created meanwhile.
+    pub churns: bool,
+    /// Some topics have a retention by time or size.
+    pub retains: bool,
+    /// Clients send DeleteRecords.
+    pub deletes_records: bool,
+    /// Topics are deleted and created again.
+    pub recreates: bool,
+    /// The limits on producer state are so small that they are reached.
+    pub small_limits: bool,
     /// Some batches are large, and go straight to their files.
     pub places: bool,
     /// Users need rights, which come and go.
@@ -139,6 +149,11 @@ impl RunPlan {
             moves: false,
             compacts: false,
             transacts: false,
+            churns: false,
+            retains: true,
+            deletes_records: true,
+            recreates: true,
+            small_limits: false,
             places: false,
             rights: false,
             groups: false,
@@ -218,6 +233,14 @@ pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
 pub fn sizes_for_places(rng: &mut SmallRng, wal: &mut WalConfig, limits: &mut ShardLimits) {
     wal.placed_bytes_min = 8_300;
     limits.ahead_bytes = rng.random_range(32..256) << 10;
+}
+
+/// Limits on producer state that a run reaches.
+pub fn small_limits(rng: &mut SmallRng, limits: &mut ShardLimits) {
+    limits.producer_state_bytes_max = rng.random_range(0..400);
+    limits.producer_replay_bytes = 1 << rng.random_range(10..22);
+    limits.aborted_max = rng.random_range(2..20);
+    limits.producers_max = rng.random_range(10..80);
 }
 
 /// The broker configs of a node.

@@ -8,11 +8,15 @@
 use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
+use chronik_core::shard::Partition;
 use chronik_core::shard::Shard;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::entry::LogEntry;
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
+
+use super::producers::ProducerHistory;
 
 /// Another leader of a newer term may be unknown to an older one for so long: two election timeouts and what
 /// the links take to notice silence, with room for slow turns.
@@ -43,6 +47,8 @@ pub struct Leading {
 #[derive(Debug, Default)]
 struct History {
     entries: BTreeMap<u64, (Term, Option<u64>)>,
+    topic: Option<Arc<str>>,
+    producers: ProducerHistory,
 }
 
 /// All that was seen.
@@ -60,6 +66,10 @@ pub struct Watch {
     offsets: BTreeMap<RaftGroupId, i64>,
     /// Changes of leaders.
     pub elections: u64,
+    /// How often a replica's producer state was compared with the history.
+    pub states_compared: u64,
+    /// How often it could not be, because an entry had left memory before it was seen.
+    pub states_unknown: u64,
 }
 
 impl Watch {
@@ -136,6 +146,10 @@ impl Watch {
                 return Err(format!("group {group} on node {node}: {before:?} has become {now:?}"));
             }
             self.look_at_committed(node, shard, group, from, applied)?;
+            // After a start, a Raft snapshot or a new log start, and now and then.
+            if before.is_none_or(|before| before.log_start != now.log_start || from / 16 != applied / 16) {
+                self.check_producers(node, partition, &[])?;
+            }
             if now.leads.is_some() && before.is_none_or(|before| before.leads != now.leads) {
                 self.elected(node, shard, group, now_us, leadership.term())?;
             }
@@ -185,8 +199,12 @@ impl Watch {
         let driver = shard.driver();
         // Replicas of a compacted log differ in what stands for removed batches.
         let is_compacted = shard.partitions().get(&group).is_some_and(|partition| partition.is_compacted());
+        if history.topic.is_none() {
+            history.topic = shard.partitions().get(&group).map(|partition| partition.name.topic.clone());
+        }
         for index in from + 1..=applied {
             let entry = driver.tail(group).and_then(|tail| tail.entry(RaftIndex(index)));
+            entry.inspect(|entry| history.producers.add(entry));
             let term = entry.map(|entry| entry.term).or_else(|| driver.term(group, RaftIndex(index)));
             // Compacted before it was looked at: nothing to compare.
             let Some(term) = term else { continue };
@@ -234,6 +252,55 @@ impl Watch {
             self.leading.insert(group, Leading { term, node, since_us: now_us });
         }
         Ok(())
+    }
+
+    /// Compares a replica's producer state with the history. `entries` are some of those in its files.
+    ///
+    /// # Errors
+    /// The first difference.
+    pub fn check_producers(
+        &mut self,
+        node: usize,
+        partition: &Partition,
+        entries: &[LogEntry],
+    ) -> Result<(), String> {
+        let (group, applied) = (partition.group, partition.applied);
+        let is_current = applied.0 >= self.committed(group);
+        // A compacted log may lack the marker of a transaction until the replica has caught up.
+        if group == RaftGroupId::METADATA
+            || partition.high_watermark.0 == 0
+            || (partition.is_compacted() && !is_current)
+        {
+            return Ok(());
+        }
+        let Some(expected) =
+            self.histories.get(&group).and_then(|history| history.producers.expected(applied))
+        else {
+            self.states_unknown += 1;
+            return Ok(());
+        };
+        self.states_compared += 1;
+        expected
+            .check_transactions(partition)
+            .and_then(|()| expected.check_listed(partition, entries))
+            .and_then(|()| if is_current { expected.check_producers(partition) } else { Ok(()) })
+            .map_err(|why| {
+                let (name, start, end) = (&partition.name, partition.log_start, partition.high_watermark);
+                format!(
+                    "{}-{} (group {group}) on node {node}, offsets {start}..{end}: {why}",
+                    name.topic, name.index
+                )
+            })
+    }
+
+    /// For each partition that a topic of this name ever had: the values in its ended transactions, and whether
+    /// they are committed.
+    #[must_use]
+    pub fn ended_in(&self, topic: &str) -> Vec<Vec<(u64, bool)>> {
+        let of_topic = self.histories.iter().filter(|(_, history)| history.topic.as_deref() == Some(topic));
+        let expected = of_topic
+            .filter_map(|(group, history)| history.producers.expected(RaftIndex(self.committed(*group))));
+        expected.map(|expected| expected.ended).collect()
     }
 
     /// The first replica of a shard that has not applied everything that is committed.

@@ -25,7 +25,7 @@ use super::network::{NetEvent, Network};
 use super::node::{Node, Step, Told};
 use super::queue::Queue;
 use super::rights::Rights;
-use super::setup::{Planted, RunPlan, sizes, sizes_for_places};
+use super::setup::{Planted, RunPlan, sizes, sizes_for_places, small_limits};
 use super::sharers::Sharers;
 use super::steady::Steady;
 use super::watch::Watch;
@@ -177,6 +177,9 @@ impl World {
         if plan.places {
             sizes_for_places(&mut rng, &mut wal, &mut limits);
         }
+        if plan.small_limits {
+            small_limits(&mut rng, &mut limits);
+        }
         let tail_bytes_max = limits.tail_bytes_max;
         let node = |number| {
             let disk = SimDisk::new(rng.next_u64());
@@ -234,6 +237,17 @@ impl World {
         if placed > 0 {
             self.report.counts.insert("batches placed", placed);
         }
+        let files = self.nodes.iter().flat_map(|node| node.disk.files());
+        let snapshots =
+            files.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
+        let partitions = self.model.topics.values().flat_map(|topic| topic.partitions.values());
+        let shortened = partitions.filter(|partition| partition.log_start > partition.delete_asked);
+        self.report.counts.extend([
+            ("producer snapshot files", snapshots.count() as u64),
+            ("partitions shortened by retention", shortened.count() as u64),
+            ("producer states compared", self.watch.states_compared),
+            ("producer states without a full history", self.watch.states_unknown),
+        ]);
         self.report.virtual_ms = self.now_us() / 1_000;
         self.report.acknowledged = self.model.acknowledged;
         Ok(self.report)

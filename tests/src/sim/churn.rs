@@ -1,0 +1,67 @@
+//! A topic that transactions write to while it is truncated, reassigned, deleted and re-created.
+//!
+//! Owned by the world. No reader can say what such a topic should contain, so the committed history is checked
+//! instead: each record has the marker that its producer was told of, and no transaction stays open. `producers`
+//! checks the state of the replicas.
+
+use chronik_core::metadata::requests::ControllerRequest;
+use chronik_core::shard::message::{DeleteItem, Request};
+use chronik_net::codec::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use chronik_wal::types::KafkaOffset;
+use rand::Rng;
+
+use super::clients::Asked;
+use super::movers::{ASK_MS, Fate, MoverAsk, origin};
+use super::world::World;
+use crate::topics::text;
+
+/// The topic. It has one partition.
+pub(super) const CHURN: &str = "churn";
+
+impl World {
+    /// Deletes records of the topic, or the topic. The next producer that needs it creates it again.
+    pub(super) fn churn(&mut self) {
+        let Some(target) = self.partition_target(CHURN, 0) else { return };
+        let end = self.watch.committed_offset(target.group);
+        let asked = Asked::Mover(MoverAsk::Churn);
+        if self.plan.recreates && self.rng.random_bool(0.15) {
+            let Some(target) = self.some_shard_0() else { return };
+            let topic = DeleteTopicState::default().with_name(Some(text(CHURN).into()));
+            let request =
+                ControllerRequest::DeleteTopics(DeleteTopicsRequest::default().with_topics(vec![topic]), 6);
+            let request = Request::Controller { request: Box::new(request), timeout_ms: ASK_MS as u32 };
+            self.ask(target, Vec::new(), 14, asked, ASK_MS, request);
+        } else if self.plan.deletes_records {
+            let before = KafkaOffset(self.rng.random_range((end - 6).max(0)..=end));
+            let items = vec![DeleteItem { group: target.group, before }];
+            let request = Request::DeleteRecords { items, timeout_ms: ASK_MS as u32 };
+            self.ask(target, vec![target.group], 14, asked, ASK_MS, request);
+        }
+    }
+
+    /// Whether a transaction is open on some replica of the topic.
+    pub(super) fn has_open_churn(&self) -> bool {
+        let shards = self.nodes.iter().flat_map(|node| &node.hosts).map(|host| &host.shard);
+        let mut partitions = shards.flat_map(|shard| shard.partitions().values());
+        partitions.any(|partition| &*partition.name.topic == CHURN && partition.producers.open_count() > 0)
+    }
+
+    /// Compares the marker of every record, in every topic that had the name, with what its producer was told.
+    pub(super) fn check_churn(&mut self) -> Result<(), String> {
+        let lives = self.watch.ended_in(CHURN);
+        if lives.len() > 1 {
+            self.count("topics re-created under transactions");
+        }
+        for (value, commits) in lives.into_iter().flatten() {
+            let (mover, number, _) = origin(value);
+            let known = self.movers.all.get(mover).and_then(|mover| mover.transactions.get(&number));
+            let fate = known.map(|(_, fate)| *fate);
+            if fate.is_none_or(|fate| fate == if commits { Fate::Aborted } else { Fate::Committed }) {
+                return Err(format!(
+                    "{CHURN}: transaction {number} of mover {mover} is {fate:?}; committed: {commits}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! Draws a seed's own mix of features and faults, and counts which pairs of the two have occurred. Pure.
+//!
+//! A feature or fault counts when it happened in a run, not when the plan allowed it.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+
+use super::setup::RunPlan;
+use super::world::Report;
+
+/// Each feature, and the count of a report that shows that it was used.
+const FEATURES: [(&str, &str); 14] = [
+    ("transactions", "transactional writes"),
+    ("compaction", "compactions of the last processes"),
+    ("direct writes", "batches placed"),
+    ("retention", "partitions shortened by retention"),
+    ("DeleteRecords", "delete records"),
+    ("topic re-creation", "topics re-created under transactions"),
+    ("reassignment", "moved"),
+    ("classic groups", "member settled"),
+    ("consumer groups", "consumer group steps"),
+    ("streams groups", "streams group steps"),
+    ("share groups", "share group steps"),
+    ("ACLs", "rights changed"),
+    ("producer limits", "refused at a limit"),
+    ("producer snapshots", "producer snapshot files"),
+];
+
+/// Each fault, and the counts of a report of which one shows that it struck.
+const FAULTS: [(&str, &[&str]); 12] = [
+    ("process kill", &["process killed"]),
+    ("torn power cut", &["power cut, torn"]),
+    ("clean stop", &["clean stop"]),
+    ("crash during a start", &["crash in or after a start"]),
+    ("disk error", &["write error", "sync error"]),
+    ("full disk", &["full disk"]),
+    ("slow disk", &["slow disk"]),
+    ("lost disk", &["disk wiped"]),
+    ("bit rot", &["bit rot"]),
+    ("network partition", &["cut off", "nobody is heard", "one way cut", "two apart"]),
+    ("paused process", &["process paused"]),
+    ("clock jump", &["clock jump"]),
+];
+
+impl RunPlan {
+    /// A run of one node or a cluster, with features and faults drawn from the seed.
+    #[must_use]
+    pub fn mixed(seed: u64, nodes: usize) -> Self {
+        // Its own generator: the run's draws do not depend on how many are made here.
+        let mut rng = SmallRng::seed_from_u64(!seed);
+        let mut draw = |probability| rng.random_bool(probability);
+        let all = if nodes == 1 { Self::random(seed) } else { Self::cluster(seed, nodes) };
+        let (transacts, groups, streams) = (draw(0.8), draw(0.6), draw(0.4));
+        let moves = all.moves && (draw(0.7) || all.joiners > 0);
+        Self {
+            transacts,
+            churns: transacts && draw(0.8),
+            compacts: draw(0.7),
+            places: draw(0.5),
+            retains: draw(0.7),
+            deletes_records: draw(0.7),
+            recreates: draw(0.7),
+            moves,
+            rights: draw(0.5),
+            groups,
+            streams: groups && streams,
+            migrates: groups && !streams && draw(0.5),
+            small_limits: draw(0.7),
+            power_cuts: draw(0.8),
+            disk_faults: draw(0.8),
+            reshard: all.reshard && draw(0.8),
+            cuts: all.cuts && draw(0.8),
+            disorder: all.cuts && draw(0.3),
+            clock_jumps: all.clock_jumps && draw(0.8),
+            wipes: all.wipes && draw(0.8),
+            bit_rot: all.bit_rot && draw(0.8),
+            ..all
+        }
+    }
+}
+
+/// In how many runs each feature met each fault.
+#[derive(Debug, Default)]
+pub struct Pairs(BTreeMap<(&'static str, &'static str), u64>);
+
+impl Pairs {
+    /// Counts a run. Returns how many pairs it is the first to have.
+    pub fn add(&mut self, report: &Report) -> usize {
+        let occurred = |name: &&str| report.counts.get(name).is_some_and(|count| *count > 0);
+        let before = self.0.len();
+        for (feature, _) in FEATURES.iter().filter(|(_, count)| occurred(count)) {
+            for (fault, _) in FAULTS.iter().filter(|(_, counts)| counts.iter().any(occurred)) {
+                *self.0.entry((feature, fault)).or_default() += 1;
+            }
+        }
+        self.0.len() - before
+    }
+
+    /// The pairs that no run had.
+    #[must_use]
+    pub fn missing(&self) -> Vec<(&'static str, &'static str)> {
+        let all = FEATURES.iter().flat_map(|(feature, _)| FAULTS.iter().map(|(fault, _)| (*feature, *fault)));
+        all.filter(|pair| !self.0.contains_key(pair)).collect()
+    }
+
+    /// The pair that occurred in the fewest runs, and in how many.
+    #[must_use]
+    pub fn rarest(&self) -> Option<((&'static str, &'static str), u64)> {
+        self.0.iter().map(|(pair, runs)| (*pair, *runs)).min_by_key(|(_, runs)| *runs)
+    }
+}

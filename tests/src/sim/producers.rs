@@ -1,0 +1,188 @@
+//! Checks each replica's producer and transaction state against the full committed history of its partition.
+//!
+//! Owned by `watch`. The expected state is computed here, without the broker's code, from every batch that was
+//! ever committed, deleted and compacted ones included. All replicas are compared with it, and so with each other.
+
+use std::collections::BTreeMap;
+
+use chronik_core::shard::Partition;
+use chronik_wal::batch::{BatchInfo, peek};
+use chronik_wal::compress::DecompressCaps;
+use chronik_wal::entry::{EntryKind, LogEntry};
+use chronik_wal::producer_state::{AbortedTransaction, BATCHES_KEPT, ProducerCheck};
+use chronik_wal::records::{Marker, Records};
+use chronik_wal::types::{KafkaOffset, RaftIndex};
+
+/// A committed batch with a producer id.
+#[derive(Clone, Copy, Debug)]
+struct Written {
+    info: BatchInfo,
+    marker: Option<Marker>,
+    /// The value of its first record, if it is in a transaction and has eight bytes.
+    value: Option<u64>,
+}
+
+/// The committed entries of one partition, by Raft index; none for an entry without a producer id.
+#[derive(Debug, Default)]
+pub(super) struct ProducerHistory(BTreeMap<u64, Option<Written>>);
+
+/// What the history says of one producer.
+#[derive(Debug, Default)]
+struct Producer {
+    epoch: i16,
+    /// The batches of its epoch that have sequence numbers.
+    batches: Vec<BatchInfo>,
+    /// The batches of its open transaction.
+    open: Vec<Written>,
+}
+
+/// The state after a part of the history.
+#[derive(Debug, Default)]
+pub(super) struct Expected {
+    producers: BTreeMap<i64, Producer>,
+    aborted: Vec<AbortedTransaction>,
+    /// The next marker of each producer after that part, if the history has one: its offset, and whether it commits.
+    next_markers: BTreeMap<i64, (KafkaOffset, bool)>,
+    /// The value of each record of an ended transaction, and whether its marker commits it.
+    pub(super) ended: Vec<(u64, bool)>,
+}
+
+impl ProducerHistory {
+    /// Records a committed entry. The first version counts: later ones may be compacted.
+    pub(super) fn add(&mut self, entry: &LogEntry) {
+        self.0.entry(entry.index.0).or_insert_with(|| written(entry));
+    }
+
+    /// The state after the entry at `applied`; none if an entry up to there was never seen.
+    pub(super) fn expected(&self, applied: RaftIndex) -> Option<Expected> {
+        let entries = self.0.range(..=applied.0);
+        let first = *self.0.first_key_value()?.0;
+        // A group's log begins with a Raft snapshot of its configuration.
+        if first > 2 || entries.clone().count() as u64 != (applied.0 + 1).saturating_sub(first) {
+            return None;
+        }
+        let mut expected = Expected::default();
+        entries.filter_map(|(_, written)| *written).for_each(|written| expected.add(written));
+        for Written { info, marker, .. } in self.0.range(applied.0 + 1..).filter_map(|(_, written)| *written)
+        {
+            if let Some(marker) = marker {
+                expected.next_markers.entry(info.producer_id).or_insert((info.base_offset, marker.commits));
+            }
+        }
+        Some(expected)
+    }
+}
+
+fn written(entry: &LogEntry) -> Option<Written> {
+    let info =
+        peek(&entry.data).ok().filter(|info| entry.kind == EntryKind::Batch && info.has_producer_id())?;
+    let marker = info.is_control().then(|| Marker::read(&entry.data)).flatten();
+    let value = || {
+        let records = Records::open(&entry.data, &DecompressCaps::default()).ok()?;
+        let value = (&records).into_iter().next()?.ok()?.value?.try_into().ok()?;
+        Some(u64::from_be_bytes(value))
+    };
+    Some(Written { info, marker, value: (info.is_transactional() && marker.is_none()).then(value).flatten() })
+}
+
+impl Expected {
+    fn add(&mut self, written: Written) {
+        let Written { info, marker, .. } = written;
+        let producer = self.producers.entry(info.producer_id).or_default();
+        if info.producer_epoch > producer.epoch {
+            producer.epoch = info.producer_epoch;
+            producer.batches.clear();
+        }
+        let Some(marker) = marker else {
+            producer.batches.extend((info.base_sequence >= 0).then_some(info));
+            producer.open.extend(info.is_transactional().then_some(written));
+            return;
+        };
+        let open = std::mem::take(&mut producer.open);
+        self.ended.extend(open.iter().filter_map(|written| Some((written.value?, marker.commits))));
+        if let Some(first) = open.first().filter(|_| !marker.commits) {
+            let (first_offset, last_offset) = (first.info.base_offset, info.base_offset);
+            self.aborted.push(AbortedTransaction {
+                producer_id: info.producer_id,
+                first_offset,
+                last_offset,
+            });
+        }
+    }
+
+    /// Compares the open and aborted transactions, which must be right at every offset of a catch-up too.
+    pub(super) fn check_transactions(&self, partition: &Partition) -> Result<(), String> {
+        // A replica that is behind may have got its state from a later offset. It need not hold consumers back at a
+        // transaction that is known to commit, or that is deleted with its marker.
+        let matters = |(id, _): &(i64, KafkaOffset)| {
+            self.next_markers
+                .get(id)
+                .is_none_or(|(offset, commits)| !commits && *offset >= partition.log_start)
+        };
+        let open = |(id, producer): (&i64, &Producer)| Some((*id, producer.open.first()?.info.base_offset));
+        let expected: Vec<_> = self.producers.iter().filter_map(open).filter(matters).collect();
+        let found =
+            partition.producers.views().filter_map(|view| Some((view.producer_id, view.transaction_start?)));
+        let found: Vec<_> = found.filter(matters).collect();
+        if found != expected {
+            return Err(format!("the open transactions are {found:?}, the history has {expected:?}"));
+        }
+        let found = partition.producers.aborted(partition.log_start, partition.high_watermark);
+        let mut expected = self.aborted.clone();
+        expected.retain(|aborted| aborted.last_offset >= partition.log_start);
+        expected.sort_unstable_by_key(|aborted| aborted.first_offset);
+        // Compaction removes aborted records, and with them the need to list them: see `check_listed`.
+        let is_known = |found: &AbortedTransaction| {
+            expected.iter().any(|known| {
+                known.last_offset == found.last_offset && known.first_offset <= found.first_offset
+            })
+        };
+        match found == expected || (partition.is_compacted() && found.iter().all(is_known)) {
+            true => Ok(()),
+            false => Err(format!("the aborted transactions are {found:?}, the history has {expected:?}")),
+        }
+    }
+
+    /// Compares the producers of a replica that has applied the whole history.
+    pub(super) fn check_producers(&self, partition: &Partition) -> Result<(), String> {
+        let last = |producer: &Producer| producer.batches.last().map_or(-1, BatchInfo::last_sequence);
+        let expected: Vec<_> =
+            self.producers.iter().map(|(id, known)| (*id, known.epoch, last(known))).collect();
+        let views = partition.producers.views();
+        let found: Vec<_> = views.map(|view| (view.producer_id, view.epoch, view.last_sequence)).collect();
+        if found != expected {
+            return Err(format!(
+                "the producers (id, epoch, sequence) are {found:?}, the history has {expected:?}"
+            ));
+        }
+        let recent = self.producers.values().flat_map(|known| known.batches.iter().rev().take(BATCHES_KEPT));
+        for info in recent {
+            match partition.producers.check(info) {
+                ProducerCheck::Duplicate { base_offset, .. } if base_offset == info.base_offset => {}
+                // A leader may have a newer epoch in flight.
+                ProducerCheck::InvalidEpoch { .. } => {}
+                other => return Err(format!("a retry of {info:?} would get {other:?}")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a consumer is told of the abort of every aborted record in these entries.
+    pub(super) fn check_listed(&self, partition: &Partition, entries: &[LogEntry]) -> Result<(), String> {
+        let is_within = |aborted: &AbortedTransaction, info: &BatchInfo| {
+            aborted.producer_id == info.producer_id
+                && (aborted.first_offset..aborted.last_offset).contains(&info.base_offset)
+        };
+        let listed = partition.producers.aborted(KafkaOffset(0), partition.high_watermark);
+        let batches = entries.iter().filter_map(written).map(|written| written.info);
+        let mut readable =
+            batches.filter(|info| info.record_count > 0 && info.base_offset >= partition.log_start);
+        let is_missing = |info: &BatchInfo| {
+            self.aborted.iter().any(|aborted| is_within(aborted, info))
+                && !listed.iter().any(|aborted| is_within(aborted, info))
+        };
+        readable
+            .find(is_missing)
+            .map_or(Ok(()), |info| Err(format!("{info:?} is aborted, but not listed as such")))
+    }
+}
