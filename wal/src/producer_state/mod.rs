@@ -471,7 +471,12 @@ impl ProducerTable {
     /// does; returns how many. For a table at its limit only: clients choose timestamps, but a replica that was
     /// filled from an old log has no other way to tell that its producers are long gone.
     pub fn evict_by_timestamp(&mut self, wall_ms: i64) -> usize {
-        self.remove_older(wall_ms, |producer| producer.last_timestamp)
+        // A batch that compaction has emptied has no timestamp.
+        let time_ms = |producer: &Producer| match producer.last_timestamp {
+            ..0 => producer.applied_wall_ms,
+            timestamp => timestamp,
+        };
+        self.remove_older(wall_ms, time_ms)
     }
 
     fn remove_older(&mut self, wall_ms: i64, time_ms: impl Fn(&Producer) -> i64) -> usize {

@@ -217,6 +217,15 @@ fn a_full_table_forgets_no_producer() {
 }
 
 #[test]
+fn eviction_by_timestamp_spares_a_producer_whose_records_are_compacted() {
+    let mut table = ProducerTable::new(ProducerLimits { expiration_ms: 500, ..ProducerLimits::default() });
+    table.apply(&batch(7, 0, 0, 1, 0), RaftIndex(1), 1000);
+    table.apply(&BatchInfo { max_timestamp: -1, ..batch(8, 0, 0, 1, 1) }, RaftIndex(2), 1000);
+    assert_eq!(table.evict_by_timestamp(1100), 1);
+    assert!(table.contains(8));
+}
+
+#[test]
 fn idle_time_counts_on_across_a_snapshot() {
     let limits = ProducerLimits { expiration_ms: 500, ..ProducerLimits::default() };
     let mut table = ProducerTable::new(limits);
