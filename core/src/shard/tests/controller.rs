@@ -240,3 +240,30 @@ fn a_copy_of_a_refused_request_is_refused_as_well() {
     // What is asked anew is another matter.
     assert_eq!(code(cluster.answer(asker, create(TOPIC))), 0);
 }
+
+/// DeleteTopics names its topic. By the time that a copy of it arrives, the name belongs to another one.
+#[test]
+fn a_copy_of_a_deletion_leaves_a_recreated_topic_alone() {
+    let (mut cluster, ..) = Cluster::led();
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let asker = cluster.others(controller)[0];
+    let sent = Rc::new(RefCell::new(None));
+    let noted = sent.clone();
+    cluster.lose = Some(Box::new(move |from, _, message| {
+        if from == NodeId(asker) && matches!(message, PeerMessage::Ask { .. }) {
+            noted.borrow_mut().get_or_insert_with(|| message.clone());
+        }
+        false
+    }));
+    let name = TopicName(StrBytes::from_static_str(TOPIC));
+    let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name]).with_timeout_ms(5_000);
+    let request = Box::new(ControllerRequest::DeleteTopics(deletion, 3));
+    cluster.answer(asker, Request::Controller { request, timeout_ms: 5_000 });
+    assert_eq!(topics(&cluster[controller]), []);
+    cluster.topic(TOPIC, 1, &[]);
+
+    let message = sent.borrow_mut().take().expect("the request was forwarded");
+    cluster[controller].handle(Event::Peer { from: NodeId(asker), message });
+    cluster.advance(1_000);
+    assert_eq!(topics(&cluster[controller]).len(), 1);
+}
