@@ -85,7 +85,7 @@ fn fresh_seeds_of_clusters() {
 }
 
 /// Seeds that had all pairs once, so that the suite is quick.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1499, 488, 27, 2334, 23, 56];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "the seeds to put into the list")]
@@ -200,7 +200,7 @@ fn planted_bugs_of_transactions_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::MarkerNotAwaited, 3, 122),
+        (Bug::MarkerNotAwaited, 3, 45),
         (Bug::StableOffsetAhead, 3, 1),
         (Bug::ZombieAdmitted, 3, 0),
         (Bug::AbortedOffsetsCount, 1, 2),
@@ -212,7 +212,9 @@ fn planted_bugs_of_transactions_are_found() {
                 1 => RunPlan::random(seed),
                 nodes => RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, nodes) },
             };
-            RunPlan { transacts: true, compacts: true, ..plan }
+            // It takes many transactions for a leader to fail just before one of their markers is committed.
+            let churns = bug == Bug::MarkerNotAwaited;
+            RunPlan { transacts: true, churns, compacts: !churns, ..plan }
         });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
@@ -225,11 +227,11 @@ fn planted_bugs_of_producer_state_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::AbortedForgotten, 3, 0),
-        (Bug::CatchUpStateLost, 3, 0),
+        (Bug::AbortedForgotten, 3, 2),
+        (Bug::CatchUpStateLost, 3, 3),
         (Bug::ProducersEvicted, 1, 0),
-        (Bug::ProducerStateCut, 1, 0),
-        (Bug::VerifiedByName, 1, 0),
+        (Bug::ProducerStateCut, 1, 1),
+        (Bug::VerifiedByName, 1, 1),
     ];
     for (bug, nodes, first) in bugs {
         find_planted(Planted::Within(bug), first, |seed| RunPlan::mixed(seed, nodes));
@@ -246,7 +248,7 @@ fn planted_bugs_of_places_are_found() {
         (Bug::PlacedUnchecked, 305),
         (Bug::PlacedNotSynced, 1),
         (Bug::PlacedCutOff, 1),
-        (Bug::PlacedLeftBehind, 116),
+        (Bug::PlacedLeftBehind, 150),
     ];
     let find = |(bug, first): (Bug, u64)| {
         find_planted(Planted::Within(bug), first, |seed| RunPlan { places: true, ..RunPlan::random(seed) });
@@ -269,7 +271,7 @@ fn planted_bugs_of_clusters_are_found() {
         (Planted::Within(Bug::QuorumUnchecked), 92),
         (Planted::Within(Bug::WaiterByIndex), 9),
         (Planted::Within(Bug::TrimmedAlone), 6),
-        (Planted::Within(Bug::TombstoneRemovedEarly), 319),
+        (Planted::Within(Bug::TombstoneRemovedEarly), 480),
     ];
     let find = |(planted, first): (Planted, u64)| {
         // Disks are lost only where that is what it takes: the others are found sooner without.
