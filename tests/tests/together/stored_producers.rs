@@ -1,7 +1,7 @@
-//! What 1c3fe91 stored opens whole: producer state in the WAL after DeleteRecords, transactions that span the log
-//! start, and a compacted log with empty batches.
+//! What earlier versions stored opens whole: producer state in the WAL after DeleteRecords, transactions that span
+//! the log start, and a compacted log with empty batches.
 //!
-//! To write the archive again, with `CHRONIK_SERVER` naming a build of that commit:
+//! To write the newest archive again, with `CHRONIK_SERVER` naming a build of its commit:
 //! `cargo test -p chronik-tests --test together writes_the_producers -- --ignored`.
 
 use chronik_net::codec::ErrorCode;
@@ -15,7 +15,8 @@ use chronik_tests::{lock, paths, stored};
 use chronik_wal::batch::batches;
 use chronik_wal::records::BatchBuilder;
 
-const COMMIT: &str = "1c3fe91";
+/// The release, and the first version whose producer state has entries for markers and activity.
+const COMMITS: [&str; 2] = ["1c3fe91", "04c0a9a"];
 
 /// Sends the first batch of a producer to `orders`; returns its offset.
 fn first_batch(connection: &mut Connection, producer: i64) -> i64 {
@@ -33,8 +34,12 @@ fn shape(bytes: &[u8]) -> Vec<(i64, i64)> {
 #[test]
 fn stored_producers_and_compacted_logs_open_whole() {
     let _machine = lock::beside_others();
+    COMMITS.into_iter().for_each(opens_whole);
+}
+
+fn opens_whole(commit: &str) {
     let directory = paths::scratch("stored-producers");
-    let mut broker = stored::open(COMMIT, directory.path());
+    let mut broker = stored::open(commit, directory.path());
     for _ in 0..2 {
         let mut reader = broker.connect();
         ["orders", "keyed"].into_iter().for_each(|topic| reader.ensure_topic(topic));
@@ -84,5 +89,5 @@ fn writes_the_producers() {
         std::thread::sleep(std::time::Duration::from_secs(3));
         send(key);
     }
-    stored::keep(COMMIT, broker);
+    stored::keep(COMMITS[1], broker);
 }
