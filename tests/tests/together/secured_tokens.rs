@@ -64,7 +64,8 @@ fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
         std::fs::write(&path, text).unwrap();
         path
     };
-    let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let key = EncodingKey::from_ec_der(&pair.serialize_der());
     let mut jwk = Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap();
     jwk.common.key_id = Some("k".to_owned());
     write("keys.json", &json!({ "keys": [jwk] }).to_string());
