@@ -368,8 +368,8 @@ impl Shard {
         if damaged.in_wal {
             tracing::error!(
                 shard = self.context.id.0,
-                "the WAL of this shard is not recycled until {topic}-{number} is repaired or replaced; produce \
-                 requests to all its partitions wait once the WAL is full"
+                "the WAL of this shard is not recycled until the damaged partition {topic}-{number} is repaired \
+                 or replaced; produce requests to all partitions of the shard wait once the WAL is full"
             );
         }
         self.context.damaged.insert(group, damaged);
