@@ -143,7 +143,7 @@ struct Producer {
 struct Nodes(Vec<Connection>);
 
 impl Nodes {
-    /// Tries the nodes in turn until one, the leader or coordinator, returns the error code 0.
+    /// Tries each node until one, the leader or coordinator, returns the error code 0.
     fn ask<T>(&mut self, what: &str, mut request: impl FnMut(&mut Connection) -> (i16, T)) -> T {
         let (mut result, mut codes) = (None, Vec::new());
         soon(FORM_TIMEOUT, || {

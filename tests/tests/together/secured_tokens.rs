@@ -69,7 +69,7 @@ fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
     let mut jwk = Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap();
     jwk.common.key_id = Some("k".to_owned());
     write("keys.json", &json!({ "keys": [jwk] }).to_string());
-    write("secret", "known to all nodes, and to nobody else\n");
+    write("secret", "a secret that only the nodes of this test share\n");
     let options = Options { tokens: Some(provider.path().to_owned()), ..Options::nodes(1) };
     let cluster = Secured::start("long-token", &options);
 

@@ -70,7 +70,7 @@ pub struct Wish {
 pub struct Budget(Arc<AtomicU64>);
 
 impl Budget {
-    /// The value while a shard holds the budget. No request allows so many records.
+    /// The value while a shard holds the budget. No request allows 2^32 - 1 records.
     const HELD: u64 = u64::MAX;
 
     /// So much.

@@ -200,7 +200,7 @@ fn a_fetch_without_time_to_wait_still_waits_for_the_budget_that_another_shard_ho
     let mut queue = Queue::new(3);
     assert_eq!(queue.say("one", &[(0, 3, RELEASE)]), 0);
     let budget = Budget::new(100, 1 << 20);
-    let (records, bytes) = budget.take().expect("nobody holds it");
+    let (records, bytes) = budget.take().expect("no shard holds it");
     let (partition, acknowledged) = (queue.partition, Vec::new());
     let wish = Wish {
         min_bytes: 1,

@@ -126,8 +126,8 @@ pub(super) fn revocations(
 pub(super) fn key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = String::from_utf8_lossy(bytes);
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        let mend = format!("take it off: openssl pkey -in {} -out NEW_FILE", path.display());
-        return Err(TlsError::new(path.display(), "the private key has a password", mend));
+        let remedy = format!("take it off: openssl pkey -in {} -out NEW_FILE", path.display());
+        return Err(TlsError::new(path.display(), "the private key has a password", remedy));
     }
     PrivateKeyDer::from_pem_slice(bytes).map_err(|error| no_use(path, bytes, "a private key", &error))
 }
@@ -154,9 +154,9 @@ fn no_use(path: &Path, bytes: &[u8], wanted: &str, error: &pem::Error) -> TlsErr
     if let Some(label) = first_label(bytes) {
         return TlsError::new(place, format!("holds {label}, not {wanted}"), "name the right file");
     }
-    let (what, mend) =
+    let (what, remedy) =
         binary_kind(bytes).unwrap_or(("no PEM", "name a file that has a line with -----BEGIN"));
-    TlsError::new(place, format!("is {what}"), mend)
+    TlsError::new(place, format!("is {what}"), remedy)
 }
 
 /// The binary format that a file has, and how to convert it.
