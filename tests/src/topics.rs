@@ -135,11 +135,16 @@ fn alter_resource(connection: &mut Connection, kind: i8, name: &str, configs: &[
 
 /// Deletes the records of a topic's partition 0 below an offset.
 pub fn delete_records(connection: &mut Connection, topic: &str, before: i64) {
+    assert_eq!(try_delete_records(connection, topic, before), (0, before));
+}
+
+/// Sends DeleteRecords for a topic's partition 0. Returns the error code and the new log start offset.
+pub fn try_delete_records(connection: &mut Connection, topic: &str, before: i64) -> (i16, i64) {
     let partition = DeleteRecordsPartition::default().with_offset(before);
     let topic = DeleteRecordsTopic::default().with_name(text(topic).into()).with_partitions(vec![partition]);
     let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(20_000);
     let answer: DeleteRecordsResponse =
         connection.ask(ApiKey::DeleteRecords, 2, &request).expect("an answer");
     let partition = &answer.topics[0].partitions[0];
-    assert_eq!((partition.error_code, partition.low_watermark), (0, before));
+    (partition.error_code, partition.low_watermark)
 }

@@ -36,18 +36,19 @@ fn every_mode_of_the_native_client_gets_into_a_secured_node() {
     let _node = Process::start("chronik-server", &mut start, &log).expect("chronik-server starts");
     eventually("the node listens", Duration::from_secs(20), || TcpStream::connect(address(port)).is_ok());
 
+    // Each run ends by a count: one SCRAM login of a debug build can take 250 ms on a busy machine.
     for arguments in [
-        "-p 3 -c 64 -s 1000 -d 1s --validate",
-        "-c 8 -s 100000 -d 1s --payload-pattern zeros",
-        "-m consume -c 3 -d 10s",
-        "-m round-trip -c 16 -d 500ms --validate",
-        "-m end-to-end -c 16 -d 500ms --validate",
-        "-m backlog -c 16 -d 500ms",
-        "-m metadata -c 4 -d 500ms",
+        "-p 3 -c 64 -s 1000 -n 500 -d 60s --validate",
+        "-c 8 -s 100000 -n 40 -d 60s --payload-pattern zeros",
+        "-m consume -c 3 -d 60s",
+        "-m round-trip -c 16 -n 100 -d 60s --validate",
+        "-m end-to-end -c 16 -n 100 -d 60s --validate",
+        "-m backlog -c 16 -n 100 -d 60s",
+        "-m metadata -c 4 -n 100 -d 60s",
         "-m topics -c 4 -n 20",
-        "-m connections -c 20 --rate-limit 100 -d 500ms",
-        "-m handshakes -c 4 -d 500ms",
-        "-m handshakes -c 4 -d 500ms --resume-sessions --delete-topic-after",
+        "-m connections -c 20 --rate-limit 100 -n 50 -d 60s",
+        "-m handshakes -c 4 -n 8 -d 60s",
+        "-m handshakes -c 2 -n 12 -d 60s --resume-sessions --delete-topic-after",
     ] {
         let report = bench(directory.path(), &format!("--client native {arguments}"));
         assert!(report["messages"].as_u64() > Some(0) && report["failures"] == 0, "{arguments}: {report}");

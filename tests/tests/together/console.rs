@@ -4,12 +4,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use chronik_net::codec::{ApiKey, ErrorCode};
+use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::process::Process;
 use chronik_tests::topics;
-use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use serde_json::Value;
 
 /// A command that is still there after this hangs.
@@ -339,12 +337,7 @@ fn an_empty_cleanup_policy(broker: &Broker, shell: &Shell) {
     {
         topics::create(&mut connection, topic, 1, &[("cleanup.policy", policy)]);
         shell.produce(&format!("produce {topic} --key-separator :"), b"k:1\nk:2\n");
-        let row = DeleteRecordsTopic::default()
-            .with_name(topics::text(topic).into())
-            .with_partitions(vec![DeleteRecordsPartition::default().with_offset(1)]);
-        let request = DeleteRecordsRequest::default().with_topics(vec![row]).with_timeout_ms(30_000);
-        let answer: DeleteRecordsResponse = connection.ask(ApiKey::DeleteRecords, 2, &request).unwrap();
-        assert_eq!(answer.topics[0].partitions[0].error_code, code, "{topic}");
+        assert_eq!(topics::try_delete_records(&mut connection, topic, 1).0, code, "{topic}");
     }
     assert_eq!(shell.done("consume kept --until-end"), "2\n");
 }

@@ -11,17 +11,16 @@ use chronik_tests::process::{Process, eventually, soon};
 use chronik_tests::program::{go, java, node, python};
 use chronik_tests::records::now_ms;
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{create_replicated, text};
+use chronik_tests::topics::{create_replicated, text, try_delete_records};
 use chronik_tests::transactions::{TRANSACTION, UNCOMMITTED, end_offset, find_coordinator};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, report};
 use chronik_wal::compress::{Compression, CompressionLevels, DecompressCaps};
 use chronik_wal::records::{BatchBuilder, Records};
-use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    DeleteRecordsRequest, DeleteRecordsResponse, EndTxnRequest, EndTxnResponse, InitProducerIdRequest,
-    InitProducerIdResponse, ProduceRequest, ProduceResponse,
+    EndTxnRequest, EndTxnResponse, InitProducerIdRequest, InitProducerIdResponse, ProduceRequest,
+    ProduceResponse,
 };
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -302,16 +301,7 @@ impl Log {
     }
 
     fn delete_before(&mut self, nodes: &mut Nodes, offset: i64) {
-        let partition = DeleteRecordsPartition::default().with_offset(offset);
-        let topic = DeleteRecordsTopic::default().with_name(text(self.topic).into());
-        let request = DeleteRecordsRequest::default()
-            .with_timeout_ms(20_000)
-            .with_topics(vec![topic.with_partitions(vec![partition])]);
-        nodes.ask("DeleteRecords", |connection| {
-            let answer: DeleteRecordsResponse =
-                connection.ask(ApiKey::DeleteRecords, 2, &request).expect("an answer");
-            (answer.topics[0].partitions[0].error_code, ())
-        });
+        nodes.ask("DeleteRecords", |connection| try_delete_records(connection, self.topic, offset));
         self.start = offset;
     }
 

@@ -46,7 +46,7 @@ fn tokens_let_their_bearers_in_and_show_in_no_log() {
     assert!(!bad.0 && bad.1.contains("its HMAC is wrong"), "{bad:?}");
     let mut bench = std::process::Command::new(bench_binary());
     bench.arg("--command-config").arg(provider.path().join("worker.properties"));
-    run("chronik-bench", bench.args("--client native -m metadata -t hers -c 1 -w 0 -d 200ms".split(' ')));
+    run("chronik-bench", bench.args("--client native -m metadata -t hers -c 1 -w 0 -n 5".split(' ')));
 
     let logs: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
     assert!(logs.contains("it is from somebody else") && logs.contains("delegation token made"));

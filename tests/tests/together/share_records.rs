@@ -7,15 +7,12 @@ use chronik_tests::broker::{Broker, Options};
 use chronik_tests::cluster::{self, Cluster, FORM_TIMEOUT};
 use chronik_tests::groups::{ACCEPT, FROM_START, RELEASE, Sharer, begin_sharing};
 use chronik_tests::process::eventually;
-use chronik_tests::topics::{alter, alter_group, create, create_replicated, delete, text};
+use chronik_tests::topics::{alter, alter_group, create, create_replicated, delete, delete_records, text};
 use chronik_tests::transactions::Writer;
 use chronik_tests::{http, lock, records};
 use chronik_wal::records::BatchBuilder;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use kafka_protocol::messages::{
-    CreatePartitionsRequest, CreatePartitionsResponse, DeleteRecordsRequest, DeleteRecordsResponse,
-};
+use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT_LOCKS: (&str, &str) = ("share.record.lock.duration.ms", "1000");
@@ -154,12 +151,7 @@ fn what_is_deleted_compacted_or_aborted_is_passed_over() {
     let mut broker = broker("share-holes");
     let mut member = queue(&broker, "trimmed", 20, &[FROM_START]);
     assert_eq!((member.take(10), member.say(&[(0, 4, RELEASE)])), (vec![(0, 9, 1)], 0));
-    let topic = DeleteRecordsTopic::default()
-        .with_name(text("trimmed").into())
-        .with_partitions(vec![DeleteRecordsPartition::default().with_offset(15)]);
-    let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000);
-    let _: DeleteRecordsResponse =
-        broker.connect().ask(ApiKey::DeleteRecords, 2, &request).expect("an answer");
+    delete_records(&mut broker.connect(), "trimmed", 15);
     assert_eq!((member.take(100), member.say(&[(5, 9, ACCEPT)])), (vec![(15, 19, 1)], 0));
 
     let mut committed =
