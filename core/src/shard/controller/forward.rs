@@ -292,6 +292,12 @@ impl ControllerHost {
 
     /// The asker's time is up.
     pub(crate) fn forward_timed_out(&mut self, context: &mut ShardContext, sequence: u64) {
+        // A change is done once the controller says so. A catch-up is not: it needs the metadata here.
+        if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence)
+            && matches!(&*forward.request, ControllerRequest::AutoCreate(names) if names.is_empty())
+        {
+            forward.stage = Stage::Waiting;
+        }
         let why = "the metadata leader has not answered in time".to_owned();
         self.end_forward(
             context,

@@ -267,3 +267,27 @@ fn a_copy_of_a_deletion_leaves_a_recreated_topic_alone() {
     cluster.advance(1_000);
     assert_eq!(topics(&cluster[controller]).len(), 1);
 }
+
+/// Coordinators delete the offsets of topics that a successful catch-up leaves unknown.
+#[test]
+fn a_catch_up_fails_while_the_node_lacks_metadata_although_the_controller_has_responded() {
+    let mut cluster = Cluster::new();
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let behind = cluster.others(controller)[0];
+    cluster.lose = Some(Box::new(move |_, to, message| {
+        to.0 == behind && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
+    }));
+    cluster.topic(TOPIC, 1, &[]);
+    let catch_up = |cluster: &mut Cluster| {
+        let request =
+            Request::Controller { request: Box::new(ControllerRequest::CATCH_UP), timeout_ms: 1_000 };
+        let Reply::Controller(reply) = cluster.answer(behind, request) else {
+            panic!("a controller response")
+        };
+        let knows = cluster[behind].shard.context.snapshot.topic(TOPIC).is_some();
+        (matches!(*reply, ControllerReply::AutoCreate(_)), knows)
+    };
+    assert_eq!(catch_up(&mut cluster), (false, false));
+    cluster.lose = None;
+    assert_eq!(catch_up(&mut cluster), (true, true));
+}
