@@ -615,3 +615,17 @@ proptest! {
         }
     }
 }
+
+/// The marker of the transaction at offset 0 is compacted away, so the next one looks like its continuation.
+#[test]
+fn compaction_ends_only_the_part_of_a_transaction_that_it_has_covered() {
+    let mut table = table();
+    for (offset, producer, sequence) in [(0, 1, 0), (1, 2, 0), (6, 1, 1)] {
+        table.apply(&in_transaction(producer, 0, sequence, offset), RaftIndex(offset as u64 + 1), 0);
+    }
+    table.end_compacted(KafkaOffset(5));
+    assert_eq!((table.first_open(), table.open_count()), (Some(KafkaOffset(5)), 1));
+    end(&mut table, 1, 0, false, 7);
+    assert_eq!(table.aborted(KafkaOffset(6), KafkaOffset(7)).len(), 1);
+    assert_eq!(table.first_open(), None);
+}

@@ -241,8 +241,9 @@ impl ProducerTable {
         self.forget_aborted(start);
     }
 
-    /// Takes for ended what is open and began below an offset: compaction has been there, which comes after
-    /// the markers only, and has removed them.
+    /// Ends the open transactions that began below an offset: compaction has been there, which comes after
+    /// the markers only, and has removed them. If the producer has written at or above the offset since, that
+    /// part stays open until its own marker.
     pub fn end_compacted(&mut self, below: KafkaOffset) {
         // An open transaction does not hold compaction back below the log start.
         if below <= self.log_start {
@@ -251,9 +252,10 @@ impl ProducerTable {
         while let Some((offset, producer_id)) = self.open.first().copied().filter(|(first, _)| *first < below)
         {
             self.open.remove(&(offset, producer_id));
-            if let Some(producer) = self.producers.get_mut(&producer_id) {
-                producer.transaction_start = None;
-            }
+            let Some(producer) = self.producers.get_mut(&producer_id) else { continue };
+            let has_rest = producer.batches.back().is_some_and(|batch| batch.base_offset >= below);
+            producer.transaction_start = has_rest.then_some(below);
+            self.open.extend(has_rest.then_some((below, producer_id)));
         }
     }
 }

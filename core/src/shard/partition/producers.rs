@@ -66,8 +66,11 @@ impl Partition {
         });
         self.producers = base;
         // ORDER: before the replay too. A transaction whose marker is compacted away would otherwise swallow the
-        // next one of its producer.
-        self.settle_compacted();
+        // next one of its producer. Not if the replay begins above the compacted range: the marker is still to
+        // come then, and the transaction may have records above that range which the replay does not pass.
+        if from < self.compacted_everywhere {
+            self.settle_compacted();
+        }
         let producers = &mut self.producers;
         // They count as used now: a batch's own time is its client's choice, and compaction may have taken it away.
         replay_files(disk, &self.files, from, &mut |info, batch| {

@@ -1,9 +1,16 @@
 //! Producer state is complete on every replica, however the replica got its log and however large the state is.
 
+use bytes::Bytes;
 use chronik_net::codec::ErrorCode;
+use chronik_raft::driver::Proposal;
+use chronik_wal::entry::{EntryKind, offset_payload};
+use chronik_wal::partition::ProducerSnapshot;
+use chronik_wal::producer_state::ProducerLimits;
+use chronik_wal::records::Marker;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::*;
+use crate::coordinator::transaction::ProducerEpoch;
 use crate::shard::message::*;
 
 const PRODUCERS: i64 = 40;
@@ -83,5 +90,42 @@ fn a_replica_that_restarts_at_any_step_of_its_catch_up_has_all_producers() {
         cluster.advance(3_000);
         assert_eq!(producers_on(&cluster, behind, group).len(), PRODUCERS as usize, "{steps} steps");
         assert_eq!(producers_on(&cluster, behind, group), producers_on(&cluster, leader, group));
+    }
+}
+
+/// Compaction ends at a segment boundary, which may lie within a transaction.
+#[test]
+fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snapshot_a_start_uses() {
+    const RECORDS: i64 = 8;
+    let mut rig = Rig::new();
+    let group = rig.topic(TOPIC, 1, &[]);
+    let producers = &mut rig.shard.context.partitions.get_mut(&group).unwrap().producers;
+    let number = producers.ask_admission(7, 0);
+    assert!(producers.grant_admission(7, number));
+    let encoded = |rig: &Rig| rig.shard.partitions()[&group].producers.encode_with_activity();
+    let mut states = vec![encoded(&rig)];
+    for sequence in 0..RECORDS as i32 {
+        let reply = rig.answer(in_transaction(group, 7, sequence));
+        assert!(matches!(reply, Reply::Produce(outcomes) if outcomes[0].error == ErrorCode::None));
+        states.push(encoded(&rig));
+    }
+    let marker = Marker { commits: false, coordinator_epoch: 0 };
+    let producer = ProducerEpoch { id: 7, epoch: 0 };
+    rig.answer(Request::Markers(vec![MarkerItem { group, producer, marker, version: 1 }]));
+    let last = encoded(&rig);
+    let compacted = Proposal { kind: EntryKind::CompactedTo, data: offset_payload(KafkaOffset(1)) };
+    rig.shard.context.driver.propose(group, compacted).unwrap();
+    rig.settle();
+    rig.checkpoint(group);
+
+    let (disk, end) = (rig.disk.clone(), KafkaOffset(RECORDS + 1));
+    let partition = rig.shard.context.partitions.get_mut(&group).unwrap();
+    // A snapshot that was taken at the offset, and a later one that is cut back to it.
+    for (offset, bytes) in (0..).zip(&states).flat_map(|(offset, bytes)| [(offset, bytes), (offset, &last)]) {
+        let snapshot = Some(ProducerSnapshot { offset: KafkaOffset(offset), bytes: bytes.clone().into() });
+        let limits = ProducerLimits::default();
+        partition.recover_producers(&*disk, snapshot, &Bytes::new(), end, limits, WALL_MS).unwrap();
+        let listed = partition.producers.aborted(KafkaOffset(1), KafkaOffset(2));
+        assert_eq!((listed.len(), partition.producers.first_open()), (1, None), "from offset {offset}");
     }
 }

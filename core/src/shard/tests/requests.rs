@@ -65,6 +65,16 @@ pub(crate) fn idempotent(producer: i64, epoch: i16, sequence: i32, count: usize)
     builder.build().expect("a batch")
 }
 
+/// A Produce request with one record of a transaction, in epoch 0.
+pub(crate) fn in_transaction(group: RaftGroupId, producer: i64, sequence: i32) -> Request {
+    let mut builder = BatchBuilder::new().producer(producer, 0, sequence).transactional();
+    builder.push(WALL_MS, None, Some(b"value"));
+    let mut slice = slice(vec![(group, builder.build().expect("a batch"))], Acks::All);
+    let transaction = ProduceTransaction { id: "writer".into(), adds: true, knows_abortable: true };
+    slice.items[0].transaction = Some(transaction.into());
+    Request::Produce(slice)
+}
+
 pub(crate) fn fetch_item(group: RaftGroupId, offset: i64) -> FetchItem {
     FetchItem {
         group,
