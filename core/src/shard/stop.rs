@@ -43,11 +43,14 @@ impl Shard {
     /// The next step of a clean stop, once the one before is done. Partition files are not flushed: the WAL
     /// has everything, and thousands of fsyncs would hold up the stop. The closing turn comes last.
     pub(crate) fn proceed_stop(&mut self) {
-        let quiet = self.clients.counts().produces == 0;
         if self.context.stopping == Stopping::HandingOver && self.replication.proceed_stop(&mut self.context)
         {
             self.drain();
         }
+        if !self.context.serves() {
+            self.clients.reject_unverified(&mut self.context);
+        }
+        let quiet = self.clients.counts().produces == 0;
         if !self.context.serves() && self.coordinators.end_those_done(&mut self.context) {
             self.run_coordinators();
         }

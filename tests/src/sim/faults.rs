@@ -46,6 +46,9 @@ pub struct Weather {
     scripted: Option<(u64, Option<u64>)>,
 }
 
+/// A node without others has nothing to wait for in a clean stop but its own disk, which is healthy then.
+const STOP_US_MAX: u64 = 500_000;
+
 /// What is wrong with one node.
 #[derive(Debug)]
 struct NodeWeather {
@@ -54,7 +57,8 @@ struct NodeWeather {
     /// A fault of the disk is on until the next change.
     disk_fault: bool,
     shards: u16,
-    stopping: bool,
+    /// When the clean stop that is under way began.
+    stopping_us: Option<u64>,
     /// A bit of its disk has turned over.
     rotten: bool,
 }
@@ -65,7 +69,7 @@ impl Weather {
         let scripted = plan.crash_at_steps;
         let node = |_| {
             let shards = if scripted.is_some() { 2 } else { rng.random_range(1..=3) };
-            NodeWeather { doom: None, disk_fault: false, shards, stopping: false, rotten: false }
+            NodeWeather { doom: None, disk_fault: false, shards, stopping_us: None, rotten: false }
         };
         let nodes = (0..plan.nodes).map(node).collect();
         Self {
@@ -109,7 +113,7 @@ impl World {
             self.clear_up(node);
             return Ok(());
         }
-        let busy = !self.nodes[node].is_up() || weather.doom.is_some() || weather.stopping;
+        let busy = !self.nodes[node].is_up() || weather.doom.is_some() || weather.stopping_us.is_some();
         if self.phase != Phase::Work || busy || self.weather.scripted.is_some() {
             return Ok(());
         }
@@ -239,7 +243,7 @@ impl World {
             }
             1 => {
                 self.count("clean stop");
-                self.weather.nodes[node].stopping = true;
+                self.weather.nodes[node].stopping_us = Some(self.now_us());
                 self.nodes[node].stop(&mut self.rng);
                 Ok(())
             }
@@ -282,7 +286,10 @@ impl World {
 
     /// The process has ended as it was told to.
     pub(super) fn node_stopped(&mut self, node: usize) -> Result<(), String> {
-        self.weather.nodes[node].stopping = false;
+        let took_us = self.weather.nodes[node].stopping_us.map_or(0, |began_us| self.now_us() - began_us);
+        if self.plan.nodes == 1 && took_us > STOP_US_MAX {
+            return Err(format!("a clean stop took {} ms", took_us / 1_000));
+        }
         let rots = self.plan.bit_rot && self.may_lose_a_disk() && self.rng.random_bool(0.7);
         self.down(node)?;
         if rots {
@@ -326,7 +333,7 @@ impl World {
     }
 
     fn down(&mut self, node: usize) -> Result<(), String> {
-        self.weather.nodes[node].stopping = false;
+        self.weather.nodes[node].stopping_us = None;
         let machine_off = self.fall(node);
         self.forget_process(node, machine_off);
         let longest_us = if self.plan.nodes == 1 { 50_000 } else { 2_000_000 };

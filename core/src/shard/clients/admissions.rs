@@ -184,6 +184,14 @@ impl ClientRequests {
         self.refuse_waiting(context, asked, ErrorCode::CoordinatorNotAvailable);
     }
 
+    /// Rejects everything that waits for a coordinator. A stop does not wait: the coordinator may have stopped.
+    pub(crate) fn reject_unverified(&mut self, context: &mut ShardContext) {
+        while let Some((&(group, producer_id), asked)) = self.admissions.asked.first_key_value() {
+            context.timers.remove(&(asked.deadline_ms, Timer::Admission(group, producer_id)));
+            self.admission_due(context, group, producer_id);
+        }
+    }
+
     /// This replica leads the partition no more.
     pub(crate) fn end_admissions(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let of_group = self.admissions.asked.range((group, i64::MIN)..=(group, i64::MAX));

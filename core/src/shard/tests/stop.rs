@@ -5,6 +5,8 @@ use chronik_wal::disk::sim::SimFaults;
 use chronik_wal::types::NodeId;
 
 use super::*;
+use crate::metadata::names::TRANSACTION_STATE;
+use crate::shard::controller::ControllerRequest;
 use crate::shard::message::*;
 use crate::shard::{Event, ShardLimits};
 
@@ -36,6 +38,19 @@ fn a_stop_answers_what_is_in_flight_and_closes_the_wal() {
     assert_eq!(rig.disk.steps(), steps, "a shard that has stopped writes nothing more");
     let mut rig = rig.crash();
     assert_eq!(rig.read_all(group, 0), [0, 1, 2, 3]);
+}
+
+#[test]
+fn a_stop_does_not_wait_for_a_transaction_coordinator() {
+    let mut rig = Rig::new();
+    let group = rig.topic(TOPIC, 1, &[]);
+    rig.admin(ControllerRequest::AutoCreate(vec![TRANSACTION_STATE.to_owned()]));
+    let produce = rig.ask(in_transaction(group, 7, 0));
+    // The verification is lost, as when the coordinator's shard has stopped first.
+    assert_eq!(rig.shard.take_outputs().messages.len(), 1);
+    rig.stop();
+    let Some(Reply::Produce(outcomes)) = rig.take(produce) else { panic!("the producer gets a response") };
+    assert_eq!(outcomes[0].error, ErrorCode::NotEnoughReplicas);
 }
 
 #[test]
