@@ -264,6 +264,7 @@ impl Shard {
         self.storage.keep_while_written(&self.context, group, mark);
         self.replication.throttle_ends(&mut self.context, group);
         self.quorum_heard(group);
+        self.clients.end_admissions(&mut self.context, group);
         let fetches = std::mem::take(&mut partition.fetch_waiters);
         self.clients.partition_removed(&mut self.context, group, fetches);
         self.storage.delete_replica(&mut self.context, group, partition);

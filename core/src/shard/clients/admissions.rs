@@ -58,6 +58,12 @@ pub(super) struct Admissions {
     asked: BTreeMap<(RaftGroupId, i64), Asked>,
 }
 
+impl Admissions {
+    pub(super) fn is_empty(&self) -> bool {
+        self.asked.is_empty()
+    }
+}
+
 /// A request that its group's coordinator may have now.
 pub(crate) type AdmittedOffsets = (Call, RaftGroupId, Box<GroupRequest>);
 
@@ -192,7 +198,7 @@ impl ClientRequests {
         }
     }
 
-    /// This replica leads the partition no more.
+    /// This replica no longer leads the partition, or the partition is deleted.
     pub(crate) fn end_admissions(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let of_group = self.admissions.asked.range((group, i64::MIN)..=(group, i64::MAX));
         let producers: Vec<i64> = of_group.map(|((_, producer_id), _)| *producer_id).collect();

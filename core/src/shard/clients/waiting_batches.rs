@@ -87,6 +87,13 @@ impl ClientRequests {
 
     /// Once a turn: groups may take proposals again.
     pub(crate) fn retry_held(&mut self, context: &mut ShardContext) {
+        debug_assert!(
+            context.memory.held_bytes == 0
+                || !(self.held.groups.is_empty()
+                    && self.doubted.groups.is_empty()
+                    && self.admissions.is_empty()),
+            "memory is counted for batches that no longer wait"
+        );
         let groups: Vec<RaftGroupId> = self.held.groups.keys().copied().collect();
         groups.into_iter().for_each(|group| self.retry_held_of(context, group));
     }

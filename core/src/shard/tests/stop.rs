@@ -40,14 +40,27 @@ fn a_stop_answers_what_is_in_flight_and_closes_the_wal() {
     assert_eq!(rig.read_all(group, 0), [0, 1, 2, 3]);
 }
 
-#[test]
-fn a_stop_does_not_wait_for_a_transaction_coordinator() {
+/// A batch whose verification is lost, as when the coordinator's shard has stopped first.
+fn unverified() -> (Rig, Call) {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.admin(ControllerRequest::AutoCreate(vec![TRANSACTION_STATE.to_owned()]));
     let produce = rig.ask(in_transaction(group, 7, 0));
-    // The verification is lost, as when the coordinator's shard has stopped first.
     assert_eq!(rig.shard.take_outputs().messages.len(), 1);
+    (rig, produce)
+}
+
+#[test]
+fn a_batch_that_awaits_verification_is_rejected_when_its_topic_is_deleted() {
+    let (mut rig, produce) = unverified();
+    super::topics::delete(&mut rig);
+    let Some(Reply::Produce(outcomes)) = rig.take(produce) else { panic!("the producer gets a response") };
+    assert_eq!((outcomes[0].error, rig.shard.context.memory.held_bytes), (ErrorCode::NotLeaderOrFollower, 0));
+}
+
+#[test]
+fn a_stop_does_not_wait_for_a_transaction_coordinator() {
+    let (mut rig, produce) = unverified();
     rig.stop();
     let Some(Reply::Produce(outcomes)) = rig.take(produce) else { panic!("the producer gets a response") };
     assert_eq!(outcomes[0].error, ErrorCode::NotEnoughReplicas);
