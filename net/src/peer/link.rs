@@ -9,6 +9,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use super::registry::{Admission, Claim, Direction, Registry};
 use super::resolve::resolve;
 use super::security::{BROKEN_OFF, host_of};
 use super::session::{FrameReceiver, Session, down, within};
+use super::targets::{Failure, Targets};
 use super::{DownReason, PeerConfig, PeerInfo};
 use crate::rt::clock;
 use crate::rt::event::{Event, OneShotReceiver};
@@ -74,7 +76,7 @@ pub struct LinkStats {
 struct Core {
     node: i32,
     source_shard: u16,
-    address: RefCell<String>,
+    targets: RefCell<Targets>,
     registry: Arc<Registry>,
     config: PeerConfig,
     queue: RefCell<SendQueue>,
@@ -118,7 +120,7 @@ impl Link {
         let core = Rc::new(Core {
             node,
             source_shard,
-            address: RefCell::new(address.to_owned()),
+            targets: RefCell::new(Targets::new(address)),
             registry,
             config,
             queue: RefCell::new(SendQueue::new(config.queue_frames_max, config.queue_bytes_max)),
@@ -189,9 +191,14 @@ impl Link {
 
     /// Dials another address from the next try on.
     pub fn set_address(&self, address: &str) {
-        address.clone_into(&mut self.core.address.borrow_mut());
+        address.clone_into(&mut self.core.targets.borrow_mut().address);
         // A failure at the new address is to be reported again.
         *self.core.last_down.borrow_mut() = None;
+    }
+
+    /// Also tries this address (`host:port`), whenever the node is not found at the other one.
+    pub fn set_alternative(&self, address: &str) {
+        self.core.targets.borrow_mut().alternative = Some(address.to_owned());
     }
 
     /// Ends the wait between two tries: the node has just been heard of otherwise.
@@ -223,34 +230,49 @@ impl Core {
         Greeting { source_shard: self.source_shard, dialled_node: self.node, ..ours }
     }
 
-    fn log_refusal(&self, refusal: &Refusal, by: &'static str) {
+    fn log_refusal(&self, address: &str, refusal: &Refusal, by: &'static str) {
         if by == THE_OTHER && refusal.code == RefusalCode::Removed {
             // Logged once, by the receiver of the event, not once for each node.
             return;
         }
         if self.registry.is_news(self.node, Direction::Out, refusal.code, clock::monotonic_ms()) {
-            let address = &*self.address.borrow();
             tracing::error!(node = self.node, address, by, reason = %refusal, "link between nodes refused");
         }
     }
 
-    fn log_insecure(&self, reason: &DownReason) {
+    fn log_insecure(&self, address: &str, reason: &DownReason) {
         let is_broken_off = matches!(reason, DownReason::Security(text) if text == BROKEN_OFF);
         let wait_ms = if is_broken_off { BROKEN_OFF_AFTER_MS } else { 0 };
         let (code, now_ms) = (RefusalCode::Untrusted, clock::monotonic_ms());
         if self.registry.is_news_after(wait_ms, self.node, Direction::Out, code, now_ms) {
-            let address = &*self.address.borrow();
             tracing::error!(node = self.node, address, %reason, "link between nodes cannot be secured");
+        }
+    }
+
+    fn log_down(&self, address: &str, was_up: bool, reason: &DownReason) {
+        match reason {
+            DownReason::RefusedByPeer(refusal) => self.log_refusal(address, refusal, THE_OTHER),
+            DownReason::RefusedByUs(refusal) => self.log_refusal(address, refusal, "this node"),
+            DownReason::Security(_) => self.log_insecure(address, reason),
+            reason => {
+                tracing::debug!(node = self.node, address, %reason, was_up, "link between nodes is down")
+            }
+        }
+    }
+
+    /// Warns now and then that no address works. Every shard has a link to the node; one of them logs.
+    fn log_unreachable(&self, failures: &[Failure]) {
+        let is_due = self.targets.borrow_mut().missed(clock::monotonic_ms());
+        if is_due && self.source_shard == 0 {
+            let tried = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+            tracing::warn!(node = self.node, tried, "cannot reach a node of the cluster");
         }
     }
 
     /// Tells of the end of a try or of a connection.
     fn ended(&self, was_up: bool, reason: DownReason) {
-        match &reason {
-            DownReason::RefusedByPeer(refusal) => self.log_refusal(refusal, THE_OTHER),
-            DownReason::RefusedByUs(refusal) => self.log_refusal(refusal, "this node"),
-            DownReason::Security(_) => self.log_insecure(&reason),
-            reason => tracing::debug!(node = self.node, %reason, was_up, "link between nodes is down"),
+        if was_up {
+            self.log_down(&self.targets.borrow().names()[0], true, &reason);
         }
         let repeated = self.last_down.borrow().as_ref() == Some(&reason);
         if was_up || !repeated {
@@ -309,7 +331,7 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
 
 /// One connection, from dialling to its end.
 async fn connect_and_serve(core: &Rc<Core>, scratch: &Scratch) -> DownReason {
-    match connect(core, scratch).await {
+    match connect_anywhere(core, scratch).await {
         Ok((session, claim, receiver, version)) => {
             let claim = Held { registry: core.registry.clone(), claim };
             let sending = send_frames(core, &session, version);
@@ -332,13 +354,53 @@ impl Drop for Held {
     }
 }
 
+/// A connection that is up: its session, claim, receiver and protocol version.
+type Connected = (Rc<Session>, Claim, FrameReceiver, u16);
+
+/// Tries every address of every name of the node. The reason of a failure is that of the first address, where the
+/// node was last: that no process listens at another one does not show that the node is down.
+async fn connect_anywhere(core: &Rc<Core>, scratch: &Scratch) -> Result<Connected, DownReason> {
+    let mut failures: Vec<Failure> = Vec::new();
+    let mut failed = |name: &str, address, reason: DownReason| {
+        core.log_down(name, false, &reason);
+        if failures.is_empty() {
+            // Elections do not wait for the other addresses.
+            core.ended(false, reason.clone());
+        }
+        failures.push(Failure { name: name.to_owned(), address, reason });
+    };
+    let names = core.targets.borrow().names();
+    for name in names {
+        let mut addresses = resolve(&name).await.unwrap_or_default();
+        core.targets.borrow().order(&mut addresses);
+        if addresses.is_empty() {
+            failed(&name, None, DownReason::Unresolved);
+        }
+        for address in addresses {
+            match connect(core, scratch, host_of(&name), address).await {
+                Ok(connected) => {
+                    if core.targets.borrow_mut().reached(name, address) && core.source_shard == 0 {
+                        tracing::info!(node = core.node, %address, "a node of the cluster is reachable again");
+                    }
+                    return Ok(connected);
+                }
+                Err(DownReason::RefusedByPeer(refusal)) if refusal.code == RefusalCode::Removed => {
+                    return Err(DownReason::RefusedByPeer(refusal));
+                }
+                Err(reason) => failed(&name, Some(address), reason),
+            }
+        }
+    }
+    core.log_unreachable(&failures);
+    Err(failures.swap_remove(0).reason)
+}
+
 async fn connect(
     core: &Rc<Core>,
     scratch: &Scratch,
-) -> Result<(Rc<Session>, Claim, FrameReceiver, u16), DownReason> {
-    let dialled = core.address.borrow().clone();
-    let host = host_of(&dialled);
-    let address = resolve(&dialled).await.ok_or(DownReason::Unresolved)?;
+    host: &str,
+    address: SocketAddr,
+) -> Result<Connected, DownReason> {
     let socket = Socket::connect(address, core.config.connect_ms).await.map_err(|error| down(&error))?;
     let mut receiver = FrameReceiver::default();
     let greeting = async {

@@ -43,6 +43,7 @@ mod resolve;
 pub mod security;
 mod session;
 mod sum;
+mod targets;
 #[cfg(test)]
 mod tests;
 

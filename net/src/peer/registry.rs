@@ -257,7 +257,7 @@ impl Registry {
             return Ok(());
         }
         let shown = transport.take_peer().flatten().unwrap_or_default();
-        let known = self.lock().members.hosts.get(&theirs.node).cloned();
+        let known = self.lock().members.expected_host(theirs);
         self.security.judge(shown.first(), theirs, known.as_deref(), dialled)?;
         if known.is_some() || dialled.is_some() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! From `host:port` to an address, off the shard.
+//! From `host:port` to its addresses, off the shard.
 //!
 //! The system's resolver blocks for as long as it likes, so a name is looked up by a thread of its own, at
 //! each try anew because containers change their addresses. A link has one lookup at a time and waits for it.
@@ -9,17 +9,24 @@ use std::thread;
 use crate::rt::mailbox::mailbox;
 use crate::rt::safety;
 
-/// The first address of `address`; none when it has none now.
-pub(super) async fn resolve(address: &str) -> Option<SocketAddr> {
+/// Addresses of one name that are tried: each may take a whole connect timeout.
+const ADDRESSES_MAX: usize = 8;
+
+/// The addresses of `address`, in the resolver's order; none when it has none now.
+pub(super) async fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
     if let Ok(literal) = address.parse() {
-        return Some(literal);
+        return Some(vec![literal]);
+    }
+    #[cfg(test)]
+    if let Some(port) = address.strip_prefix("two-addresses.test:") {
+        return ["127.0.0.2", "127.0.0.1"].iter().map(|host| format!("{host}:{port}").parse().ok()).collect();
     }
     let _outstanding = safety::outstanding();
     let (sender, unbound) = mailbox(1).ok()?;
     let mut answer = unbound.bind().ok()?;
     let name = address.to_owned();
     let lookup = move || {
-        let found = name.to_socket_addrs().ok().and_then(|mut found| found.next());
+        let found = name.to_socket_addrs().ok().map(|found| found.take(ADDRESSES_MAX).collect());
         // The mailbox has room for the one answer.
         let _ = sender.try_send(found);
     };

@@ -383,6 +383,20 @@ fn a_node_that_goes_is_noticed_at_once_and_found_again() {
 }
 
 #[test]
+fn every_address_of_a_name_and_the_alternative_address_are_tried() {
+    let [one, two, three] = [1, 2, 3].map(|node| Node::start(&identity(node), patient_config()));
+    let events = one.dial(2, &format!("two-addresses.test:{}", two.address.port()));
+    assert_eq!((down(&events), up(&events).node), (DownReason::ConnectionRefused, 2));
+
+    // Another node has the address that node 1 had.
+    let events = three.dial(1, &two.address.to_string());
+    assert!(matches!(down(&events), DownReason::RefusedByPeer(_) | DownReason::RefusedByUs(_)));
+    let moved = one.address.to_string();
+    three.run(move |shard| shard.link.as_ref().unwrap().set_alternative(&moved));
+    assert_eq!(up(&events).node, 1);
+}
+
+#[test]
 fn a_full_sink_is_felt_as_a_full_queue_and_never_as_death() {
     let small = PeerConfig { queue_frames_max: 1_000, queue_bytes_max: 4 << 20, ..config() };
     let (one, two) = (Node::start(&identity(1), small), Node::start(&identity(2), small));

@@ -146,8 +146,24 @@ pub struct Members {
     pub nodes: BTreeMap<i32, Option<Uuid>>,
     /// The host of each node's address, where it is known: its certificate must be for that.
     pub hosts: BTreeMap<i32, Arc<str>>,
+    /// The address of each node in this node's file. A node that has moved there with its data directory may
+    /// show a certificate for that host instead.
+    pub configured: BTreeMap<i32, Arc<str>>,
     /// Directories of nodes that were removed: not talked to, whatever they and the list say.
     pub removed: BTreeSet<Uuid>,
+}
+
+impl Members {
+    /// The host that the certificate of a greeting node must be for, if the node is known.
+    pub(super) fn expected_host(&self, theirs: &Greeting) -> Option<Arc<str>> {
+        let is_registered = self.nodes.get(&theirs.node) == Some(&Some(theirs.directory));
+        let moved =
+            self.configured.get(&theirs.node).filter(|address| theirs.address.as_ref() == Some(address));
+        match moved.filter(|_| is_registered) {
+            Some(address) => Some(super::security::host_of(address).into()),
+            None => self.hosts.get(&theirs.node).cloned(),
+        }
+    }
 }
 
 /// Why a link is refused. The numbers are on the wire.

@@ -136,6 +136,19 @@ fn a_certificate_proves_only_the_node_that_it_is_for() {
 }
 
 #[test]
+fn a_node_that_has_moved_with_its_directory_may_prove_the_host_of_the_node_file() {
+    let mut members = members();
+    members.nodes.insert(2, Some(identity(2).directory));
+    members.configured.insert(2, "new.example:1".into());
+    let expected = |directory, address: &str| {
+        members.expected_host(&Greeting { directory, address: Some(address.into()), ..greeting(2) }).unwrap()
+    };
+    assert_eq!(&*expected(identity(2).directory, "new.example:1"), "new.example");
+    assert_eq!(&*expected(identity(2).directory, "other.example:1"), "two.example");
+    assert_eq!(&*expected(identity(3).directory, "new.example:1"), "two.example");
+}
+
+#[test]
 fn half_a_handshake_is_closed_in_time() {
     let authority = Authority::new();
     let one = start_good(&authority, 1, LinkMode::Accept);

@@ -48,8 +48,8 @@ impl Addresses {
     }
 }
 
-/// The addresses of the other nodes. The metadata win over the file, which only says where to look first
-/// (core/docs/safety.md, rule 18).
+/// The addresses of the other nodes. The metadata wins over the node file, whose address a link tries
+/// second (core/docs/safety.md, rule 18).
 pub(crate) fn known_addresses(
     own: NodeId,
     configured: &BTreeMap<NodeId, Endpoint>,
@@ -88,7 +88,8 @@ pub(crate) fn members(configured: &BTreeMap<NodeId, Endpoint>, snapshot: &Snapsh
     let removed = snapshot.departures.removed.clone();
     let hosts = known_endpoints(configured, snapshot).into_iter();
     let hosts = hosts.map(|(node, endpoint)| (node.0, endpoint.host.as_str().into())).collect();
-    Members { admits_strangers: snapshot.cluster_id.is_none(), nodes, removed, hosts }
+    let configured = configured.iter().map(|(node, endpoint)| (node.0, address(endpoint).into())).collect();
+    Members { admits_strangers: snapshot.cluster_id.is_none(), nodes, removed, hosts, configured }
 }
 
 /// As it is dialled.
