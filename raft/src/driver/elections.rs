@@ -11,6 +11,8 @@
 //! | the leader's process is gone (`refused`) | rank × 100 ms |
 //! | the link is closed or silent | 30 ms + rank × 100 ms; a message of the leader puts it off again |
 //!
+//! These times are for an election timeout of 300 ms, and grow with it.
+//!
 //! How many stand at a time is bounded (`gate.rs`). Tries repeat after 15, 30, 60, … ms, since the others may
 //! learn of the loss a little later and refuse until then. A replica that has an election ahead begins it at
 //! once when it sees a candidate whose log is behind; a candidate that is up to date puts the election off.
@@ -112,7 +114,7 @@ impl Driver {
         }
         let rank = u64::try_from(lost.rank).unwrap_or(u64::MAX).min(64);
         let doubt_ms = if lost.is_gone { 0 } else { DOUBT_MS };
-        let due_ms = now_ms + doubt_ms + rank * RANK_DELAY_MS + self.noise_ms(slot, rank);
+        let due_ms = now_ms + self.config.scaled(doubt_ms + rank * RANK_DELAY_MS) + self.noise_ms(slot, rank);
         let earlier = self.at(slot).election.map_or(due_ms, |election| election.due_ms.min(due_ms));
         self.schedule(slot, Election { due_ms: earlier, tries: 0 });
     }
@@ -205,7 +207,7 @@ impl Driver {
         // When answers are late, a second try within the same place gains nothing.
         let retry_ms =
             if self.gate.is_narrow() { PLACE_MS.max(RETRY_MS << tries) } else { RETRY_MS << tries };
-        let due_ms = self.now_ms + retry_ms + self.at(slot).noise(NOISE_MS);
+        let due_ms = self.now_ms + self.config.scaled(retry_ms) + self.at(slot).noise(NOISE_MS);
         if tries + 1 < TRIES_MAX {
             self.schedule(slot, Election { due_ms, tries: tries + 1 });
         }
@@ -261,10 +263,10 @@ impl Driver {
     }
 
     fn put_off(&mut self, slot: usize) {
-        let now_ms = self.now_ms;
+        let earliest_ms = self.now_ms + self.config.scaled(RANK_DELAY_MS);
         let group = self.at(slot);
         let Some(election) = group.election else { return };
-        let due_ms = now_ms + RANK_DELAY_MS + group.noise(NOISE_MS);
+        let due_ms = earliest_ms + group.noise(NOISE_MS);
         // Each word of a leader puts it off; moving it by less is not worth the work.
         if due_ms > election.due_ms + NOISE_MS {
             self.schedule(slot, Election { due_ms, ..election });

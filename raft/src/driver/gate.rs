@@ -48,6 +48,8 @@ struct Place {
 #[derive(Debug)]
 pub(super) struct Gate {
     window: usize,
+    /// [`PLACE_MS`], for the shard's election timeout.
+    place_ms: u64,
     standing: BTreeMap<usize, Place>,
     /// The same by the end of their places.
     ends: BTreeSet<(u64, usize)>,
@@ -64,6 +66,7 @@ impl Default for Gate {
     fn default() -> Self {
         Self {
             window: WINDOW_FIRST,
+            place_ms: PLACE_MS,
             standing: BTreeMap::new(),
             ends: BTreeSet::new(),
             line: BTreeMap::new(),
@@ -76,6 +79,11 @@ impl Default for Gate {
 }
 
 impl Gate {
+    /// A gate in which an election keeps its place for `place_ms`.
+    pub(super) fn new(place_ms: u64) -> Self {
+        Self { place_ms, ..Self::default() }
+    }
+
     /// Whether elections go unanswered, so that nothing should be asked twice.
     pub fn is_narrow(&self) -> bool {
         self.window < WINDOW_FIRST
@@ -113,7 +121,7 @@ impl Gate {
     }
 
     fn stand(&mut self, slot: usize, now_ms: u64) {
-        let place = Place { until_ms: now_ms + PLACE_MS, number: self.begun, is_answered: false };
+        let place = Place { until_ms: now_ms + self.place_ms, number: self.begun, is_answered: false };
         self.begun += 1;
         self.standing.insert(slot, place);
         self.ends.insert((place.until_ms, slot));

@@ -102,6 +102,14 @@ impl Default for DriverConfig {
     }
 }
 
+impl DriverConfig {
+    /// Lengthens a wait that was chosen for the default election timeout.
+    fn scaled(&self, ms: u64) -> u64 {
+        let timeout_ms = |config: &Self| config.tick_ms * config.election_ticks as u64;
+        ms.max(ms * timeout_ms(self) / timeout_ms(&Self::default()))
+    }
+}
+
 /// All groups of a shard.
 pub struct Driver {
     config: DriverConfig,
@@ -151,6 +159,7 @@ impl Driver {
     /// A driver without groups.
     #[must_use]
     pub fn new(config: DriverConfig) -> Self {
+        let gate = gate::Gate::new(config.scaled(gate::PLACE_MS));
         Self {
             config,
             logger: crate::log::raft_logger(),
@@ -172,7 +181,7 @@ impl Driver {
             now_ms: 0,
             trust_from_ms: 0,
             elections: BTreeSet::new(),
-            gate: gate::Gate::default(),
+            gate,
             visits_max: ready::VISITS_PER_CALL_MAX,
             counters: DriverCounters::default(),
         }
