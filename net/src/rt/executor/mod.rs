@@ -4,7 +4,7 @@
 //! here, which ask the thread which it is.
 //!
 //! Called once by the process's main thread. A shard is pinned to a core of its own when there are cores
-//! enough, and free to move otherwise. A panic on a shard ends the process, in every build profile: a broken
+//! enough and no CPU quota, and free to move otherwise. A panic on a shard ends the process, in every build profile: a broken
 //! invariant must stop the node, never leave a shard half alive.
 
 use std::future::Future;
@@ -178,6 +178,12 @@ pub fn available_cpus() -> Vec<usize> {
     }
 }
 
+/// The number of cores that the process can keep busy: those it may run on, or fewer by its cgroup's CPU quota.
+#[must_use]
+pub fn usable_cpu_count() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// The cores of the process, as they were before a shard was pinned.
 static ALL_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
 
@@ -216,7 +222,9 @@ where
     }
     let all = ALL_CPUS.get_or_init(available_cpus);
     let cpus = if config.cpus.is_empty() { all.clone() } else { config.cpus.clone() };
-    let pinned = config.count <= cpus.len();
+    // Under a CPU quota the cores are shared with other containers, which would all pin to the first ones.
+    let has_quota = config.cpus.is_empty() && usable_cpu_count() < available_cpus().len();
+    let pinned = config.count <= cpus.len() && !has_quota;
     let mut threads = Vec::with_capacity(config.count);
     let mut starts = Vec::with_capacity(config.count);
     let (ready, all_ready) = mpsc::channel();
