@@ -1,13 +1,12 @@
 //! Field report 003: a call that meant "a leader exists" was used as "I am the leader": all three nodes ran
 //! elections and proposed; the log filled with "Cannot propose".
 //!
-//! Only the leader proposes. The first leader of a new partition is the metadata leader if it holds a
+//! Only the leader proposes. The first leader of a new partition is its preferred
 //! replica. For 15 seconds (`CHRONIK_SOAK_SECONDS`) three nodes have topics made and records produced all the
 //! time: no failed proposal in any log, and no election either, for nothing happens that calls for one. Where
 //! the machine itself stands still for a while something does: seconds with that do not count.
 
 use chronik_tests::cluster::Cluster;
-use chronik_tests::cluster::view::View;
 use chronik_tests::stalls::Stalls;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::workload::{self, Load};
@@ -31,7 +30,7 @@ fn only_the_leader_proposes() {
     let _machine = lock::alone();
     let seconds = number("CHRONIK_SOAK_SECONDS").unwrap_or(15);
     let mut cluster = Cluster::start("report-003");
-    first_leader_is_the_controller(&mut cluster);
+    preferred_replicas_lead_first(&mut cluster);
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);
     cluster.wait_in_sync(TOPIC, SETTLE_TIMEOUT);
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, PARTITIONS));
@@ -86,13 +85,10 @@ fn epochs(cluster: &Cluster) -> BTreeMap<i32, (i32, i32)> {
     view.topics[TOPIC].iter().map(|(partition, at)| (*partition, (at.leader, at.epoch))).collect()
 }
 
-/// The moment after a topic was made, before balance moves anything, its first leader is a node that holds a
-/// replica; all nodes say the same.
-fn first_leader_is_the_controller(cluster: &mut Cluster) {
-    let view = View::of(&cluster.address(1)).expect("an answer");
-    create_replicated(&mut cluster.connect(view.controller), "first", 1, &[]);
-    let leaders = cluster.wait_led("first", SETTLE_TIMEOUT);
-    let replicas = &cluster.view(1).expect("an answer").topics["first"][&0].replicas;
-    assert!(replicas.contains(&leaders[&0]), "the leader holds a replica: {leaders:?} of {replicas:?}");
-    report(&format!("controller {}, first leader {leaders:?}", view.controller));
+/// Each node leads its share of a new topic from the first Metadata response on.
+fn preferred_replicas_lead_first(cluster: &mut Cluster) {
+    create_replicated(&mut cluster.connect(1), "first", 6, &[]);
+    let mut leaders: Vec<i32> = cluster.wait_led("first", SETTLE_TIMEOUT).into_values().collect();
+    leaders.sort_unstable();
+    assert_eq!(leaders, [1, 1, 2, 2, 3, 3]);
 }

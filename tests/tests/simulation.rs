@@ -85,7 +85,7 @@ fn fresh_seeds_of_clusters() {
 }
 
 /// Seeds that had all pairs once, so that the suite is quick.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1499, 488, 27, 2334, 23, 56];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1499, 488, 27, 2334, 23, 2, 48, 202];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "the seeds to put into the list")]
@@ -200,11 +200,11 @@ fn planted_bugs_of_transactions_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::MarkerNotAwaited, 3, 45),
-        (Bug::StableOffsetAhead, 3, 1),
+        (Bug::MarkerNotAwaited, 3, 75),
+        (Bug::StableOffsetAhead, 3, 12),
         (Bug::ZombieAdmitted, 3, 0),
         (Bug::AbortedOffsetsCount, 1, 2),
-        (Bug::OpenCompacted, 1, 148),
+        (Bug::OpenCompacted, 1, 152),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
@@ -227,11 +227,11 @@ fn planted_bugs_of_producer_state_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::AbortedForgotten, 3, 2),
+        (Bug::AbortedForgotten, 3, 5),
         (Bug::CatchUpStateLost, 3, 3),
         (Bug::ProducersEvicted, 1, 0),
         (Bug::ProducerStateCut, 1, 1),
-        (Bug::VerifiedByName, 1, 1),
+        (Bug::VerifiedByName, 1, 2),
     ];
     for (bug, nodes, first) in bugs {
         find_planted(Planted::Within(bug), first, |seed| RunPlan::mixed(seed, nodes));
@@ -264,14 +264,14 @@ fn planted_bugs_of_clusters_are_found() {
     // With each the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
         (Planted::WipedVotes, 4_001),
-        (Planted::DurableBeforeWrite, 25),
+        (Planted::DurableBeforeWrite, 78),
         (Planted::Within(Bug::HardStateDropped), 2),
         (Planted::Within(Bug::TruncationSkipped), 2),
         (Planted::Within(Bug::ProducersForgotten), 0),
-        (Planted::Within(Bug::QuorumUnchecked), 92),
+        (Planted::Within(Bug::QuorumUnchecked), 104),
         (Planted::Within(Bug::WaiterByIndex), 9),
         (Planted::Within(Bug::TrimmedAlone), 6),
-        (Planted::Within(Bug::TombstoneRemovedEarly), 480),
+        (Planted::Within(Bug::TombstoneRemovedEarly), 210),
     ];
     let find = |(planted, first): (Planted, u64)| {
         // Disks are lost only where that is what it takes: the others are found sooner without.
@@ -290,7 +290,7 @@ fn planted_bugs_of_clusters_are_found() {
 fn planted_bugs_of_rights_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the seed to begin with: one that found it once, so that the suite is quick.
-    let bugs = [(Bug::RightsOutlived, 9), (Bug::RightsOutliveImage, 10)];
+    let bugs = [(Bug::RightsOutlived, 22), (Bug::RightsOutliveImage, 31)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
         find_planted(Planted::Within(bug), first, |seed| RunPlan { rights: true, ..plan(seed) });
@@ -314,12 +314,12 @@ fn planted_bugs_of_groups_are_found() {
     for (bug, first) in bugs {
         find_planted(Planted::Within(bug), first, |seed| RunPlan { groups: true, ..RunPlan::random(seed) });
     }
-    find_planted(Planted::Within(Bug::AssignedWhileOwned), 2, |seed| RunPlan {
+    find_planted(Planted::Within(Bug::AssignedWhileOwned), 3, |seed| RunPlan {
         groups: true,
         streams: true,
         ..RunPlan::random(seed)
     });
-    find_planted(Planted::Within(Bug::ClaimsForgotten), 3, |seed| RunPlan {
+    find_planted(Planted::Within(Bug::ClaimsForgotten), 9, |seed| RunPlan {
         groups: true,
         migrates: true,
         ..RunPlan::random(seed)
@@ -330,17 +330,19 @@ fn planted_bugs_of_groups_are_found() {
 #[cfg(debug_assertions)]
 #[expect(clippy::print_stderr, reason = "how each was found")]
 fn find_planted(planted: chronik_tests::sim::Planted, first: u64, plan: impl Fn(u64) -> RunPlan) {
-    let found = (first..first + SEEDS_FOR_A_BUG).find_map(|seed| {
+    let seeds = number("CHRONIK_SEEDS").unwrap_or(SEEDS_FOR_A_BUG);
+    let found = (first..first + seeds).find_map(|seed| {
         let sound = plan(seed);
         let found = run(&RunPlan { planted: Some(planted), ..sound.clone() }).err()?;
         // What a run without the bug does not find was found because of it.
         run(&sound).is_ok().then_some((seed, found))
     });
-    let (seed, why) =
-        found.unwrap_or_else(|| panic!("{planted:?} was not found within {SEEDS_FOR_A_BUG} seeds"));
+    let (seed, why) = found.unwrap_or_else(|| {
+        panic!("{planted:?} was not found within {seeds} seeds; CHRONIK_SEEDS=n tries more")
+    });
     eprintln!("{planted:?} by seed {seed}: {}", why.chars().take(200).collect::<String>());
 }
 
-/// So many runs may be needed to find a planted bug: the rarest of them shows in one of about eighty.
+/// Seeds that are tried for a planted bug. Most show within eighty; a change of the broker may need a new first seed.
 #[cfg(debug_assertions)]
 const SEEDS_FOR_A_BUG: u64 = 300;

@@ -1,10 +1,12 @@
 //! Liveness and readiness.
 //!
 //! *Live*: every shard answers within a second; a node that is not live should be restarted. *Ready*: the
-//! metadata group is led, the listeners accept, no partition is damaged, rights are known; clients may be sent here. A node
-//! that recovers its data, or waits for its cluster, is live and not ready.
+//! metadata group has a leader, the listeners accept, no partition is damaged, ACLs are current, and the node's
+//! replicas have caught up since its start. Clients may be sent here, and a rolling restart may go on.
 //!
 //! Everybody may ask. Where the rest of the endpoint is not for everybody, no topic is named here.
+
+use std::sync::atomic::Ordering;
 
 use chronik_net::rt::clock;
 use chronik_wal::types::NodeId;
@@ -13,7 +15,7 @@ use serde_json::{Value, json};
 use super::inspect::{Answers, inspect, name_of};
 use super::request::Response;
 use super::{NodeView, State, certificates};
-use crate::metadata::snapshot::Snapshot;
+use crate::metadata::snapshot::{PartitionView, Snapshot};
 use crate::shard::report::{MetadataReport, ReportScope, Totals};
 
 /// Damaged partitions named in an answer; their number is always whole.
@@ -99,6 +101,8 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
         reasons.push("starting: the data is being recovered, the listeners do not accept yet".to_owned());
         return verdict;
     };
+    // ORDER: first. The snapshot of an open node has its registration, and so the replicas of a new disk.
+    let is_open = state.is_open();
     let snapshot = snapshot.load();
     let Some(answers) = answers else {
         if snapshot.controller.is_none() {
@@ -121,15 +125,53 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
         // `/v1/status` has the names, for those who may see them.
         verdict.degraded.clear();
     }
-    if verdict.holds() && !state.is_open() {
+    if verdict.holds() && !is_open {
         let why = "starting: clients are let in once this node is registered in its cluster";
         verdict.reasons.push(why.to_owned());
+    }
+    // Only until it has caught up once: a later lag or election must not take every node out of service.
+    if verdict.holds() && !state.caught_up.load(Ordering::Relaxed) {
+        verdict.reasons.extend(catching_up(&snapshot, answers));
+        state.caught_up.fetch_or(verdict.holds(), Ordering::Relaxed);
     }
     if verdict.holds() && state.protection.security.is_behind(clock::boottime_ms) {
         let why = "only super users are served, until a majority has confirmed that no change of rights is missing here";
         verdict.reasons.push(why.to_owned());
     }
     verdict
+}
+
+/// The reason why the next node must not be restarted yet, if any.
+fn catching_up(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
+    if super::cluster::metadata(answers).is_some_and(|metadata| metadata.is_joining) {
+        return Some("catching up: this node is not yet a voter of the metadata group".to_owned());
+    }
+    let partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
+    let here = partitions.filter(|partition| partition.replica_on(snapshot.node).is_some());
+    let (possible, without_quorum): (Vec<_>, Vec<_>) =
+        here.partition(|partition| has_quorum(snapshot, partition));
+    // The ISR of a partition whose leader has not been heard yet is the one from before the start.
+    let leaderless: usize = answers.reports.iter().map(|report| report.totals.offline).sum();
+    let behind = possible.into_iter().filter(|partition| is_behind(snapshot.node, partition)).count();
+    let count = behind.max(leaderless.saturating_sub(without_quorum.len()));
+    (count > 0).then(|| format!("catching up: {count} replicas on this node are not yet in sync"))
+}
+
+/// Whether a majority of a partition's brokers is up. Without one, waiting for it would not end.
+fn has_quorum(snapshot: &Snapshot, partition: &PartitionView) -> bool {
+    2 * partition.nodes().filter(|node| !snapshot.fenced.contains(node)).count() > partition.nodes().count()
+}
+
+/// Whether the node's replica is outside the ISR, or still replaces a lost one. One that a reassignment adds or
+/// removes does not count.
+fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
+    let [joins, leaves] =
+        [&partition.adding, &partition.removing].map(|replicas| replicas.iter().any(|one| one.node == node));
+    match (joins, leaves) {
+        (true, true) => true,
+        (false, false) => partition.leader.is_none() || !partition.in_sync.contains(&node),
+        _ => false,
+    }
 }
 
 /// The reason why the metadata cannot be changed, if any: the metadata group has no leader. Clients that only

@@ -98,6 +98,8 @@ struct State {
     view: OnceLock<NodeView>,
     /// Whether clients are let in.
     open: AtomicBool,
+    /// Whether all replicas have been in sync at some time since the start.
+    caught_up: AtomicBool,
     stopping: AtomicBool,
 }
 
@@ -109,6 +111,7 @@ impl State {
             protection,
             view: OnceLock::new(),
             open: AtomicBool::new(false),
+            caught_up: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
         }
     }

@@ -181,6 +181,12 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
         "Processor time of the shard's thread; 1 a second is a full core.",
     );
     seconds_by_shard(families, view, |metrics| &metrics.busy_us);
+    families.gauge("chronik_shard_leaders", "Partitions that the shard leads.");
+    by_answer(families, answers, |totals| totals.leaders as u64);
+    families.gauge("chronik_shard_partitions", "Partition replicas on the shard.");
+    by_answer(families, answers, |totals| totals.partitions as u64);
+    families.gauge("chronik_shard_size_bytes", "Size of the logs of all replicas on the shard.");
+    by_answer(families, answers, |totals| totals.log_bytes);
     families.counter(
         "chronik_shard_mail_total",
         "Pieces of mail to other shards of the node; what is asked where it belongs needs none.",

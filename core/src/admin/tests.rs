@@ -150,6 +150,7 @@ fn of_three(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
             metadata: Some(MetadataReport {
                 raft: raft(role, vec![member]),
                 nodes_up: nodes_up.iter().map(up).collect(),
+                is_joining: false,
             }),
             links: vec![link(2), link(3)],
             incoming: IncomingReport { frames: 11, dropped_frames: 1, unsent_frames: 4 },
@@ -242,6 +243,7 @@ fn full(shard: u16, count: u64) -> Option<Report> {
         let row = |group: RaftGroupId| PartitionReport {
             name: PartitionName { topic: "t".into(), topic_id: Uuid::nil(), index: group.0 as i32 },
             group,
+            shard: ShardId(shard),
             raft: raft("leader", Vec::new()),
             log_start: KafkaOffset(0),
             high_watermark: KafkaOffset(5),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
 use chronik_text::terminal::printable;
+use chronik_wal::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -24,9 +25,11 @@ use kafka_protocol::protocol::StrBytes;
 use serde_json::json;
 
 use super::client::{Client, Deadline};
+use super::layout::Layout;
 use super::plan::{self, Move};
 use super::view::{Partition, View};
 use super::{Failure, Outcome, error_name};
+use crate::metadata::tags;
 
 /// Partitions that are moved at once: enough to keep the disks busy, few enough to leave them to the clients.
 const MOVES_AT_ONCE: usize = 50;
@@ -52,10 +55,10 @@ impl Change {
     /// Gives every partition of a topic so many replicas. Gives how many partitions changed.
     pub(crate) fn replicate(&mut self, topic: &str, replicas: usize) -> Result<usize, Failure> {
         let view = self.view()?;
-        let up = view.up().len();
+        let up = view.eligible().len();
         if replicas > up {
             return Err(Failure::Refused(format!(
-                "{replicas} replicas need as many nodes, and {up} can be reached: add nodes first (cluster add)"
+                "{replicas} replicas need as many nodes, and {up} are up and not drained: add nodes first (cluster add)"
             )));
         }
         let moves = plan::replicate(&view, topic, replicas);
@@ -65,6 +68,24 @@ impl Change {
 
     /// `cluster drain`.
     pub(super) fn drain(&mut self, node: i32, shrink: bool) -> Result<Outcome, Failure> {
+        let mut count = 0;
+        // Topics that are created meanwhile may still get replicas on the node.
+        loop {
+            let moves = self.drain_plan(node, shrink)?;
+            self.mark_draining(node, true)?;
+            if moves.is_empty() {
+                break;
+            }
+            count += moves.len();
+            self.carry_out(&moves)?;
+        }
+        let text = format!(
+            "node {node} holds nothing any more ({count} replicas moved); take it out with: cluster remove {node}\n"
+        );
+        Ok(Outcome::done(text, json!({ "node": node, "moved": count })))
+    }
+
+    fn drain_plan(&mut self, node: i32, shrink: bool) -> Result<Vec<Move>, Failure> {
         let view = self.view()?;
         known(&view, node)?;
         let drain = plan::drain(&view, node, shrink);
@@ -75,18 +96,24 @@ impl Change {
                  go on with fewer replicas (--shrink), which a partition with a single replica cannot"
             )));
         }
-        let count = drain.moves.len();
-        self.carry_out(&drain.moves)?;
-        let text = format!(
-            "node {node} holds nothing any more ({count} replicas moved); take it out with: cluster remove {node}\n"
-        );
-        Ok(Outcome::done(text, json!({ "node": node, "moved": count })))
+        Ok(drain.moves)
+    }
+
+    /// Sets or lifts the mark that keeps new partitions off an empty node.
+    fn mark_draining(&mut self, node: i32, draining: bool) -> Result<(), Failure> {
+        let mark = tags::encode_drain_mark(NodeId(node), draining);
+        let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(ANSWER_MS);
+        self.send_reassignment(&request.with_unknown_tagged_field(tags::DRAINING, mark))
+    }
+
+    fn rebalance_plan(&self, view: &View) -> Vec<Move> {
+        plan::rebalance_shards(view, &Layout::read(view, self.client.access()))
     }
 
     /// `cluster rebalance`.
     pub(super) fn rebalance(&mut self, dry_run: bool) -> Result<Outcome, Failure> {
         let view = self.view()?;
-        let moves = plan::rebalance(&view);
+        let moves = self.rebalance_plan(&view);
         if dry_run {
             return Ok(shown(&view, &moves));
         }
@@ -128,12 +155,18 @@ impl Change {
         progress(&format!("node {node} is registered"));
         self.make_voter(node)?;
         progress(&format!("node {node} is a voter of the metadata group"));
+        if view.nodes.get(&node).is_some_and(|node| node.is_draining) {
+            self.mark_draining(node, false)?;
+            let what = format!("node {node} is still drained: the controller runs an older version");
+            self.wait_until(&what, |view| !view.is_drained(node))?;
+        }
         let view = self.view()?;
         let grown = plan::grow_internal(&view, INTERNAL_REPLICAS);
         self.carry_out(&grown)?;
         let mut moved = grown.len();
         if rebalance {
-            let moves = plan::rebalance(&self.view()?);
+            let view = self.view()?;
+            let moves = self.rebalance_plan(&view);
             self.spread(&moves)?;
             moved += moves.len();
         }
@@ -280,9 +313,13 @@ impl Change {
         let request = AlterPartitionReassignmentsRequest::default()
             .with_timeout_ms(ANSWER_MS)
             .with_topics(topics.collect());
+        self.send_reassignment(&request)
+    }
+
+    fn send_reassignment(&mut self, request: &AlterPartitionReassignmentsRequest) -> Result<(), Failure> {
         loop {
             let answer: AlterPartitionReassignmentsResponse =
-                self.client.ask(ApiKey::AlterPartitionReassignments, &request)?;
+                self.client.ask(ApiKey::AlterPartitionReassignments, request)?;
             if answer.error_code != 0 {
                 self.again(answer.error_code, answer.error_message.as_ref())?;
                 continue;

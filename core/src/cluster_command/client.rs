@@ -49,6 +49,11 @@ impl Client {
         client
     }
 
+    /// How the client connects and authenticates.
+    pub(super) fn access(&self) -> &Access {
+        &self.access
+    }
+
     /// Whether the cluster is reached by TLS.
     #[must_use]
     pub fn is_secured(&self) -> bool {

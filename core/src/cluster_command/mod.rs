@@ -9,6 +9,7 @@
 //! connection.rs   one connection to one node
 //! client.rs   one request at a time, to whichever node answers
 //! view.rs     what the cluster says of itself, as plain data
+//! layout.rs   the shards of each node, and the partitions on them
 //! plan/       where replicas and leaders are to go (pure)
 //! status/     status and health, as a table or JSON (pure)
 //! change.rs   carries plans out and waits: drain, add, remove, rebalance, move-leader
@@ -22,6 +23,7 @@ pub(crate) mod access;
 pub(crate) mod change;
 pub(crate) mod client;
 pub(crate) mod connection;
+mod layout;
 mod login;
 pub mod plan;
 mod probe;
@@ -42,6 +44,7 @@ use serde_json::{Value, json};
 
 use self::access::Access;
 use self::client::Client;
+use self::layout::Layout;
 use self::view::View;
 use crate::config::cli::{ClusterArgs, ClusterCommand};
 
@@ -153,11 +156,12 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
     };
     let mut change = change::Change::new(client, args.timeout);
     match &args.command {
-        ClusterCommand::Status => Ok(status::status(&view)),
+        ClusterCommand::Status => Ok(status::status(&view, &Layout::read(&view, &access))),
         ClusterCommand::Health => {
             let answers = status::ask_each(&view, &access);
             let certificates = status::certificates::ending(&view, &answers, &access);
-            Ok(status::health(&view, &answers, certificates))
+            let warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
+            Ok(status::health(&view, &answers, certificates, warnings))
         }
         // A plan from a partial view would be wrong, and an empty one would be reported as success.
         _ if view.is_denied => Err(Failure::Refused(view::DENIED.to_owned())),

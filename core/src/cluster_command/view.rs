@@ -17,8 +17,8 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::Failure;
 use super::client::Client;
-use crate::handlers::cluster::TAG_DRAINING;
 use crate::metadata::names::CLUSTER_METADATA;
+use crate::metadata::tags;
 
 /// The message for a user who may not describe the cluster.
 pub(super) const DENIED: &str = "CLUSTER_AUTHORIZATION_FAILED: no ACL allows this user to describe the \
@@ -34,7 +34,7 @@ pub struct Node {
     pub rack: Option<String>,
     /// The others reach it.
     pub is_up: bool,
-    /// It is being drained: internal topics do not grow onto it.
+    /// It is marked as being drained: see [`View::is_drained`].
     pub is_draining: bool,
     /// Its place in the metadata group; none when it is no member.
     pub member: Option<Member>,
@@ -157,7 +157,7 @@ impl View {
                 address: format!("{}:{}", broker.host.as_str(), broker.port),
                 rack: broker.rack.as_ref().map(ToString::to_string),
                 is_up: !broker.is_fenced,
-                is_draining: broker.unknown_tagged_fields.contains_key(&TAG_DRAINING),
+                is_draining: broker.unknown_tagged_fields.contains_key(&tags::DRAINING),
                 member: None,
             };
             view.nodes.insert(broker.broker_id.0, node);
@@ -245,6 +245,18 @@ impl View {
     #[must_use]
     pub fn up(&self) -> BTreeSet<i32> {
         self.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether a node is marked as being drained and has no replica left. It gets none until it is added again.
+    #[must_use]
+    pub fn is_drained(&self, node: i32) -> bool {
+        self.nodes.get(&node).is_some_and(|known| known.is_draining) && self.counts(node).1 == 0
+    }
+
+    /// Nodes that a plan may give replicas to: those that are up and not drained.
+    #[must_use]
+    pub fn eligible(&self) -> BTreeSet<i32> {
+        self.up().into_iter().filter(|node| !self.is_drained(*node)).collect()
     }
 
     /// Partitions without a leader that can be reached.

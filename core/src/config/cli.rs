@@ -49,7 +49,7 @@ pub enum ClusterCommand {
     Status,
     /// Tell whether all is well, and what is not; ends with 0 or 1.
     Health,
-    /// Move all replicas and leaders off a node, and wait until they are gone.
+    /// Move all replicas off a node and wait until they are gone. The node then gets no new partitions.
     Drain {
         /// The node's id.
         node: i32,
@@ -57,7 +57,7 @@ pub enum ClusterCommand {
         #[arg(long)]
         shrink: bool,
     },
-    /// Let in a node that was started fresh: wait until it is a full member.
+    /// Wait until a new node is a full member, or let a drained node get partitions again.
     Add {
         /// The node's id.
         node: i32,
@@ -70,7 +70,7 @@ pub enum ClusterCommand {
         /// The node's id.
         node: i32,
     },
-    /// Even out replicas and leaders over the nodes.
+    /// Even out replicas and leaders over the nodes and their shards.
     Rebalance {
         /// Only show what would be moved.
         #[arg(long)]
@@ -170,7 +170,7 @@ pub struct StartArgs {
     /// Address of the admin endpoint (metrics, health).
     #[arg(long, value_name = "ADDR")]
     pub admin: Option<String>,
-    /// Shards, one for each core to use.
+    /// Number of shards. Without it: one for each core, within the cgroup's CPU quota.
     #[arg(long, value_name = "N")]
     pub shards: Option<String>,
     /// What the shards run on: ring, epoll or glommio.
@@ -179,12 +179,18 @@ pub struct StartArgs {
     /// Rack of this node.
     #[arg(long, value_name = "NAME")]
     pub rack: Option<String>,
-    /// Replicas of a topic whose creator does not say.
+    /// Default replication factor of new topics. Without it: the number of nodes, up to 3.
     #[arg(long, value_name = "N")]
     pub replication_factor: Option<String>,
     /// Replicas that must have a record on disk before acks=all is answered.
     #[arg(long, value_name = "N")]
     pub min_insync_replicas: Option<String>,
+    /// Raft election timeout in milliseconds, from 300 to 3000. Raise it for clusters that span regions.
+    #[arg(long, value_name = "MS")]
+    pub election_timeout_ms: Option<String>,
+    /// Raft heartbeat interval in milliseconds, from 20 to a quarter of the election timeout.
+    #[arg(long, value_name = "MS")]
+    pub heartbeat_interval_ms: Option<String>,
     /// Log levels, such as info or chronik_net=debug.
     #[arg(long, value_name = "LEVELS")]
     pub log: Option<String>,
@@ -294,6 +300,8 @@ settings! {
     "wal_dir" "--wal-dir" "CHRONIK_WAL_DIR" wal_dir;
     "replication_factor" "--replication-factor" "CHRONIK_REPLICATION_FACTOR" replication_factor;
     "min_insync_replicas" "--min-insync-replicas" "CHRONIK_MIN_INSYNC_REPLICAS" min_insync_replicas;
+    "election_timeout_ms" "--election-timeout-ms" "CHRONIK_ELECTION_TIMEOUT_MS" election_timeout_ms;
+    "heartbeat_interval_ms" "--heartbeat-interval-ms" "CHRONIK_HEARTBEAT_INTERVAL_MS" heartbeat_interval_ms;
     "rack" "--rack" "CHRONIK_RACK" rack;
     "shards" "--shards" "CHRONIK_SHARDS" shards;
     "runtime" "--runtime" "CHRONIK_RUNTIME" runtime;

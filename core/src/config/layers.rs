@@ -2,7 +2,8 @@
 //!
 //! For a broker, best first: set for this broker, set for all brokers (both in the metadata log), the node's
 //! own configuration, Kafka's default. A topic's own value wins over all of them (KIP-226). A broker that is
-//! alone has one other default: a new group does not wait for further consumers.
+//! alone has one other default: a new group does not wait for further consumers. The default replication factor
+//! follows the number of nodes, up to three.
 //!
 //! Pure, immutable once published; part of the metadata snapshot of this node. Every value in it has passed
 //! its check.
@@ -61,6 +62,8 @@ pub struct BrokerLayers {
     pub broker: Arc<ConfigMap>,
     /// Whether this broker is alone in its cluster.
     pub is_alone: bool,
+    /// Number of nodes of the cluster, by its metadata.
+    pub members: usize,
 }
 
 impl BrokerLayers {
@@ -91,6 +94,9 @@ impl BrokerLayers {
     }
 
     fn default_of(&self, name: &str) -> Option<&'static str> {
+        if name == "default.replication.factor" {
+            return Some(["1", "1", "2", "3"][self.members.min(3)]);
+        }
         let alone = DEFAULTS_ALONE.iter().find(|(of, _)| self.is_alone && *of == name);
         match alone {
             Some((_, value)) => Some(value),

@@ -22,4 +22,5 @@ pub mod server;
 pub(crate) mod suggest;
 pub mod tables;
 pub(crate) mod throttled;
+pub mod timing;
 pub(crate) mod topic;

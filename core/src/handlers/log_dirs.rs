@@ -21,6 +21,7 @@ use chronik_net::codec::{ErrorCode, Response, StrBytes};
 
 use super::service::HandlerContext;
 use crate::metadata::snapshot::Snapshot;
+use crate::metadata::tags;
 use crate::shard::message::{Reply, Request as Question};
 
 /// First version that tells the room of the disk.
@@ -41,6 +42,10 @@ pub async fn describe(
         }
     }
     let snapshot = context.router.snapshot();
+    let wants_shards = request.unknown_tagged_fields.contains_key(&tags::SHARDS);
+    let tagged = |value: &[u8]| {
+        BTreeMap::from_iter(wants_shards.then(|| (tags::SHARDS, bytes::Bytes::copy_from_slice(value))))
+    };
     let mut topics = Vec::new();
     for view in snapshot.topics.values() {
         let wanted = |index: i32| match &request.topics {
@@ -54,6 +59,7 @@ pub async fn describe(
             let bytes = sizes.get(&partition.group).filter(|_| wanted(index))?;
             Some(
                 DescribeLogDirsPartition::default()
+                    .with_unknown_tagged_fields(tagged(&partition.group.0.to_be_bytes()))
                     .with_partition_index(index)
                     .with_partition_size(i64::try_from(*bytes).unwrap_or(i64::MAX)),
             )
@@ -67,6 +73,7 @@ pub async fn describe(
     let (total, usable) = if version >= SPACE_FROM { space(&context) } else { (-1, -1) };
     let result = DescribeLogDirsResult::default()
         .with_log_dir(StrBytes::from_string(directory(&context)))
+        .with_unknown_tagged_fields(tagged(&snapshot.shard_count.to_be_bytes()))
         .with_topics(topics)
         .with_total_bytes(total)
         .with_usable_bytes(usable);

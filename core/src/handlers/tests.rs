@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-use super::cluster::{TAG_DRAINING, describe_cluster};
+use super::cluster::describe_cluster;
 use super::configs::describe_configs;
 use super::find_coordinator::find_coordinator;
 use super::metadata::{MetadataAnswer, MetadataQuery, TopicKey, TopicSelection, metadata};
@@ -333,7 +333,9 @@ fn describe_cluster_lists_brokers_of_the_listener() {
     assert_eq!(response.brokers.iter().map(|broker| broker.broker_id.0).collect::<Vec<_>>(), [1, 2]);
     let fenced: Vec<bool> = ask(&world, true).brokers.iter().map(|broker| broker.is_fenced).collect();
     assert_eq!(fenced, [false, false, true]);
-    let is_marked = |broker: &DescribeClusterBroker| broker.unknown_tagged_fields.contains_key(&TAG_DRAINING);
+    let is_marked = |broker: &DescribeClusterBroker| {
+        broker.unknown_tagged_fields.contains_key(&crate::metadata::tags::DRAINING)
+    };
     assert!(!ask(&world, true).brokers.iter().any(is_marked));
     world.apply(&Command::MarkDraining { node: NodeId(2), draining: true });
     assert_eq!(ask(&world, true).brokers.iter().map(is_marked).collect::<Vec<_>>(), [false, true, false]);

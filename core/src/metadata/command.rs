@@ -70,8 +70,7 @@ pub struct PartitionPlacement {
     pub group: RaftGroupId,
     /// Its replicas; the first is the one preferred as leader, once the cluster is at rest.
     pub replicas: Vec<Replica>,
-    /// The node that campaigns first; the first replica when left out (field report 003: the metadata leader,
-    /// if it holds one).
+    /// The node that campaigns first; the first replica when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_leader: Option<NodeId>,
 }
@@ -232,8 +231,8 @@ pub enum Command {
         /// What it has reached, in any order: must be the target still.
         replicas: Vec<MetadataReplica>,
     },
-    /// Marks a broker as being drained, so that internal topics do not grow onto it, or lifts the mark. Since
-    /// version 2.
+    /// Marks a broker as being drained, or lifts the mark. Internal topics do not grow onto a marked broker, and
+    /// once it is empty it gets no new partitions. Since version 2.
     MarkDraining {
         /// The broker.
         node: NodeId,

@@ -28,3 +28,4 @@ pub mod requests;
 pub mod security;
 pub mod snapshot;
 pub mod state;
+pub(crate) mod tags;

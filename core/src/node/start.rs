@@ -13,7 +13,7 @@ use chronik_net::acceptor::{self, BindError, BoundListener, ListenerConfig, Rese
 use chronik_net::peer::ClusterId;
 use chronik_net::peer::security::{LinkMode, LinkSecurity};
 use chronik_net::rt::clock;
-use chronik_net::rt::executor::{Runtime, SHARDS_MAX, ShardsError, available_cpus};
+use chronik_net::rt::executor::{Runtime, SHARDS_MAX, ShardsError, usable_cpu_count};
 use chronik_net::rt::preflight::{self, PreflightError};
 use chronik_security::tls::is_for_host;
 use chronik_text::file::{self, Latin1};
@@ -235,7 +235,7 @@ fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, Sta
     let loaded = Identity::load(disk, &config.data_dir, config.node_id)?;
     let is_new = loaded.is_none();
     let identity = loaded.unwrap_or_else(|| {
-        let shards = config.shards.unwrap_or_else(|| usual_shards(available_cpus().len()));
+        let shards = config.shards.unwrap_or_else(|| usual_shards(usable_cpu_count()));
         Identity::new(config.node_id, new_directory_id(), shards)
     });
     // ORDER: durable before anything is written under it (core/docs/safety.md, rule 8).
@@ -256,12 +256,12 @@ fn setup(config: &ServerConfig, identity: &Identity, files: Arc<FileCache>) -> D
         data_dir: config.data_dir.clone(),
         shards: config.shards.unwrap_or(identity.shards),
         wal: wal_config(config, identity),
-        limits: ShardLimits::default(),
+        limits: ShardLimits { timing: config.timing, ..ShardLimits::default() },
         configs: static_configs(config),
         first_users: Vec::new(),
         recency: Arc::default(),
         files,
-        recovery_threads: available_cpus().len().clamp(1, RECOVERY_THREADS_MAX),
+        recovery_threads: usable_cpu_count().clamp(1, RECOVERY_THREADS_MAX),
         seed: rand::random(),
         wall_ms: clock::wall_ms(),
     }
@@ -308,7 +308,7 @@ fn peer_network(
         address: advertised.map(|endpoint| links::address(endpoint).into()),
     };
     let configured = config.peers.iter().map(|(node, peer)| (*node, peer.raft.clone())).collect();
-    PeerNetwork::new(config.node_id, &ours, configured, snapshot, security)
+    PeerNetwork::new(config.node_id, &ours, configured, snapshot, security, config.timing)
 }
 
 fn link_security(mode: LinksMode, keepers: &Keepers) -> LinkSecurity {

@@ -185,7 +185,8 @@ impl ShardContext {
     pub(super) fn leader_elsewhere(&self, group: RaftGroupId) -> (Option<LeaderHint>, bool) {
         let hint = self.leader_hint(group);
         let since_ms = self.partitions.get(&group).and_then(|partition| partition.leaderless_since_ms);
-        let is_long = since_ms.is_some_and(|since_ms| since_ms + ORPHANED_AFTER_MS <= self.now.mono_ms);
+        let after_ms = self.limits.timing.scaled(ORPHANED_AFTER_MS);
+        let is_long = since_ms.is_some_and(|since_ms| since_ms + after_ms <= self.now.mono_ms);
         (hint, hint.is_none() && is_long)
     }
 

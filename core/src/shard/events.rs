@@ -14,6 +14,7 @@ use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, Sh
 use super::clients::{OpenJob, Opened};
 use super::coordinators::MetadataWait;
 use super::message::{Call, LeaderEvent, PeerMessage, PeerOut, Reply, Request};
+use crate::config::timing::RaftTiming;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::Change;
 
@@ -62,6 +63,8 @@ pub enum Event {
     /// A node that can be reached now runs an older chronik, which lacks some of what this one does. Comes
     /// before [`Event::NodeUp`], with its version of the protocol between nodes.
     OlderNode(NodeId, u16),
+    /// The number of shards of a node whose link has come up; comes before [`Event::NodeUp`].
+    NodeShards(NodeId, u16),
     /// A node can be reached now.
     NodeUp(NodeId),
     /// A node cannot be reached any more.
@@ -149,6 +152,8 @@ pub struct Outputs {
 /// The bounds of a shard.
 #[derive(Clone, Debug)]
 pub struct ShardLimits {
+    /// Election timeout and heartbeat interval.
+    pub timing: RaftTiming,
     /// Bytes of entries in memory (uncommitted, not yet written, and cached): the budget of rule 7. Neither
     /// what this node leads nor what it follows takes more than three quarters (`memory.rs`).
     pub tail_bytes_max: u64,
@@ -182,6 +187,7 @@ pub struct ShardLimits {
 impl Default for ShardLimits {
     fn default() -> Self {
         Self {
+            timing: RaftTiming::default(),
             tail_bytes_max: 128 << 20,
             write_behind_bytes: 1 << 20,
             write_behind_age_ms: 2_000,

@@ -124,6 +124,9 @@ impl Shard {
             Event::OlderNode(node, version) => {
                 self.context.older_nodes.insert(node, version);
             }
+            Event::NodeShards(node, count) => {
+                self.on_controller(|controller, _| controller.shard_count_known(node, count));
+            }
             Event::NodeUp(node) => self.node_up(node),
             Event::NodeDown { node, refused } => self.node_down(node, refused),
             Event::Expelled { by } => {

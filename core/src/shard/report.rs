@@ -101,6 +101,8 @@ pub struct MetadataReport {
     pub raft: RaftReport,
     /// The nodes that this one can reach.
     pub nodes_up: Vec<NodeId>,
+    /// This node does not vote yet, or the member that it replaces still counts.
+    pub is_joining: bool,
 }
 
 /// How one replica of a Raft group stands.
@@ -189,6 +191,8 @@ pub struct Totals {
     pub raft: DriverCounters,
     /// Bytes of entries in memory.
     pub tail_bytes: u64,
+    /// Bytes of the logs of all replicas.
+    pub log_bytes: u64,
     /// Bytes of the WAL that a restart would read.
     pub wal_used_bytes: u64,
     /// Bytes of frames that no WAL turn has taken yet.
@@ -220,6 +224,8 @@ pub struct PartitionReport {
     pub name: PartitionName,
     /// Its Raft group.
     pub group: RaftGroupId,
+    /// The shard that owns it.
+    pub shard: ShardId,
     /// Its Raft group here.
     pub raft: RaftReport,
     /// Where its log starts for clients.
@@ -259,7 +265,8 @@ impl Shard {
             shard: self.context.id,
             totals: self.totals(),
             obstacle: self.controller.as_ref().and_then(|host| host.obstacle.clone()),
-            metadata: self.controller.is_some().then(|| MetadataReport {
+            metadata: self.controller.as_ref().map(|host| MetadataReport {
+                is_joining: host.is_joining(self.context.node),
                 raft: self.raft_report(RaftGroupId::METADATA),
                 nodes_up: self.context.nodes_up.iter().copied().collect(),
             }),
@@ -310,6 +317,7 @@ impl Shard {
                 continue;
             }
             totals.partitions += 1;
+            totals.log_bytes += partition.files.bytes() + partition.unwritten_bytes;
             totals.resting += usize::from(self.context.driver.is_resting(*group));
             match self.context.driver.leadership(*group) {
                 Some(Leadership::Leader { .. }) => {
@@ -339,6 +347,7 @@ impl Shard {
         PartitionReport {
             name: partition.name.clone(),
             group,
+            shard: self.context.id,
             raft,
             log_start: partition.log_start,
             high_watermark: partition.high_watermark,

@@ -139,6 +139,7 @@ impl Shard {
         if held.is_some() && held == own {
             self.context.members_placed(group, partition.replicas.to_vec());
             self.replication.drive_membership(&mut self.context, group);
+            self.replication.preference_changed(&self.context, group);
             return self.replication.refresh_in_sync(&mut self.context, group);
         }
         // What is here belongs to a replica that is none any more, or to one that has lost its log.

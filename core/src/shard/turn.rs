@@ -22,9 +22,6 @@ use crate::shard::storage::complete_snapshot;
 /// Ready passes in one turn. More is left for the next turn, so that no turn keeps the executor for long.
 const PASSES_MAX: usize = 8;
 
-/// After it has lost the leadership a replica waits so long for word of the new leader: an election timeout.
-const SUCCESSOR_MS: u64 = 300;
-
 /// How often periodic tasks run: a renamed file is unlinked at most so much later than its delay says.
 const PERIODIC_TASKS_EVERY_MS: u64 = 1_000;
 
@@ -320,7 +317,8 @@ impl Shard {
             if let Some(partition) = self.context.partitions.get_mut(&group) {
                 partition.fail_waiters(&mut decided);
                 if !partition.in_sync.nodes().is_empty() {
-                    partition.successor_until_ms = self.context.now.mono_ms + SUCCESSOR_MS;
+                    partition.successor_until_ms =
+                        self.context.now.mono_ms + self.context.limits.timing.election_timeout_ms;
                 }
                 partition.producers.abandon_in_flight();
                 partition.gaps.clear();

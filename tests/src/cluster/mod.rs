@@ -167,6 +167,21 @@ impl Cluster {
         self.wait_formed(FORM_TIMEOUT);
     }
 
+    /// Gives all nodes new ports in all node files, from their next start on. Not for a cluster with cuts.
+    pub fn move_all(&mut self) {
+        let addresses: BTreeMap<_, _> =
+            self.nodes.keys().map(|id| (*id, NodeAddresses::choose(false))).collect();
+        self.nodes.values_mut().for_each(|node| node.set_addresses(addresses.clone()));
+    }
+
+    /// Runs `chronik-server` with these arguments against the cluster. It must succeed; returns its output.
+    #[expect(clippy::must_use_candidate, reason = "most commands are run for their effect")]
+    pub fn command(&self, arguments: &str) -> String {
+        let mut command = std::process::Command::new(server_binary());
+        command.args(arguments.split(' ')).args(["--bootstrap", &self.bootstrap()]);
+        crate::program::run(&format!("chronik-server {arguments}"), &mut command)
+    }
+
     /// All node ids.
     #[must_use]
     pub fn ids(&self) -> Vec<i32> {

@@ -72,6 +72,16 @@ impl Node {
         self.more = more.to_owned();
     }
 
+    /// With these addresses of all nodes in its node file from the next start on.
+    pub(super) fn set_addresses(&mut self, addresses: BTreeMap<i32, NodeAddresses>) {
+        let ports = |of: &NodeAddresses| [of.kafka, of.admin, of.raft_bound];
+        let pairs = self.addresses.values().flat_map(ports).zip(addresses.values().flat_map(ports));
+        for (old, new) in pairs {
+            self.config = self.config.replace(&format!(":{old}\""), &format!(":{new}\""));
+        }
+        self.addresses = addresses;
+    }
+
     pub(super) fn addresses(&self) -> NodeAddresses {
         self.addresses[&self.id]
     }

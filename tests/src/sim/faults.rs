@@ -46,8 +46,9 @@ pub struct Weather {
     scripted: Option<(u64, Option<u64>)>,
 }
 
-/// A node without others has nothing to wait for in a clean stop but its own disk, which is healthy then.
-const STOP_US_MAX: u64 = 500_000;
+/// A node without others has nothing to wait for in a clean stop but its own disk. That is healthy then, but
+/// may have been full: the node tries it again after a second.
+const STOP_US_MAX: u64 = 1_500_000;
 
 /// What is wrong with one node.
 #[derive(Debug)]

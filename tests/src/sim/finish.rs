@@ -83,7 +83,7 @@ impl World {
             shard.partitions().keys().filter_map(|group| shard.driver().last_index(*group)).map(|end| end.0)
         });
         let ends = ends.sum();
-        if self.clients.reading.still.1 != ends {
+        if self.clients.reading.still.1 != ends || self.is_unbalanced() {
             self.clients.reading.still = (self.now_us(), ends);
         }
         let quiet_us = self.now_us() - self.clients.reading.still.0;
@@ -105,6 +105,15 @@ impl World {
             return Err(format!("Raft sends though nothing happens: {told:?}"));
         }
         Ok(())
+    }
+
+    /// Whether leadership has yet to return to a preferred replica.
+    fn is_unbalanced(&self) -> bool {
+        let Some(snapshot) = self.nodes[0].snapshot.as_ref().filter(|_| self.plan.balances) else {
+            return false;
+        };
+        let mut views = snapshot.topics.values().flat_map(|topic| &topic.partitions);
+        views.any(|view| view.leader.map(|leader| leader.node) != Some(view.replicas[0].node))
     }
 
     fn settle(&mut self) -> Result<(), String> {

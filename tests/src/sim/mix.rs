@@ -76,6 +76,7 @@ impl RunPlan {
             clock_jumps: all.clock_jumps && draw(0.8),
             wipes: all.wipes && draw(0.8),
             bit_rot: all.bit_rot && draw(0.8),
+            balances: nodes > 1 && draw(0.5),
             ..all
         }
     }

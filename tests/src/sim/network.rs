@@ -310,6 +310,8 @@ impl World {
             return;
         }
         *link = Link { epoch: epoch + 1, up: true, run: to.starts, ..Link::default() };
+        let shards = self.nodes[id.to].hosts.len() as u16;
+        self.tell_link(id, Event::NodeShards(node_id(id.to), shards));
         self.tell_link(id, Event::NodeUp(node_id(id.to)));
     }
 }

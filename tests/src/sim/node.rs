@@ -123,6 +123,7 @@ pub struct Node {
     /// Its clients are judged.
     judges: bool,
     has_groups: bool,
+    balances: bool,
     /// What its process judges them by.
     pub door: Option<Door>,
     identity: Option<Identity>,
@@ -155,6 +156,7 @@ impl Node {
             founders: plan.founders(),
             judges: plan.rights,
             has_groups: plan.groups,
+            balances: plan.balances,
             door: None,
             identity: None,
             arrivals: BTreeMap::new(),
@@ -213,6 +215,7 @@ impl Node {
         let setup = data_setup(self.number, nodes, &self.wal, &self.limits, shards, rng.next_u64(), wall_ms);
         let mut setup = DataSetup { recency, ..setup };
         setup.configs.extend(super::sharers::configs().filter(|_| self.has_groups));
+        setup.configs.insert("auto.leader.rebalance.enable".to_owned(), self.balances.to_string());
         let identity = fit_shards(&disk, &setup, identity).map_err(|error| text(&error))?;
         let own = registration(&identity, self.starts);
         let starts = open_shards(&disk, &setup, &identity, own).map_err(|error| text(&error))?;

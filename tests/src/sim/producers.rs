@@ -131,12 +131,11 @@ impl Expected {
         let mut expected = self.aborted.clone();
         expected.retain(|aborted| aborted.last_offset >= partition.log_start);
         expected.sort_unstable_by_key(|aborted| aborted.first_offset);
-        // Compaction removes aborted records, and with them the need to list them: see `check_listed`.
-        let is_known = |found: &AbortedTransaction| {
-            expected.iter().any(|known| {
-                known.last_offset == found.last_offset && known.first_offset <= found.first_offset
-            })
-        };
+        // Compaction removes aborted records, and with them the need to list them. It removes markers too, after which
+        // a replay may take earlier transactions for the beginning of an aborted one. `check_listed` checks what
+        // consumers make of that.
+        let is_known =
+            |found: &AbortedTransaction| expected.iter().any(|known| known.last_offset == found.last_offset);
         match found == expected || (partition.is_compacted() && found.iter().all(is_known)) {
             true => Ok(()),
             false => Err(format!("the aborted transactions are {found:?}, the history has {expected:?}")),
@@ -167,7 +166,7 @@ impl Expected {
         Ok(())
     }
 
-    /// Checks that a consumer is told of the abort of every aborted record in these entries.
+    /// Checks that a consumer skips exactly the aborted records in these entries.
     pub(super) fn check_listed(&self, partition: &Partition, entries: &[LogEntry]) -> Result<(), String> {
         let is_within = |aborted: &AbortedTransaction, info: &BatchInfo| {
             aborted.producer_id == info.producer_id
@@ -177,12 +176,12 @@ impl Expected {
         let batches = entries.iter().filter_map(written).map(|written| written.info);
         let mut readable =
             batches.filter(|info| info.record_count > 0 && info.base_offset >= partition.log_start);
-        let is_missing = |info: &BatchInfo| {
-            self.aborted.iter().any(|aborted| is_within(aborted, info))
-                && !listed.iter().any(|aborted| is_within(aborted, info))
+        let is_wrong = |info: &BatchInfo| {
+            let is_aborted = self.aborted.iter().any(|aborted| is_within(aborted, info));
+            is_aborted != (info.is_transactional() && listed.iter().any(|aborted| is_within(aborted, info)))
         };
-        readable
-            .find(is_missing)
-            .map_or(Ok(()), |info| Err(format!("{info:?} is aborted, but not listed as such")))
+        readable.find(is_wrong).map_or(Ok(()), |info| {
+            Err(format!("{info:?} is aborted but not listed, or listed but not aborted: {listed:?}"))
+        })
     }
 }

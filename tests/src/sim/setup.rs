@@ -111,6 +111,8 @@ pub struct RunPlan {
     pub recreates: bool,
     /// The limits on producer state are so small that they are reached.
     pub small_limits: bool,
+    /// Leadership returns to preferred replicas, and must have done so at the end.
+    pub balances: bool,
     /// Some batches are large, and go straight to their files.
     pub places: bool,
     /// Users need rights, which come and go.
@@ -154,6 +156,7 @@ impl RunPlan {
             deletes_records: true,
             recreates: true,
             small_limits: false,
+            balances: false,
             places: false,
             rights: false,
             groups: false,

@@ -3,7 +3,7 @@
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::view::View;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
 use chronik_tests::records::{batch, read_all};
 use chronik_tests::topics::{create_replicated, create_replicated_code};
 use chronik_tests::{lock, report};
@@ -22,9 +22,7 @@ const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 #[test]
 fn every_node_names_all_nodes_and_the_leaders_of_now() {
     let _machine = lock::beside_others();
-    // Every five minutes by default, as Kafka's.
-    let options = Options::default().kafka("leader.imbalance.check.interval.seconds", "3");
-    let mut cluster = Cluster::start_with("views", options);
+    let mut cluster = Cluster::start("views");
     create_replicated(&mut cluster.connect(2), TOPIC, PARTITIONS, &[]);
     each_alone_names_all(&mut cluster);
     leaders_are_real(&mut cluster);

@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::layout::Layout;
 use super::view::{Partition, View};
+
+mod shards;
 
 /// The new replicas of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +73,12 @@ impl Load {
         self.racks.get(&node)?.as_deref()
     }
 
+    /// Whether the replica on `from` may move to `to`: no other replica is on that node or in its rack.
+    fn may_move(&self, replicas: &[i32], from: i32, to: i32) -> bool {
+        let same_rack = |node: &i32| self.rack(*node).is_some() && self.rack(*node) == self.rack(to);
+        !replicas.contains(&to) && !replicas.iter().filter(|node| **node != from).any(same_rack)
+    }
+
     /// The node that takes a replica beside `others`: another rack first, then the fewest replicas.
     fn least_loaded(&self, others: &[i32]) -> Option<i32> {
         let taken: BTreeSet<Option<&str>> = others.iter().map(|node| self.rack(*node)).collect();
@@ -96,7 +105,7 @@ impl Load {
 /// replicas.
 #[must_use]
 pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
-    let mut nodes = view.up();
+    let mut nodes = view.eligible();
     nodes.remove(&node);
     let mut load = Load::of(view, &nodes);
     let mut drain = Drain::default();
@@ -128,11 +137,19 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
 /// nodes differ by more than one, as far as the racks allow.
 #[must_use]
 pub fn rebalance(view: &View) -> Vec<Move> {
-    let nodes = view.up();
+    rebalance_shards(view, &Layout::default())
+}
+
+/// As [`rebalance`], and evens out the shards of the nodes too, as far as `layout` knows them.
+#[must_use]
+pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
+    let nodes = view.eligible();
     let mut load = Load::of(view, &nodes);
     let mut placed: Vec<Vec<i32>> = view.partitions.iter().map(Partition::target).collect();
     even_replicas(&mut load, &mut placed);
+    shards::even(shards::Role::Replica, view, layout, &mut load, &mut placed);
     even_leaders(&mut load, &mut placed);
+    shards::even(shards::Role::Leader, view, layout, &mut load, &mut placed);
     let changed =
         view.partitions.iter().zip(placed).filter(|(partition, after)| partition.target() != *after);
     changed.map(|(partition, after)| Move::new(partition, after)).collect()
@@ -163,12 +180,7 @@ fn next_replica(
 ) -> Option<(i32, i32, usize)> {
     for (from, to) in uneven(&load.replicas) {
         let Some(held) = by_node.get(&from) else { continue };
-        let fits = |at: &&usize| {
-            let others = placed[**at].iter().filter(|node| **node != from);
-            let same_rack = |node: &i32| load.rack(*node).is_some() && load.rack(*node) == load.rack(to);
-            !placed[**at].contains(&to) && !others.clone().any(same_rack)
-        };
-        if let Some(at) = held.iter().find(fits) {
+        if let Some(at) = held.iter().find(|at| load.may_move(&placed[**at], from, to)) {
             return Some((from, to, *at));
         }
     }
@@ -211,7 +223,7 @@ fn uneven(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
 /// not in sync are removed first, then the last ones that do not lead.
 #[must_use]
 pub fn replicate(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
-    let mut load = Load::of(view, &view.up());
+    let mut load = Load::of(view, &view.eligible());
     let mut moves = Vec::new();
     for partition in view.partitions.iter().filter(|partition| partition.topic == topic) {
         let before = partition.target();
@@ -239,7 +251,7 @@ pub fn replicate(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
 /// Internal topics grow with the cluster to as many replicas as it has nodes, and no more than `most`.
 #[must_use]
 pub fn grow_internal(view: &View, most: usize) -> Vec<Move> {
-    let nodes = view.up();
+    let nodes = view.eligible();
     let wanted = nodes.len().min(most);
     let mut load = Load::of(view, &nodes);
     let mut moves = Vec::new();

@@ -9,16 +9,18 @@ use serde_json::{Value, json};
 
 use super::access::Access;
 use super::client::Client;
+use super::layout::{Layout, ShardUse};
 use super::view::{DENIED, Node, Partition, View, all_topics};
 use super::{Outcome, table};
 
 pub(super) mod certificates;
+pub(super) mod policy;
 
 /// Partitions named for one reason; their number is always whole.
 const NAMED_MAX: usize = 10;
 
 /// `cluster status`.
-pub(super) fn status(view: &View) -> Outcome {
+pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
     let mut text = format!(
         "cluster {}  metadata leader {}  nodes {} ({} up)  partitions {} ({} offline, {} under-replicated, {} moving)\n",
         printable(&view.cluster_id),
@@ -34,7 +36,7 @@ pub(super) fn status(view: &View) -> Outcome {
         let (leads, holds) = view.counts(*id);
         vec![
             id.to_string(),
-            state(node),
+            state(view, *id, node),
             node.address.clone(),
             node.rack.clone().unwrap_or_else(|| "-".to_owned()),
             place(view, *id, node),
@@ -46,6 +48,20 @@ pub(super) fn status(view: &View) -> Outcome {
     let head = ["NODE", "STATE", "KAFKA", "RACK", "METADATA GROUP", "LEADS", "HOLDS"];
     text.push_str(&table(&head, &rows));
     let mut json = json(view);
+    let mut rows = Vec::new();
+    for (at, id) in view.nodes.keys().enumerate() {
+        let shards = layout.shards_of(view, *id);
+        let shown = |(number, shard): (usize, &ShardUse)| json!({ "shard": number, "leads": shard.leaders, "holds": shard.replicas, "size_bytes": shard.bytes });
+        json["nodes"][at]["shards"] = shards.iter().enumerate().map(shown).collect();
+        let each = |cell: fn(&ShardUse) -> String| shards.iter().map(cell).collect::<Vec<_>>().join(" ");
+        rows.extend((shards.len() > 1).then(|| {
+            let sizes = each(|shard| shard.bytes.div_ceil(1 << 20).to_string());
+            vec![id.to_string(), each(|shard| shard.leaders.to_string()), sizes]
+        }));
+    }
+    if !rows.is_empty() {
+        text += &format!("\n{}", table(&["NODE", "LEADERS PER SHARD", "MIB PER SHARD"], &rows));
+    }
     if view.is_denied {
         text.push_str(&format!("the metadata group and moving partitions are not shown: {DENIED}\n"));
         json["error"] = json!(DENIED);
@@ -53,9 +69,13 @@ pub(super) fn status(view: &View) -> Outcome {
     Outcome { text, json, is_well: !view.is_denied }
 }
 
-fn state(node: &Node) -> String {
+fn state(view: &View, id: i32, node: &Node) -> String {
     let state = if node.is_up { "up" } else { "down" };
-    if node.is_draining { format!("{state}, draining") } else { state.to_owned() }
+    match node.is_draining {
+        true if view.is_drained(id) => format!("{state}, drained"),
+        true => format!("{state}, draining"),
+        false => state.to_owned(),
+    }
 }
 
 /// A node's part in the metadata group.
@@ -121,19 +141,26 @@ pub(super) fn ask_each(view: &View, access: &Access) -> Answers {
 }
 
 /// `cluster health`: well when every node answers and agrees, and every partition has all its replicas. What is
-/// said of certificates is noted.
-pub(super) fn health(view: &View, answers: &Answers, certificates: Vec<String>) -> Outcome {
+/// said of certificates is noted. Warnings and notes do not change the exit code.
+pub(super) fn health(
+    view: &View,
+    answers: &Answers,
+    certificates: Vec<String>,
+    warnings: Vec<String>,
+) -> Outcome {
     let problems = problems(view, answers);
     let mut text = String::new();
     match problems.is_empty() {
         true => text.push_str("healthy\n"),
         false => problems.iter().for_each(|problem| text.push_str(&format!("{}\n", printable(problem)))),
     }
+    warnings.iter().for_each(|warning| text.push_str(&format!("warning: {}\n", printable(warning))));
     let notes = [certificates, notes(view)].concat();
     notes.iter().for_each(|note| text.push_str(&format!("note: {}\n", printable(note))));
     let mut json = json(view);
     json["healthy"] = json!(problems.is_empty());
     json["problems"] = json!(problems);
+    json["warnings"] = json!(warnings);
     json["notes"] = json!(notes);
     Outcome { text, json, is_well: problems.is_empty() }
 }
@@ -177,10 +204,16 @@ fn partitions<'a>(problems: &mut Vec<String>, what: &str, found: impl Iterator<I
     if names.is_empty() {
         return;
     }
-    let more = names.len().saturating_sub(NAMED_MAX);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    problems.push(format!("{} partition(s) {what}: {}", names.len(), listed(&names)));
+}
+
+/// The first names, and how many more there are.
+fn listed(names: &[String]) -> String {
     let named = names[..names.len().min(NAMED_MAX)].join(", ");
-    problems.push(format!("{} partition(s) {what}: {named}{more}", names.len()));
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
 }
 
 /// Partitions for which two nodes name different leaders of the same epoch, or leaders more than a moment

@@ -31,6 +31,14 @@ fn leaders(leaders: &[i32]) -> Result<MetadataResponse, String> {
     Ok(MetadataResponse::default().with_topics(vec![topic]))
 }
 
+fn status(view: &View) -> Outcome {
+    super::status(view, &Layout::default())
+}
+
+fn health(view: &View, answers: &Answers, certificates: Vec<String>) -> Outcome {
+    super::health(view, answers, certificates, Vec::new())
+}
+
 fn agreed() -> Answers {
     (1..=3).map(|id| (id, leaders(&[1, 2]))).collect()
 }

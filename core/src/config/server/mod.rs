@@ -14,6 +14,7 @@ use thiserror::Error;
 
 use super::cli::StartArgs;
 use super::layers::ConfigMap;
+use super::timing::RaftTiming;
 use crate::config::endpoint::Endpoint;
 
 mod agreement;
@@ -111,6 +112,8 @@ pub struct ServerConfig {
     pub shards: Option<u16>,
     /// What the shards run on; none for what the machine allows.
     pub runtime: Option<Runtime>,
+    /// Election timeout and heartbeat interval.
+    pub timing: RaftTiming,
     /// Its rack.
     pub rack: Option<String>,
     /// Its Kafka listeners by name.

@@ -22,9 +22,10 @@ use crate::config::cli::{
 };
 use crate::config::endpoint::Endpoint;
 use crate::config::layers::{BrokerLayers, ConfigMap};
+use crate::config::timing::RaftTiming;
 
 /// Replicas that topics get by default in a cluster of at least as many nodes.
-const REPLICATION_FACTOR_USUAL: usize = 3;
+const REPLICATION_FACTOR_USUAL: i16 = 3;
 
 /// All that was set, by key: tables joined by dots, `peers.ID.kafka`, `listeners.NAME.bind`, `kafka.CONFIG`.
 #[derive(Debug, Default)]
@@ -98,6 +99,7 @@ impl Settings {
             data_dir,
             shards: self.number("shards", 1, SHARDS_MAX)?,
             runtime: self.runtime()?,
+            timing: self.timing()?,
             rack: self.text("rack").filter(|rack| !rack.is_empty()).map(str::to_owned),
             listeners,
             raft,
@@ -238,6 +240,17 @@ impl Settings {
         listener.map(Some).map_err(|problem| self.error(self.set_of("advertise.raft", "bind.raft"), problem))
     }
 
+    fn timing(&self) -> Result<RaftTiming, ServerConfigError> {
+        let least = RaftTiming::default().election_timeout_ms;
+        let election_timeout_ms =
+            self.number("election_timeout_ms", least, RaftTiming::ELECTION_TIMEOUT_MS_MAX)?.unwrap_or(least);
+        let heartbeat = self.number("heartbeat_interval_ms", 20, election_timeout_ms / 4)?;
+        Ok(RaftTiming {
+            election_timeout_ms,
+            heartbeat_interval_ms: heartbeat.unwrap_or(election_timeout_ms / 5),
+        })
+    }
+
     /// What `[kafka]` sets.
     fn kafka_given(&self) -> Result<ConfigMap, ServerConfigError> {
         let mut kafka = ConfigMap::new();
@@ -255,13 +268,15 @@ impl Settings {
     /// The static layer: what was given, and what follows from the node's own keys.
     fn kafka(&self, config: &ServerConfig, given: ConfigMap) -> Result<ConfigMap, ServerConfigError> {
         let mut kafka = given;
-        let nodes = config.peers.len().max(1);
-        let nodes_i16 = i16::try_from(nodes).unwrap_or(i16::MAX);
-        let usual = i16::try_from(nodes.min(REPLICATION_FACTOR_USUAL)).unwrap_or(1);
-        let factor = self.number("replication_factor", 1, nodes_i16)?.unwrap_or(usual);
-        let factor_now =
-            kafka.entry("default.replication.factor".into()).or_insert(factor.to_string()).clone();
-        let factor_now: i32 = factor_now.parse().unwrap_or(1);
+        // A node that began alone may have been joined by others, which its file does not list.
+        let may_have_grown = config.raft.is_some() && config.peers.len() <= 1;
+        let nodes = i16::try_from(config.peers.len().max(1)).ok().filter(|_| !may_have_grown);
+        let nodes = nodes.unwrap_or(i16::MAX);
+        if let Some(factor) = self.number("replication_factor", 1, nodes)? {
+            kafka.entry("default.replication.factor".into()).or_insert(factor.to_string());
+        }
+        let factor = kafka.get("default.replication.factor").and_then(|factor| factor.parse().ok());
+        let factor_now = factor.unwrap_or(i32::from(nodes.min(REPLICATION_FACTOR_USUAL)));
         if let Some(in_sync) = self.number("min_insync_replicas", 1, factor_now)? {
             kafka.entry("min.insync.replicas".into()).or_insert(in_sync.to_string());
         }

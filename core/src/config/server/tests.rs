@@ -122,6 +122,14 @@ fn each_mistake_gets_one_line_that_says_where_what_and_how() {
             "advertise.kafka = \"0.0.0.0:1\"",
             "node.toml:1: advertise.kafka = 0.0.0.0: nobody can connect to that; name a host",
         ),
+        (
+            "election_timeout_ms = 9",
+            "node.toml:1: election_timeout_ms = 9: must be a whole number from 300 to 3000",
+        ),
+        (
+            "election_timeout_ms = 1000\nheartbeat_interval_ms = 300",
+            "node.toml:2: heartbeat_interval_ms = 300: must be a whole number from 20 to 250",
+        ),
         ("replication_factor = 3", "node.toml:1: replication_factor = 3: must be a whole number from 1 to 1"),
         (
             "min_insync_replicas = 2",
@@ -231,6 +239,19 @@ fn flags_and_variables_are_named_in_errors() {
     let variables = BTreeMap::from([("CHRONIK_PEERS".to_owned(), "1=a:1".to_owned())]);
     let error = resolve(None, &variables, &StartArgs::default()).unwrap_err().to_string();
     assert_eq!(error, "CHRONIK_PEERS: '1=a:1' is not of the form ID=KAFKA,RAFT");
+}
+
+#[test]
+fn the_heartbeat_interval_follows_the_election_timeout() {
+    assert_eq!(from_file("").unwrap().timing, RaftTiming::default());
+    let timing = from_file("election_timeout_ms = 1500").unwrap().timing;
+    assert_eq!(timing, RaftTiming { election_timeout_ms: 1_500, heartbeat_interval_ms: 300 });
+}
+
+#[test]
+fn a_node_that_may_have_grown_takes_the_policy_of_a_cluster() {
+    let file = "replication_factor = 3\nmin_insync_replicas = 2\n[bind]\nraft = \"127.0.0.1:5001\"";
+    assert_eq!(from_file(file).unwrap().kafka["default.replication.factor"], "3");
 }
 
 #[test]

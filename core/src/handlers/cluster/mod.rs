@@ -15,14 +15,11 @@ use kafka_protocol::protocol::StrBytes;
 use super::{OPERATIONS_NOT_ASKED, cluster_operations};
 use crate::metadata::command::Replica;
 use crate::metadata::snapshot::{Snapshot, TopicView};
+use crate::metadata::tags;
 use crate::security::access::Access;
 
 /// The endpoints that clients of brokers use (KIP-919); 2 would be those of controllers.
 const ENDPOINTS_OF_BROKERS: i8 = 1;
-
-/// A field of a broker in DescribeCluster that Kafka does not have: present, but empty, if the broker is
-/// being drained. Clients skip tagged fields that they do not know.
-pub(crate) const TAG_DRAINING: i32 = 0x4348_524b;
 
 /// Answers a DescribeCluster request that came in on this listener. Every client may see the brokers.
 #[must_use]
@@ -55,7 +52,7 @@ pub fn describe_cluster(
             .with_rack(broker.rack.as_deref().map(text))
             .with_is_fenced(is_fenced);
         if snapshot.draining.contains(node) {
-            row = row.with_unknown_tagged_field(TAG_DRAINING, Bytes::new());
+            row = row.with_unknown_tagged_field(tags::DRAINING, Bytes::new());
         }
         Some(row)
     });

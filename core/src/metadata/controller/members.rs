@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::{Controller, Plan};
 use crate::metadata::command::{Command, Replica};
 use crate::metadata::names::{CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
-use crate::metadata::placement::{Candidate, place, ring};
+use crate::metadata::placement::{Candidate, ring};
 use crate::metadata::requests::Reached;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::{MetadataReplicas, Partition, same_members};
@@ -84,8 +84,10 @@ impl Controller {
                 }
                 let mut replicas = partition.replicas.to_vec();
                 let here: BTreeSet<NodeId> = replicas.iter().map(|replica| replica.node).collect();
-                let order = place(&ring, ring.len(), partition.group.0).unwrap_or_default();
-                for node in order.into_iter().filter(|node| !here.contains(node)).take(missing) {
+                let order = ring.iter().cycle().skip(number as usize).take(ring.len());
+                for node in
+                    order.map(|candidate| candidate.node).filter(|node| !here.contains(node)).take(missing)
+                {
                     replicas.push(Replica { node, peer: PeerId(peer) });
                     peer += 1;
                 }

@@ -13,7 +13,7 @@
 //! leadership lost, or a proposal refused ──▶ fail all that wait, drop the controller (or `abandon(&state)`)
 //! ```
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
@@ -26,9 +26,9 @@ use uuid::Uuid;
 use chronik_wal::types::NodeId;
 
 use self::mutations::MutationQuota;
-use super::command::{Command, PartitionPlacement, Replica, RequestId};
+use super::command::{Command, RequestId};
 use super::names::is_internal;
-use super::placement::{Candidate, place, ring};
+use super::placement::Load;
 use super::producer_ids::BLOCK_IDS;
 use super::security::PasswordChange;
 use super::snapshot::Snapshot;
@@ -42,6 +42,7 @@ mod features;
 pub mod members;
 pub mod mutations;
 pub mod partitions;
+mod placer;
 pub mod reassign;
 mod tokens;
 pub mod topics;
@@ -118,13 +119,15 @@ pub struct Controller {
     speculative: MetadataState,
     /// Plans with commands that are not yet committed.
     in_flight: usize,
+    /// The load of `speculative`, once a creation has needed it.
+    load: Option<Arc<Load>>,
 }
 
 impl Controller {
     /// A controller for a leader that has applied everything up to its own term.
     #[must_use]
     pub fn new(state: &MetadataState) -> Self {
-        Self { speculative: state.clone(), in_flight: 0 }
+        Self { speculative: state.clone(), in_flight: 0, load: None }
     }
 
     /// The commands of the oldest plan in flight have been applied; `state` is the state after them.
@@ -194,6 +197,7 @@ impl Controller {
             // acknowledged.
             let applied = self.speculative.apply(command);
             assert!(applied.is_ok(), "planned a command that does not fit: {applied:?}");
+            self.update_load(command);
         }
         self.in_flight += usize::from(!commands.is_empty());
         Plan { commands, response, awaited }
@@ -286,123 +290,6 @@ admin_response!(DeleteTopicsResponse, responses);
 admin_response!(CreatePartitionsResponse, results);
 admin_response!(AlterConfigsResponse, responses);
 admin_response!(IncrementalAlterConfigsResponse, responses);
-
-/// Numbers and brokers for new partitions, taken one after the other from a state.
-struct Placer<'a> {
-    state: &'a MetadataState,
-    candidates: Vec<Candidate>,
-    /// Brokers that are away: they get replicas only where there are too few others.
-    away: Vec<Candidate>,
-    fenced: &'a BTreeSet<NodeId>,
-    this_node: NodeId,
-    next_group: u64,
-    next_peer: u64,
-}
-
-impl<'a> Placer<'a> {
-    fn new(state: &'a MetadataState, snapshot: &'a Snapshot) -> Self {
-        let (group, peer) = state.next_ids();
-        let all = state.brokers().iter();
-        let all = all.map(|(node, broker)| Candidate { node: *node, rack: broker.rack.clone() });
-        let (away, candidates) = all.partition(|candidate| snapshot.fenced.contains(&candidate.node));
-        Self {
-            state,
-            candidates,
-            away,
-            fenced: &snapshot.fenced,
-            this_node: snapshot.node,
-            next_group: group.0,
-            next_peer: peer.0,
-        }
-    }
-
-    /// So many partitions on brokers of the placement's choice.
-    fn automatic(
-        &mut self,
-        count: usize,
-        replication_factor: usize,
-    ) -> Result<Vec<PartitionPlacement>, RowError> {
-        let (live, away) = (ring(&self.candidates), ring(&self.away));
-        // As Kafka does, and with one node of three down topics can be made; but a partition must have a
-        // quorum to begin with.
-        let on_live =
-            if live.len() > replication_factor / 2 { replication_factor.min(live.len()) } else { 0 };
-        let mut chosen = Vec::with_capacity(count);
-        for number in 0..count as u64 {
-            let seed = self.next_group + number;
-            let nodes = place(&live, on_live, seed).and_then(|mut nodes| {
-                if nodes.len() < replication_factor {
-                    nodes.extend(place(&away, replication_factor - nodes.len(), seed)?);
-                }
-                Some(nodes)
-            });
-            let Some(nodes) = nodes else {
-                let brokers = live.len();
-                let message = format!(
-                    "Unable to replicate the partition {replication_factor} time(s): The target replication factor of \
-                     {replication_factor} cannot be reached because only {brokers} broker(s) are registered."
-                );
-                return Err(RowError::new(ResponseError::InvalidReplicationFactor, message));
-            };
-            chosen.push(nodes);
-        }
-        Ok(chosen.iter().map(|nodes| self.number(nodes)).collect())
-    }
-
-    /// A partition on the brokers that the request names; `expected` is how many replicas the others have.
-    fn manual(
-        &mut self,
-        partition: i32,
-        nodes: &[NodeId],
-        expected: Option<usize>,
-    ) -> Result<PartitionPlacement, RowError> {
-        let refuse = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
-        if nodes.is_empty() {
-            return refuse("The manual partition assignment includes an empty replica list.".to_owned());
-        }
-        let mut seen = BTreeSet::new();
-        for node in nodes {
-            if !self.state.brokers().contains_key(node) {
-                return refuse(format!(
-                    "The manual partition assignment includes broker {node}, but no such broker is registered."
-                ));
-            }
-            if !seen.insert(node) {
-                return refuse(format!(
-                    "The manual partition assignment includes the broker {node} more than once."
-                ));
-            }
-        }
-        if let Some(expected) = expected.filter(|expected| *expected != nodes.len()) {
-            return refuse(format!(
-                "The manual partition assignment includes a partition with {} replica(s), but this is not consistent \
-                 with previous partitions, which have {expected} replica(s).",
-                nodes.len()
-            ));
-        }
-        if nodes.iter().all(|node| self.fenced.contains(node)) {
-            return refuse(format!(
-                "All brokers specified in the manual partition assignment for partition {partition} are fenced or in \
-                 controlled shutdown."
-            ));
-        }
-        Ok(self.number(nodes))
-    }
-
-    fn number(&mut self, nodes: &[NodeId]) -> PartitionPlacement {
-        let group = chronik_wal::types::RaftGroupId(self.next_group);
-        self.next_group += 1;
-        let mut replicas = Vec::with_capacity(nodes.len());
-        for node in nodes {
-            replicas.push(Replica { node: *node, peer: chronik_wal::types::PeerId(self.next_peer) });
-            self.next_peer += 1;
-        }
-        // Field report 003: the metadata leader leads first where it holds a replica; balance comes later, by
-        // transfer.
-        let first_leader = Some(self.this_node).filter(|node| nodes.contains(node) && nodes[0] != *node);
-        PartitionPlacement { group, replicas, first_leader }
-    }
-}
 
 /// A UUID as Kafka writes it: 22 characters of URL-safe base64 without padding.
 #[must_use]

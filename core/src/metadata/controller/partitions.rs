@@ -9,9 +9,10 @@ use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicR
 use kafka_protocol::messages::{CreatePartitionsResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{Controller, Placer, Plan, PlanContext, REQUEST_PARTITIONS_MAX, RowError};
+use super::placer::{Draft, Placer};
+use super::{Controller, Plan, PlanContext, REQUEST_PARTITIONS_MAX, RowError};
 use crate::metadata::command::{Command, PartitionPlacement};
-use crate::metadata::state::{MetadataState, Topic};
+use crate::metadata::state::Topic;
 
 impl Controller {
     /// CreatePartitions 0 to 3.
@@ -23,7 +24,7 @@ impl Controller {
         let retry = self.is_retry(context);
         let mut counts: BTreeMap<&TopicName, usize> = BTreeMap::new();
         request.topics.iter().for_each(|topic| *counts.entry(&topic.name).or_default() += 1);
-        let mut state = self.speculative.clone();
+        let mut draft = self.draft(context.snapshot);
         let (mut commands, mut awaited, mut rows) = (Vec::new(), Vec::new(), Vec::new());
         let mut partitions_left = REQUEST_PARTITIONS_MAX;
         for (name, _) in counts.iter().filter(|(_, count)| **count > 1) {
@@ -31,7 +32,7 @@ impl Controller {
             rows.push(row(name, Some(&error)));
         }
         for topic in request.topics.iter().filter(|topic| counts[&topic.name] == 1) {
-            let planned = plan_topic(topic, &state, context, &mut partitions_left, retry);
+            let planned = plan_topic(topic, &draft, context, &mut partitions_left, retry);
             let planned = planned.and_then(|command| {
                 if retry && command.is_some() {
                     return Err(super::outcome_unknown());
@@ -41,9 +42,8 @@ impl Controller {
             });
             let error = match planned {
                 Ok(Some(command)) => {
-                    let applied = state.apply(&command);
-                    assert!(applied.is_ok(), "planned partitions that do not fit: {applied:?}");
-                    awaited.extend(state.topic(&topic.name).map(|topic| topic.id));
+                    draft.apply(&command);
+                    awaited.extend(draft.state.topic(&topic.name).map(|topic| topic.id));
                     commands.push(command);
                     None
                 }
@@ -77,13 +77,13 @@ fn added(command: &Command) -> usize {
 /// The command, or none when a retry finds its work done.
 fn plan_topic(
     request: &CreatePartitionsTopic,
-    state: &MetadataState,
+    draft: &Draft,
     context: &PlanContext<'_>,
     partitions_left: &mut usize,
     retry: bool,
 ) -> Result<Option<Command>, RowError> {
     let name: &str = &request.name;
-    let Some(topic) = state.topic(name) else {
+    let Some(topic) = draft.state.topic(name) else {
         let message = "This server does not host this topic-partition.";
         return Err(RowError::new(ResponseError::UnknownTopicOrPartition, message));
     };
@@ -107,7 +107,7 @@ fn plan_topic(
         let message = "Excessively large number of partitions per request.";
         RowError::new(ResponseError::PolicyViolation, message)
     })?;
-    let partitions = placements(request, topic, added, Placer::new(state, context.snapshot))?;
+    let partitions = placements(request, topic, added, Placer::new(draft, context.snapshot, Some(topic)))?;
     Ok(Some(Command::AddPartitions { id: topic.id, first: now, partitions }))
 }
 

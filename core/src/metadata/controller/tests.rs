@@ -1,7 +1,7 @@
 //! Tests of the controller: a row for each of Kafka's errors, pipelined requests that see each other,
 //! retries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_wal::types::{PeerId, RaftGroupId, Term};
 use kafka_protocol::messages::alter_configs_request as legacy;
@@ -163,11 +163,36 @@ fn topics_are_made_with_defaults_configs_and_ids() {
     let partitions = &world.state.topic("a").unwrap().partitions;
     let firsts: BTreeSet<NodeId> = partitions.iter().map(|partition| partition.replicas[0].node).collect();
     assert_eq!(firsts.len(), 3, "leaders are spread");
-    // Field report 003: the metadata leader (node 1) campaigns first where it holds a replica.
-    for partition in partitions {
-        let holds = partition.replicas.iter().any(|replica| replica.node == NodeId(1));
-        assert_eq!(partition.first_leader == NodeId(1), holds);
-    }
+    assert!(partitions.iter().all(|partition| partition.first_leader == partition.replicas[0].node));
+}
+
+#[test]
+fn the_default_replication_factor_follows_the_cluster_unless_it_is_set() {
+    let factor = |world: &mut World| world.create(vec![topic("t", 1, -1)]).topics[0].replication_factor;
+    assert_eq!([1, 2, 3, 5].map(|brokers| factor(&mut World::with(brokers, &[]))), [1, 2, 3, 3]);
+    let in_file = [("default.replication.factor", "1")];
+    assert_eq!(factor(&mut World::with(5, &in_file)), 1);
+    let mut world = World::with(5, &in_file);
+    assert_eq!(
+        world.incremental(vec![alter(4, "", &[("default.replication.factor", 0, Some("4"))])])[0].0,
+        0
+    );
+    assert_eq!(factor(&mut world), 4);
+}
+
+#[test]
+fn a_deleted_topic_frees_its_broker_for_the_next() {
+    let mut world = World::with(3, &[]);
+    let broker_of = |world: &mut World, name: &str| {
+        world.create(vec![topic(name, 1, 1)]);
+        world.state.topic(name).unwrap().partitions[0].replicas[0].node.0
+    };
+    assert_eq!(["a", "b", "c"].map(|name| broker_of(&mut world, name)), [1, 2, 3]);
+    let request =
+        DeleteTopicsRequest::default().with_topic_names(vec![TopicName(StrBytes::from_static_str("b"))]);
+    let plan = world.plan(|controller, context| controller.plan_delete_topics(&request, 3, context));
+    world.commit(plan);
+    assert_eq!(broker_of(&mut world, "d"), 2);
 }
 
 /// During a rolling restart, topics of three replicas can be made, but no topic that would lack a quorum.

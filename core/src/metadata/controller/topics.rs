@@ -11,9 +11,9 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::members::internal_replicas;
+use super::placer::{Draft, Placer};
 use super::{
-    Controller, Placer, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX, RowError,
-    refused_yet,
+    Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX, RowError, refused_yet,
 };
 use crate::config::broker::BrokerConfig;
 use crate::config::layers::{BrokerLayers, ConfigMap, Source, topic_chain, topic_value};
@@ -23,7 +23,7 @@ use crate::metadata::command::{Command, GROUPS, PartitionPlacement};
 use crate::metadata::names::{
     CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE, check_topic_name, is_internal,
 };
-use crate::metadata::state::{MetadataState, Topic};
+use crate::metadata::state::Topic;
 
 /// A topic that passed every check.
 struct NewTopic {
@@ -43,12 +43,12 @@ impl Controller {
         let (duplicates, singles) = split_duplicates(&request.topics);
         let mut rows: Vec<CreatableTopicResult> = duplicates.into_iter().map(duplicate_row).collect();
         let too_many = total_partitions(&singles, &context.snapshot.config) > REQUEST_PARTITIONS_MAX;
-        let mut state = self.speculative.clone();
+        let mut draft = self.draft(context.snapshot);
         let (mut commands, mut awaited) = (Vec::new(), Vec::new());
         let mut echo = Echo::default();
         let mut config_bytes_left = REQUEST_CONFIG_BYTES_MAX;
         for topic in singles {
-            if let Some(existing) = state.topic(&topic.name).filter(|_| retry) {
+            if let Some(existing) = draft.state.topic(&topic.name).filter(|_| retry) {
                 awaited.push(existing.id);
                 rows.push(made_row(existing, &layers, &mut echo));
                 continue;
@@ -58,7 +58,7 @@ impl Controller {
                     ResponseError::PolicyViolation,
                     "Excessively large number of partitions per request.",
                 )),
-                false => plan_topic(topic, &state, context, &mut config_bytes_left),
+                false => plan_topic(topic, &draft, context, &mut config_bytes_left),
             };
             let planned = planned.and_then(|new| {
                 if retry {
@@ -70,7 +70,7 @@ impl Controller {
             match planned {
                 Ok(new) => {
                     let command = create_command((context.random)(), &topic.name, new);
-                    let made = apply_create(&mut state, &command);
+                    let made = apply_create(&mut draft, &command);
                     awaited.push(made.id);
                     rows.push(made_row(&made, &layers, &mut echo));
                     commands.push(command);
@@ -96,11 +96,11 @@ impl Controller {
         names: &[&str],
         context: &mut PlanContext<'_>,
     ) -> Plan<Vec<(String, ResponseError)>> {
-        let mut state = self.speculative.clone();
+        let mut draft = self.draft(context.snapshot);
         let (mut commands, mut awaited, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         let mut partitions = 0;
         for name in names {
-            if let Some(existing) = state.topic(name) {
+            if let Some(existing) = draft.state.topic(name) {
                 awaited.push(existing.id);
                 continue;
             }
@@ -113,13 +113,13 @@ impl Controller {
                 continue;
             }
             let planned = match is_internal(name) {
-                true => plan_internal(&topic, &state, context),
-                false => plan_topic(&topic, &state, context, &mut config_bytes_left),
+                true => plan_internal(&topic, &draft, context),
+                false => plan_topic(&topic, &draft, context, &mut config_bytes_left),
             };
             match planned {
                 Ok(new) => {
                     let command = create_command((context.random)(), name, new);
-                    awaited.push(apply_create(&mut state, &command).id);
+                    awaited.push(apply_create(&mut draft, &command).id);
                     commands.push(command);
                 }
                 Err(error) => failed.push(((*name).to_owned(), error.code)),
@@ -161,11 +161,11 @@ pub fn partitions_of(topic: &CreatableTopic, config: &BrokerConfig) -> usize {
 
 fn plan_topic(
     topic: &CreatableTopic,
-    state: &MetadataState,
+    draft: &Draft,
     context: &PlanContext<'_>,
     config_bytes_left: &mut usize,
 ) -> Result<NewTopic, RowError> {
-    let name: &str = &topic.name;
+    let (name, state): (&str, _) = (&topic.name, &draft.state);
     check_topic_name(name).map_err(|e| RowError::new(ResponseError::InvalidTopicException, e.to_string()))?;
     if name == CLUSTER_METADATA {
         let message = "Creation of internal topic __cluster_metadata is prohibited.";
@@ -186,23 +186,23 @@ fn plan_topic(
     // The broker keeps state in its own topics; a client that creates one gets the topic that the broker
     // would have made.
     if is_internal(name) {
-        return plan_internal(topic, state, context);
+        return plan_internal(topic, draft, context);
     }
     let configs = requested_configs(topic, config_bytes_left)?;
     if let Some(message) = configs.iter().find_map(|(name, value)| refused_yet(state, name, value)) {
         return Err(RowError::new(ResponseError::InvalidConfig, message));
     }
-    let partitions = requested_partitions(topic, state, context)?;
+    let partitions = requested_partitions(topic, draft, context)?;
     Ok(NewTopic { configs, partitions })
 }
 
 /// An internal topic: configs are the broker's, since its own coordinators rely on them.
 fn plan_internal(
     topic: &CreatableTopic,
-    state: &MetadataState,
+    draft: &Draft,
     context: &PlanContext<'_>,
 ) -> Result<NewTopic, RowError> {
-    let config = &context.snapshot.config;
+    let (config, state) = (&context.snapshot.config, &draft.state);
     let is_of_transactions = &**topic.name == TRANSACTION_STATE;
     if is_of_transactions && !state.has_transactions() {
         let message =
@@ -217,7 +217,7 @@ fn plan_internal(
     let mut topic = topic.clone();
     if topic.assignments.is_empty() {
         // As many as there are brokers for: the topic gets more replicas when more brokers come.
-        let live = state.brokers().keys().filter(|node| !context.snapshot.fenced.contains(node)).count();
+        let live = draft.eligible().filter(|broker| !context.snapshot.fenced.contains(&broker.node)).count();
         let replicas = internal_replicas(context.snapshot, &topic.name, live);
         topic.replication_factor = i16::try_from(replicas).unwrap_or(i16::MAX);
     }
@@ -239,7 +239,7 @@ fn plan_internal(
         let in_sync = config.transaction_state_log_min_isr.to_string();
         configs.insert("min.insync.replicas".to_owned(), in_sync);
     }
-    let partitions = requested_partitions(&topic, state, context)?;
+    let partitions = requested_partitions(&topic, draft, context)?;
     Ok(NewTopic { configs, partitions })
 }
 
@@ -263,10 +263,10 @@ fn requested_configs(topic: &CreatableTopic, bytes_left: &mut usize) -> Result<C
 
 fn requested_partitions(
     topic: &CreatableTopic,
-    state: &MetadataState,
+    draft: &Draft,
     context: &PlanContext<'_>,
 ) -> Result<Vec<PartitionPlacement>, RowError> {
-    let mut placer = Placer::new(state, context.snapshot);
+    let mut placer = Placer::new(draft, context.snapshot, None);
     let invalid = |message: &str| Err(RowError::new(ResponseError::InvalidRequest, message));
     if !topic.assignments.is_empty() {
         if topic.replication_factor != -1 {
@@ -283,7 +283,7 @@ fn requested_partitions(
     }
     let config = &context.snapshot.config;
     let replication_factor = match topic.replication_factor {
-        -1 => config.default_replication_factor,
+        -1 => draft.default_replication_factor(context.snapshot),
         factor => factor,
     };
     let Some(replication_factor) = usize::try_from(replication_factor).ok().filter(|factor| *factor > 0)
@@ -335,7 +335,7 @@ fn automatic_topic(name: &str, config: &BrokerConfig) -> CreatableTopic {
         TRANSACTION_STATE => {
             (config.transaction_state_log_num_partitions, config.transaction_state_log_replication_factor)
         }
-        _ => (config.num_partitions, config.default_replication_factor),
+        _ => (config.num_partitions, -1),
     };
     CreatableTopic::default()
         .with_name(TopicName(text(name)))
@@ -348,11 +348,10 @@ fn create_command(id: Uuid, name: &str, new: NewTopic) -> Command {
 }
 
 /// Applies a planned creation to the state that the next topic of the same request is planned on.
-fn apply_create(state: &mut MetadataState, command: &Command) -> Arc<Topic> {
+fn apply_create(draft: &mut Draft, command: &Command) -> Arc<Topic> {
     let Command::CreateTopic { name, .. } = command else { unreachable!("only creations come here") };
-    let applied = state.apply(command);
-    assert!(applied.is_ok(), "planned a topic that does not fit: {applied:?}");
-    Arc::clone(state.topic(name).expect("just made"))
+    draft.apply(command);
+    Arc::clone(draft.state.topic(name).expect("just made"))
 }
 
 fn duplicate_row(name: &TopicName) -> CreatableTopicResult {

@@ -134,6 +134,8 @@ pub struct Snapshot {
     pub node: NodeId,
     /// How many shards this node has.
     pub shard_count: u16,
+    /// The numbers of shards that other nodes had when they were last connected.
+    pub shard_counts: Arc<BTreeMap<NodeId, u16>>,
     /// The cluster's id, once it has been minted.
     pub cluster_id: Option<Arc<str>>,
     /// The leader of the metadata group, as far as known.
@@ -217,6 +219,12 @@ impl Snapshot {
     #[must_use]
     pub fn shard_of(&self, group: RaftGroupId) -> ShardId {
         shard_of(group, self.shard_count)
+    }
+
+    /// The number of shards of a node. One that was never connected is taken to be like this one.
+    #[must_use]
+    pub fn shard_count_of(&self, node: NodeId) -> u16 {
+        self.shard_counts.get(&node).copied().unwrap_or(self.shard_count)
     }
 
     /// Where clients of a listener reach a broker; none when it is not there or has no such listener.

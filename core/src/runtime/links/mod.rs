@@ -39,6 +39,7 @@ use chronik_wal::types::{NodeId, PeerId, ShardId};
 
 use self::members::Addresses;
 use crate::config::endpoint::Endpoint;
+use crate::config::timing::RaftTiming;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::router::{Inbound, Router};
 use crate::shard::Event;
@@ -82,8 +83,13 @@ impl PeerNetwork {
         configured: BTreeMap<NodeId, Endpoint>,
         snapshot: &Snapshot,
         security: LinkSecurity,
+        timing: RaftTiming,
     ) -> Arc<Self> {
-        let config = PeerConfig::default();
+        // Keepalives stay as they are, so that a node with a shorter timeout still hears this one.
+        let mut config = PeerConfig::default();
+        for ms in [&mut config.liveness.timeout_ms, &mut config.connect_ms, &mut config.handshake_ms] {
+            *ms = timing.scaled(*ms);
+        }
         let registry = Registry::secured(ours, members::members(&configured, snapshot), security);
         Arc::new(Self { node, registry, config, configured, malformed_said: AtomicBool::new(false) })
     }
@@ -292,6 +298,9 @@ impl Peers {
                 }
                 None => {
                     let link = self.start_link(network, *node, address);
+                    if let Some(in_file) = network.configured.get(node) {
+                        link.set_alternative(&members::address(in_file));
+                    }
                     outgoing.insert(*node, Outgoing { link, address: address.clone() });
                 }
             }
@@ -310,6 +319,9 @@ impl Peers {
             }
             if is_expulsion(&event) && peers.shard == ShardId(0) {
                 peers.router.send(peers.shard, Message::Event(Event::Expelled { by: node }));
+            }
+            if let LinkEvent::Up(peer) = &event {
+                peers.router.send(peers.shard, Message::Event(Event::NodeShards(node, peer.shard_count)));
             }
             let older = match &event {
                 LinkEvent::Up(peer) if peer.is_older() => Some(peer.version),

@@ -206,6 +206,11 @@ impl ControllerHost {
         self.run_tasks_within(context, 0);
     }
 
+    /// Notes the number of shards of another node, for the assignment of new partitions.
+    pub(crate) fn shard_count_known(&mut self, node: NodeId, count: u16) {
+        self.builder.shard_count_known(node, count);
+    }
+
     /// Tells everything again when it is time, and fences brokers that have been out of reach for too long.
     pub(crate) fn tell_again(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;

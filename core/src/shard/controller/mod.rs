@@ -206,6 +206,11 @@ impl ControllerHost {
         self.applied > index
     }
 
+    /// Whether this node does not vote in the metadata group yet, or the member that it replaces still counts.
+    pub(crate) fn is_joining(&self, node: NodeId) -> bool {
+        self.state.metadata_replicas().adding.iter().any(|member| member.node == node)
+    }
+
     /// Whether this node is registered as it is now.
     pub(super) fn is_registered(&self, node: NodeId) -> bool {
         self.state.brokers().get(&node) == Some(&self.own)

@@ -17,7 +17,7 @@ use crate::metadata::command;
 use crate::metadata::command::Replica;
 use crate::metadata::controller::{Controller, Plan};
 use crate::metadata::snapshot::Snapshot;
-use crate::metadata::state::{Change, MetadataState, changes_between};
+use crate::metadata::state::{Change, MetadataState, Topic, changes_between};
 use crate::shard::context::ShardContext;
 
 impl ControllerHost {
@@ -52,11 +52,25 @@ impl ControllerHost {
                     | Change::MetadataReplicasPlaced
             );
             self.note_evictions(context, &change);
+            if let Change::TopicCreated(topic) = &change {
+                self.warn_of_two_replicas(topic);
+            }
             self.changes.push(change);
         }
         if members_changed {
             self.name_metadata_members(context);
             self.run_tasks_within(context, 0);
+        }
+    }
+
+    /// Users bring a replication factor of 2 along from Kafka, where it survives the loss of a broker.
+    fn warn_of_two_replicas(&self, topic: &Topic) {
+        let has_two = topic.partitions.first().is_some_and(|partition| partition.replicas.len() == 2);
+        if has_two && self.leads() && !topic.is_internal() {
+            tracing::warn!(
+                topic = &*topic.name,
+                "a topic with two replicas is unavailable while either of them is down; use a replication factor of 3"
+            );
         }
     }
 

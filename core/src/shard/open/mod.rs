@@ -172,7 +172,12 @@ impl Shard {
     }
 
     fn empty(seed: &ShardSeed, wal: ShardWal, snapshot: Arc<Snapshot>) -> Self {
+        let timing = seed.limits.timing;
+        let tick_ms = timing.heartbeat_interval_ms / 2;
         let driver = Driver::new(DriverConfig {
+            tick_ms,
+            heartbeat_ticks: 2,
+            election_ticks: (timing.election_timeout_ms / tick_ms) as usize,
             seed: seed.seed,
             tail_budget_bytes: usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX),
             // The shard's own budget holds produce back before this would.

@@ -1,16 +1,11 @@
-//! Leadership given away on purpose: at a clean stop, to the preferred replica now and then, and on request.
+//! Leadership given away on purpose: at a clean stop and on request. `balance.rs` returns it to preferred replicas.
 //!
 //! A transfer goes to a voter in sync whose node can be reached: Raft lets it catch up, tells it to stand,
 //! and takes no proposals meanwhile (`clients/waiting_batches.rs` holds them back). One that comes to nothing
 //! ends with an election timeout.
 //!
-//! ```text
-//! stop:     every group that is led here, a bounded number at a time, the metadata group last ─▶ drain (stop.rs)
-//! balance:  every leader.imbalance.check.interval.seconds: groups whose first replica is another, a few a second
-//! ```
-//! Groups of one voter are led on to the end.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! A stop hands over every group that is led here, a bounded number at a time and the metadata group last; then
+//! the shard drains (`stop.rs`). Groups of one voter are led to the end.
 
 use chronik_net::codec::ErrorCode;
 use chronik_raft::error::ProposeError;
@@ -22,22 +17,14 @@ use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Call, Reply};
 
-/// Transfers under way at once while the node stops: each ends within a few round trips and turns of the
-/// disk.
-const TRANSFERS_MAX: usize = 128;
+/// Transfers under way at once: each ends within a few round trips and WAL writes.
+pub(super) const TRANSFERS_MAX: usize = 128;
 
 /// A stop waits so long for others to take over, at most.
 const STOP_MS: u64 = 2_000;
 
 /// While it waits it looks this often.
 const STOP_LOOK_MS: u64 = 5;
-
-/// Leaderships that balance gives away in one go, and how often it does.
-const BALANCE_MAX: usize = 4;
-const BALANCE_EVERY_MS: u64 = 1_000;
-
-/// Balance leaves a leader in office so long, and takes a node for stable that has been up so long.
-const SETTLED_MS: u64 = 5_000;
 
 /// A request for a transfer is refused when nothing has come of it after two election timeouts.
 const ASKED_MS: u64 = 1_200;
@@ -54,26 +41,12 @@ struct Asked {
 /// What is being handed over.
 #[derive(Debug, Default)]
 pub struct LeaderTransfers {
-    /// Since when the nodes that are up have been.
-    up_since_ms: BTreeMap<NodeId, u64>,
-    /// Since when groups are led here.
-    led_since_ms: BTreeMap<RaftGroupId, u64>,
-    /// Groups that this round of balance still looks at.
-    to_balance: BTreeSet<RaftGroupId>,
-    next_round_ms: u64,
     asked: Vec<Asked>,
     /// The end of a stop's patience.
     stop_deadline_ms: u64,
 }
 
 impl Replication {
-    pub(crate) fn node_changed(&mut self, context: &mut ShardContext, node: NodeId, up: bool) {
-        match up {
-            true => drop(self.transfers.up_since_ms.insert(node, context.now.mono_ms)),
-            false => drop(self.transfers.up_since_ms.remove(&node)),
-        }
-    }
-
     /// A group's leadership has changed.
     pub(crate) fn leadership_changed(
         &mut self,
@@ -81,11 +54,7 @@ impl Replication {
         group: RaftGroupId,
         leadership: Leadership,
     ) {
-        let now_ms = context.now.mono_ms;
-        match leadership {
-            Leadership::Leader { .. } => drop(self.transfers.led_since_ms.insert(group, now_ms)),
-            _ => drop(self.transfers.led_since_ms.remove(&group)),
-        }
+        self.balance_leadership_changed(context, group, leadership);
         if let Leadership::Follower { leader, .. } = leadership {
             let (done, rest) = std::mem::take(&mut self.transfers.asked)
                 .into_iter()
@@ -111,7 +80,7 @@ impl Replication {
     ) {
         match self.begin_asked(context, group, to, is_full) {
             Ok(to) => {
-                let deadline_ms = context.now.mono_ms + ASKED_MS;
+                let deadline_ms = context.now.mono_ms + context.limits.timing.scaled(ASKED_MS);
                 self.transfers.asked.push(Asked { call, group, to, deadline_ms });
                 context.set_timer(deadline_ms, Timer::Transfers);
             }
@@ -142,12 +111,12 @@ impl Replication {
     }
 
     /// The replica that placement names first, of those that stay.
-    fn preferred(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
+    pub(super) fn preferred(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
         context.placement(group)?.target().first().map(|replica| replica.node)
     }
 
     /// The other replicas that could lead: voters in sync whose nodes are up, the one with the most first.
-    fn successors(&self, context: &ShardContext, group: RaftGroupId) -> Vec<(NodeId, PeerId)> {
+    pub(super) fn successors(&self, context: &ShardContext, group: RaftGroupId) -> Vec<(NodeId, PeerId)> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
         let in_sync = partition.in_sync.nodes();
         let may = |node: NodeId| {
@@ -181,7 +150,7 @@ impl Replication {
 
     /// Begins to hand over everything. False when there is nothing to hand over.
     pub(crate) fn begin_stop(&mut self, context: &mut ShardContext) -> bool {
-        self.transfers.stop_deadline_ms = context.now.mono_ms + STOP_MS;
+        self.transfers.stop_deadline_ms = context.now.mono_ms + context.limits.timing.scaled(STOP_MS);
         !self.led_with_others(context).is_empty()
     }
 
@@ -224,44 +193,5 @@ impl Replication {
         }
         context.set_timer(context.now.mono_ms + STOP_LOOK_MS, Timer::Transfers);
         false
-    }
-
-    // --- balance
-
-    /// Gives a few leaderships back to the replicas that placement prefers.
-    pub(crate) fn balance(&mut self, context: &mut ShardContext) {
-        let now_ms = context.now.mono_ms;
-        context.set_timer(now_ms + BALANCE_EVERY_MS, Timer::Balance);
-        if !context.config.auto_leader_rebalance_enable || context.nodes_up.is_empty() {
-            return;
-        }
-        if now_ms >= self.transfers.next_round_ms {
-            let every_s = u64::try_from(context.config.leader_imbalance_check_interval_seconds).unwrap_or(1);
-            self.transfers.next_round_ms = now_ms + every_s.saturating_mul(1_000);
-            self.transfers.to_balance = self.transfers.led_since_ms.keys().copied().collect();
-        }
-        let mut given = 0;
-        while given < BALANCE_MAX {
-            let Some(group) = self.transfers.to_balance.pop_first() else { return };
-            given += usize::from(self.give_back(context, group));
-        }
-    }
-
-    fn give_back(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
-        let since = |at_ms: Option<&u64>| at_ms.map_or(0, |at_ms| context.now.mono_ms - at_ms);
-        let Some(node) = self.preferred(context, group).filter(|node| *node != context.node) else {
-            return false;
-        };
-        let is_settled = since(self.transfers.up_since_ms.get(&node)) >= SETTLED_MS
-            && since(self.transfers.led_since_ms.get(&group)) >= SETTLED_MS;
-        let Some((_, peer)) = self
-            .successors(context, group)
-            .into_iter()
-            .find(|(successor, _)| is_settled && *successor == node)
-        else {
-            return false;
-        };
-        tracing::debug!(group = group.0, to = node.0, "the preferred leader takes over");
-        context.driver.transfer_leader(group, peer)
     }
 }

@@ -3,10 +3,11 @@
 //!
 //! Reading order: `messages.rs` (in from other nodes and out to them), `catch_up.rs` (entries that only the
 //! files have), `in_sync.rs`, `membership.rs` (towards the placement in the metadata), `leader_transfer.rs`,
-//! `throttle.rs`.
+//! `balance.rs`, `throttle.rs`.
 //!
 //! What the controller has to do is returned to [`super::Shard`].
 
+mod balance;
 mod catch_up;
 mod in_sync;
 mod leader_transfer;
@@ -21,6 +22,7 @@ use chronik_wal::types::RaftGroupId;
 pub(super) use self::messages::gone_among;
 pub use self::throttle::Budgets;
 
+use self::balance::Balance;
 use self::catch_up::CatchUp;
 use self::in_sync::Watch;
 use self::leader_transfer::LeaderTransfers;
@@ -31,6 +33,7 @@ use self::throttle::Throttle;
 /// What a shard keeps of its replicas beside their partitions.
 pub(super) struct Replication {
     transfers: LeaderTransfers,
+    balance: Balance,
     membership: Membership,
     catch_up: CatchUp,
     in_sync: Watch,
@@ -46,6 +49,7 @@ impl Replication {
     pub(super) fn new(budgets: Arc<Budgets>, newest_group: RaftGroupId) -> Self {
         Self {
             transfers: LeaderTransfers::default(),
+            balance: Balance::default(),
             membership: Membership::default(),
             catch_up: CatchUp::default(),
             in_sync: Watch::default(),

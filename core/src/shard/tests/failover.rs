@@ -4,6 +4,7 @@ use chronik_net::codec::ErrorCode;
 use chronik_wal::types::{LeaderEpoch, NodeId, RaftGroupId};
 
 use super::*;
+use crate::config::timing::RaftTiming;
 use crate::shard::message::*;
 
 fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId, sequence: i32) -> (ErrorCode, i64) {
@@ -137,5 +138,22 @@ fn epochs_end_at_the_same_offsets_on_every_leader() {
             }
             other => panic!("an answer to OffsetForLeaderEpoch, not {other:?}"),
         }
+    }
+}
+
+#[test]
+fn a_silent_leader_is_replaced_after_the_configured_election_timeout() {
+    for (election_timeout_ms, heartbeat_interval_ms) in [(300, 60), (300, 75), (1_500, 300), (3_000, 20)] {
+        let mut setup = Setup::default();
+        setup.limits.timing = RaftTiming { election_timeout_ms, heartbeat_interval_ms };
+        let mut cluster = Cluster::with(&setup);
+        let group = cluster.topic(TOPIC, 1, &[]);
+        let leader = cluster.leader(group);
+        assert_eq!(send(&mut cluster, leader, group, 0).0, ErrorCode::None);
+        cluster.pause(leader);
+        cluster.advance(election_timeout_ms * 3 / 4);
+        assert_eq!(cluster.leader_now(group), None, "{election_timeout_ms} ms");
+        cluster.advance(election_timeout_ms * 4);
+        assert!(cluster.leader_now(group).is_some(), "{election_timeout_ms} ms");
     }
 }

@@ -95,21 +95,64 @@ fn a_leadership_is_transferred_on_request() {
     );
 }
 
+/// Kills and restarts a node. Returns the seconds until it leads all these groups again.
+fn seconds_until_it_leads_again(cluster: &mut Cluster, node: i32, groups: &[RaftGroupId]) -> u64 {
+    cluster.kill(node, true);
+    groups.iter().for_each(|group| assert_ne!(cluster.leader(*group), node));
+    cluster.restart(node);
+    let leads_all = |_: &u64| {
+        cluster.advance(1_000);
+        groups.iter().all(|group| cluster.leader_now(*group) == Some(node))
+    };
+    (1..=100).find(leads_all).expect("leadership returns")
+}
+
 #[test]
-fn the_preferred_replica_takes_over_again_once_it_is_settled() {
-    let every = ("leader.imbalance.check.interval.seconds".to_owned(), "3".to_owned());
+fn preferred_replicas_lead_from_the_start_and_again_seconds_after_a_restart() {
+    let mut cluster = Cluster::new();
+    cluster.topic(TOPIC, 150, &[]);
+    let groups: Vec<_> = (0..150).map(|number| cluster[1].group(TOPIC, number)).collect();
+    let of_node_3: Vec<_> =
+        groups.into_iter().filter(|group| cluster.leader_now(*group) == Some(3)).collect();
+    assert_eq!(of_node_3.len(), 50);
+    assert!((5..=7).contains(&seconds_until_it_leads_again(&mut cluster, 3, &of_node_3)));
+}
+
+#[test]
+fn a_node_that_keeps_failing_waits_longer_each_time_until_it_has_been_stable() {
+    let (mut cluster, group, first) = Cluster::led();
+    let waits = [0; 3].map(|_| seconds_until_it_leads_again(&mut cluster, first, &[group]));
+    assert!(waits[0] <= 7 && (10..=12).contains(&waits[1]) && (20..=22).contains(&waits[2]), "{waits:?}");
+    cluster.advance(20_000);
+    assert!(seconds_until_it_leads_again(&mut cluster, first, &[group]) <= 7);
+}
+
+#[test]
+fn an_interval_that_is_set_is_honoured() {
+    let every = ("leader.imbalance.check.interval.seconds".to_owned(), "40".to_owned());
     let mut cluster = Cluster::with(&Setup { configs: ConfigMap::from([every]), ..Setup::default() });
     let group = cluster.topic(TOPIC, 1, &[]);
     let first = preferred(&cluster, group);
-    cluster.advance(20_000);
-    assert_eq!(cluster.leader(group), first);
-    cluster.kill(first, true);
-    assert_ne!(cluster.leader(group), first);
-    cluster.restart(first);
-    cluster.advance(3_000);
-    assert_ne!(cluster.leader(group), first, "it is given some seconds");
-    cluster.advance(8_000);
-    assert_eq!(cluster.leader(group), first);
+    assert!((35..=41).contains(&seconds_until_it_leads_again(&mut cluster, first, &[group])));
+}
+
+#[test]
+fn leadership_does_not_return_to_a_replica_that_lags_within_the_isr() {
+    let (mut cluster, group, first) = Cluster::led();
+    let other = cluster.others(first)[0];
+    transfer(&mut cluster, first, group, Some(other)).expect("it is transferred");
+    cluster.lose = Some(Box::new(move |_, to, message| {
+        to.0 == first && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
+    }));
+    for _ in 0..150 {
+        let call = cluster.ask_produce(other, group, records_of(&[b"x"], WALL_MS), Acks::All);
+        cluster.settle();
+        assert!(cluster.produced(other, call).is_some(), "no transfer holds the producer back");
+        cluster.advance(100);
+    }
+    assert!(cluster.in_sync(other, group).contains(&first));
+    cluster.lose = None;
+    cluster.wait_until("leadership returns", |cluster| cluster.leader_now(group) == Some(first));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::*;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 use crate::shard::message::*;
 
-const TOPICS: usize = 700;
+const TOPICS: usize = 1_200;
 
 fn many() -> Request {
     let topic = |number: usize| {

@@ -25,6 +25,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::{AdminResponse, Controller, Plan, PlanContext, REQUEST_PARTITIONS_MAX, RowError};
 use crate::metadata::command::{Command, MetadataReplica, Replica};
 use crate::metadata::state::{MetadataState, Partition};
+use crate::metadata::tags;
 use uuid::Uuid;
 
 impl Controller {
@@ -47,7 +48,7 @@ impl Controller {
             return self.finish(Vec::new(), response, Vec::new());
         }
         let mut state = self.speculative.clone();
-        let mut commands = Vec::new();
+        let mut commands = Vec::from_iter(requested_mark(request, &state));
         for topic in &request.topics {
             let mut rows = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
@@ -259,6 +260,13 @@ fn voter_keys(members: &[MetadataReplica]) -> String {
 pub fn replica_count(state: &MetadataState, node: NodeId) -> usize {
     let partitions = state.topics().values().flat_map(|topic| &topic.partitions);
     partitions.filter(|partition| partition.replicas.iter().any(|replica| replica.node == node)).count()
+}
+
+/// The drain mark that `cluster drain` sets, or `cluster add` lifts, by a tagged field of the request.
+fn requested_mark(request: &AlterPartitionReassignmentsRequest, state: &MetadataState) -> Option<Command> {
+    let (node, draining) = tags::decode_drain_mark(request.unknown_tagged_fields.get(&tags::DRAINING)?)?;
+    let is_news = state.brokers().contains_key(&node) && state.draining().contains(&node) != draining;
+    is_news.then_some(Command::MarkDraining { node, draining })
 }
 
 /// Marks brokers as being drained off which a placement takes replicas without putting any elsewhere, and

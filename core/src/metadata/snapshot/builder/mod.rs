@@ -45,10 +45,12 @@ impl SnapshotBuilder {
     /// Kafka's names.
     #[must_use]
     pub fn new(node: NodeId, shard_count: u16, fixed: ConfigMap) -> Self {
-        let layers = BrokerLayers { fixed: Arc::new(fixed), is_alone: true, ..BrokerLayers::default() };
+        let layers =
+            BrokerLayers { fixed: Arc::new(fixed), is_alone: true, members: 1, ..BrokerLayers::default() };
         let working = Snapshot {
             node,
             shard_count,
+            shard_counts: Arc::default(),
             cluster_id: None,
             controller: None,
             brokers: Arc::default(),
@@ -116,7 +118,8 @@ impl SnapshotBuilder {
                 | Change::MetadataReplicasPlaced
         ) {
             self.read_departures(state);
-            if self.working.layers.is_alone != is_alone(state) {
+            let layers = &self.working.layers;
+            if (layers.is_alone, layers.members) != (is_alone(state), members(state)) {
                 self.read_layers(state);
             }
         }
@@ -138,6 +141,7 @@ impl SnapshotBuilder {
                 self.working.brokers = Arc::clone(state.brokers());
                 self.working.draining = Arc::clone(state.draining());
                 Arc::make_mut(&mut self.working.fenced).remove(node);
+                Arc::make_mut(&mut self.working.shard_counts).remove(node);
             }
             Change::SecurityChanged => self.working.security = Arc::clone(state.security()),
             Change::DrainingMarked(_) => self.working.draining = Arc::clone(state.draining()),
@@ -233,6 +237,11 @@ impl SnapshotBuilder {
         guests.len() >= GUESTS_MAX && !guests.contains_key(&node) && !brokers.contains_key(&node)
     }
 
+    /// Notes the number of shards of another node.
+    pub fn shard_count_known(&mut self, node: NodeId, count: u16) {
+        Arc::make_mut(&mut self.working.shard_counts).insert(node, count);
+    }
+
     /// A broker can be reached, or not.
     pub fn broker_reachable(&mut self, node: NodeId, reachable: bool) {
         if reachable == self.working.fenced.contains(&node) {
@@ -270,6 +279,7 @@ impl SnapshotBuilder {
             cluster: Arc::clone(state.cluster_configs()),
             broker: state.broker_configs(self.working.node),
             is_alone: is_alone(state),
+            members: members(state),
         };
         self.message_bytes_max = state.message_bytes_max();
         self.working.compacts = state.compacts();
@@ -330,6 +340,11 @@ impl SnapshotBuilder {
 /// Whether there are no brokers to speak of but one.
 fn is_alone(state: &MetadataState) -> bool {
     state.brokers().len() <= 1
+}
+
+/// Number of nodes of the cluster. Founders count before they have registered.
+fn members(state: &MetadataState) -> usize {
+    state.metadata_replicas().target().len().max(state.brokers().len())
 }
 
 fn resolve(overrides: &ConfigMap, layers: &BrokerLayers, message_bytes_max: i32) -> TopicConfig {

@@ -1,0 +1,27 @@
+//! The election timeout and heartbeat interval of a node's Raft groups, and the waits that follow from them. Pure.
+
+/// The timing of Raft. It should be the same on all nodes of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RaftTiming {
+    /// A follower starts an election after one to two times this without a message from its leader.
+    pub election_timeout_ms: u64,
+    /// Time between two heartbeats of a leader whose partition is active.
+    pub heartbeat_interval_ms: u64,
+}
+
+impl Default for RaftTiming {
+    fn default() -> Self {
+        Self { election_timeout_ms: 300, heartbeat_interval_ms: 60 }
+    }
+}
+
+impl RaftTiming {
+    /// With more, a failover would outlast the ten seconds for which a node trusts its ACLs.
+    pub const ELECTION_TIMEOUT_MS_MAX: u64 = 3_000;
+
+    /// Lengthens a wait that was chosen for the default election timeout.
+    #[must_use]
+    pub fn scaled(self, ms: u64) -> u64 {
+        ms * self.election_timeout_ms / Self::default().election_timeout_ms
+    }
+}

@@ -1,0 +1,196 @@
+//! Replica assignment for new partitions: which brokers hold one, and on which of their shards. Pure.
+//!
+//! A replica lives on shard `group id % shard count` of its broker, so the choice of the Raft group id is the
+//! choice of the shard. Each choice takes the least loaded candidate: first by the partitions of the same topic,
+//! so that one wide topic is even by itself, then by those of the cluster, so that many small topics are too.
+//!
+//! Invariants: replicas go to different racks while there are racks left; group ids only increase.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_wal::identity::shard_of;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::command::Replica;
+
+/// A broker that may get replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// The broker.
+    pub node: NodeId,
+    /// Its rack.
+    pub rack: Option<String>,
+}
+
+/// Orders brokers so that neighbours are in different racks.
+#[must_use]
+pub fn ring(candidates: &[Candidate]) -> Vec<&Candidate> {
+    let mut sorted: Vec<&Candidate> = candidates.iter().collect();
+    sorted.sort_by_key(|candidate| (candidate.rack.as_deref(), candidate.node));
+    let mut within_rack = 0;
+    let mut keyed = Vec::with_capacity(sorted.len());
+    for (at, candidate) in sorted.iter().enumerate() {
+        let same_rack = at > 0 && sorted[at - 1].rack == candidate.rack;
+        within_rack = if same_rack { within_rack + 1 } else { 0 };
+        keyed.push((within_rack, *candidate));
+    }
+    keyed.sort_by_key(|(turn, candidate)| (*turn, candidate.rack.as_deref(), candidate.node));
+    keyed.into_iter().map(|(_, candidate)| candidate).collect()
+}
+
+/// Numbers of preferred leaders and of replicas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Count {
+    leaders: u32,
+    replicas: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct NodeLoad {
+    total: Count,
+    shards: Vec<Count>,
+}
+
+/// Preferred leaders and replicas on each broker and shard, of one topic or of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Load {
+    nodes: BTreeMap<NodeId, NodeLoad>,
+    /// Partitions by their first two replicas. The second takes over when the first fails.
+    successions: BTreeMap<(NodeId, NodeId), u32>,
+}
+
+impl Load {
+    /// No partitions, on brokers with these numbers of shards.
+    pub fn new(shard_counts: impl Iterator<Item = (NodeId, u16)>) -> Self {
+        let empty = |shards: u16| NodeLoad {
+            total: Count::default(),
+            shards: vec![Count::default(); usize::from(shards.max(1))],
+        };
+        let nodes = shard_counts.map(|(node, shards)| (node, empty(shards))).collect();
+        Self { nodes, successions: BTreeMap::new() }
+    }
+
+    /// The brokers and their numbers of shards.
+    pub fn shard_counts(&self) -> impl Iterator<Item = (NodeId, u16)> {
+        self.nodes.iter().map(|(node, load)| (*node, load.shards.len() as u16))
+    }
+
+    /// Counts a partition. Its first replica is the preferred leader.
+    pub fn add(&mut self, group: RaftGroupId, replicas: &[Replica]) {
+        for (position, replica) in replicas.iter().enumerate() {
+            let Some(load) = self.nodes.get_mut(&replica.node) else { continue };
+            let shard = usize::from(shard_of(group, load.shards.len() as u16).0);
+            for count in [&mut load.total, &mut load.shards[shard]] {
+                count.replicas += 1;
+                count.leaders += u32::from(position == 0);
+            }
+        }
+        if let [first, second, ..] = replicas {
+            *self.successions.entry((first.node, second.node)).or_default() += 1;
+        }
+    }
+
+    /// Whether a broker has no replica.
+    #[must_use]
+    pub fn is_empty_on(&self, node: NodeId) -> bool {
+        self.on_node(node).replicas == 0
+    }
+
+    fn on_node(&self, node: NodeId) -> Count {
+        self.nodes.get(&node).map(|load| load.total).unwrap_or_default()
+    }
+
+    /// The leaders on the first node's shard for `group`, and the replicas on that shard of all these nodes.
+    fn on_shards(&self, nodes: &[NodeId], group: RaftGroupId) -> Count {
+        let on_shard = |node: &NodeId| {
+            let shards = &self.nodes.get(node)?.shards;
+            Some(shards[usize::from(shard_of(group, shards.len() as u16).0)])
+        };
+        Count {
+            leaders: nodes.first().and_then(on_shard).map_or(0, |count| count.leaders),
+            replicas: nodes.iter().filter_map(on_shard).map(|count| count.replicas).sum(),
+        }
+    }
+
+    fn succession(&self, leader: NodeId, follower: NodeId) -> u32 {
+        self.successions.get(&(leader, follower)).copied().unwrap_or(0)
+    }
+}
+
+/// Assigns the partitions of one topic, one after the other.
+#[derive(Debug)]
+pub struct Assigner {
+    /// Includes the topic.
+    cluster: Load,
+    topic: Load,
+    /// The broker that leads among equally loaded ones: the controller, which learns of a new partition first.
+    tie_breaker: NodeId,
+}
+
+impl Assigner {
+    /// An assigner for a topic that has these partitions so far.
+    pub fn new<'a>(
+        cluster: Load,
+        existing: impl Iterator<Item = (RaftGroupId, &'a [Replica])>,
+        tie_breaker: NodeId,
+    ) -> Self {
+        let mut topic = Load::new(cluster.shard_counts());
+        existing.for_each(|(group, replicas)| topic.add(group, replicas));
+        Self { cluster, topic, tie_breaker }
+    }
+
+    /// Chooses brokers for the next partition, the preferred leader first. Brokers that are `away` are taken
+    /// only when the `live` ones are too few, and never as the leader. Returns `None` when both are too few.
+    #[must_use]
+    pub fn brokers(&self, live: &[&Candidate], away: &[&Candidate], count: usize) -> Option<Vec<NodeId>> {
+        let counts = |node| (self.topic.on_node(node), self.cluster.on_node(node));
+        let leader = live.iter().min_by_key(|candidate| {
+            let (topic, cluster) = counts(candidate.node);
+            (topic.leaders, cluster.leaders, topic.replicas, candidate.node != self.tie_breaker)
+        })?;
+        let mut chosen = vec![leader.node];
+        let mut racks = BTreeSet::from([leader.rack.as_deref()]);
+        while chosen.len() < count {
+            let pool = if chosen.len() < live.len() { live } else { away };
+            let left = pool.iter().filter(|candidate| !chosen.contains(&candidate.node));
+            if left.clone().all(|candidate| racks.contains(&candidate.rack.as_deref())) {
+                racks.clear();
+            }
+            let follower = left.min_by_key(|candidate| {
+                let (topic, cluster) = counts(candidate.node);
+                (racks.contains(&candidate.rack.as_deref()), topic.replicas, cluster.replicas)
+            })?;
+            racks.insert(follower.rack.as_deref());
+            chosen.push(follower.node);
+        }
+        // The partitions of a failed broker then go to all others, not to one.
+        let rarest = |node: &NodeId| {
+            (self.topic.succession(leader.node, *node), self.cluster.succession(leader.node, *node))
+        };
+        chosen[1..count.min(live.len()).max(1)].sort_by_key(rarest);
+        Some(chosen)
+    }
+
+    /// Chooses the group id, `next` or above, that puts a partition on the least loaded shards of its brokers.
+    #[must_use]
+    pub fn group(&self, nodes: &[NodeId], next: RaftGroupId) -> RaftGroupId {
+        let shards =
+            nodes.iter().filter_map(|node| self.cluster.nodes.get(node)).map(|load| load.shards.len());
+        let candidates = (next.0..).take(shards.max().unwrap_or(1)).map(RaftGroupId);
+        let load = |group: &RaftGroupId| {
+            let (topic, cluster) =
+                (self.topic.on_shards(nodes, *group), self.cluster.on_shards(nodes, *group));
+            (topic.leaders, cluster.leaders, topic.replicas, cluster.replicas)
+        };
+        candidates.min_by_key(load).unwrap_or(next)
+    }
+
+    /// Counts a partition that was assigned.
+    pub fn add(&mut self, group: RaftGroupId, replicas: &[Replica]) {
+        self.cluster.add(group, replicas);
+        self.topic.add(group, replicas);
+    }
+}
+
+#[cfg(test)]
+mod tests;

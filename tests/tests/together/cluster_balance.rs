@@ -1,0 +1,55 @@
+//! Every shard of every node leads its share: of a new topic, after a restart, and after `cluster rebalance`.
+
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::{http, lock};
+use serde_json::Value;
+
+/// The number of partitions that each shard of each node leads, by `cluster status`.
+fn leaders(cluster: &Cluster) -> Vec<Vec<u64>> {
+    let status: Value = serde_json::from_str(&cluster.command("cluster status --json")).unwrap();
+    let shards = |node: &Value| {
+        node["shards"].as_array().unwrap().iter().map(|shard| shard["leads"].as_u64().unwrap()).collect()
+    };
+    status["nodes"].as_array().unwrap().iter().map(shards).collect()
+}
+
+#[test]
+fn every_shard_leads_its_share() {
+    let _machine = lock::beside_others();
+    // Nodes that differ: the controller must know the shards of each.
+    let mut cluster = Cluster::start_with("balance", Options::default().shards(&[3, 2, 3]));
+    cluster.command("topic create wide --partitions 18");
+    let even = [vec![2, 2, 2], vec![3, 3], vec![2, 2, 2]];
+    cluster.wait("the shards are even", FORM_TIMEOUT, |cluster| leaders(cluster) == even);
+    assert!(cluster.command("cluster status").contains("LEADERS PER SHARD  MIB PER SHARD\n1     2 2 2 "));
+    let get = |path| http::get(&cluster.admin_address(2), path).unwrap().1;
+    let metrics = get("/metrics");
+    assert!(metrics.contains("chronik_shard_leaders{shard=\"1\"} "), "{metrics}");
+    assert!(metrics.contains("chronik_shard_size_bytes{shard=\"1\"} "), "{metrics}");
+    let partitions: Value = serde_json::from_str(&get("/v1/partitions")).unwrap();
+    let mut rows = partitions["partitions"].as_array().unwrap().iter();
+    assert!(rows.all(|row| row["shard"] == row["group"].as_u64().unwrap() % 2), "{partitions}");
+
+    cluster.stop(3);
+    cluster.restart(3);
+    cluster.wait("node 3 leads its share again", FORM_TIMEOUT, |cluster| leaders(cluster) == even);
+}
+
+#[test]
+fn rebalance_repairs_leaders_that_share_a_shard() {
+    let _machine = lock::beside_others();
+    let mut cluster = Cluster::start_with("rebalance", Options::default().shards(&[3, 3, 3]));
+    cluster.command("topic create wide --partitions 9");
+    // As earlier versions assigned them: node and shard both follow from the Raft group.
+    let (_, partitions) = http::get(&cluster.admin_address(1), "/v1/partitions").unwrap();
+    let partitions: Value = serde_json::from_str(&partitions).unwrap();
+    for row in partitions["partitions"].as_array().unwrap().iter().filter(|row| row["topic"] == "wide") {
+        let node = row["shard"].as_u64().unwrap() + 1;
+        cluster.command(&format!("cluster move-leader wide {} {node}", row["partition"]));
+    }
+    let uneven = [[3, 0, 0], [0, 3, 0], [0, 0, 3]];
+    cluster.wait("each node uses one shard", FORM_TIMEOUT, |cluster| leaders(cluster) == uneven);
+    cluster.command("cluster rebalance");
+    cluster.wait("the shards are even", FORM_TIMEOUT, |cluster| leaders(cluster) == [[1; 3]; 3]);
+    assert_eq!(cluster.command("cluster rebalance --dry-run"), "balanced: nothing to move\n");
+}

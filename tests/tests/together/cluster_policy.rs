@@ -1,0 +1,57 @@
+//! What a new topic gets follows the cluster's metadata, and `cluster health` warns of what is risky.
+
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::lock;
+use std::collections::BTreeSet;
+
+/// The nodes with replicas of a topic, and its replication factor.
+fn replicas(cluster: &mut Cluster, topic: &str) -> (Vec<i32>, usize) {
+    cluster.wait_led(topic, FORM_TIMEOUT);
+    let partitions = &cluster.view(1).unwrap().topics[topic];
+    let nodes: BTreeSet<i32> = partitions.values().flat_map(|partition| partition.replicas.clone()).collect();
+    (Vec::from_iter(nodes), partitions[&0].replicas.len())
+}
+
+#[test]
+fn a_drained_node_gets_no_partitions_until_it_is_added_again() {
+    let _machine = lock::beside_others();
+    let options = Options { settings: Vec::new(), ..Options::default() };
+    let mut cluster = Cluster::start_with("drained", options.shards(&[1, 1, 1]));
+    cluster.command("topic create before --partitions 3 --replicas 2");
+    cluster.command("cluster drain 3");
+    cluster.stop(3);
+    cluster.restart(3);
+    cluster.command("topic create after --partitions 6");
+    cluster.command("topic alter before --partitions 6");
+    cluster.command("cluster rebalance");
+    assert_eq!(replicas(&mut cluster, "after"), (vec![1, 2], 2));
+    assert_eq!(replicas(&mut cluster, "before"), (vec![1, 2], 2));
+    assert!(cluster.command("cluster status").contains("up, drained"));
+
+    cluster.command("cluster add 3");
+    cluster.command("topic create again --partitions 3");
+    assert_eq!(replicas(&mut cluster, "again"), (vec![1, 2, 3], 3));
+}
+
+#[test]
+fn health_warns_of_few_replicas_and_of_node_files_that_disagree() {
+    let _machine = lock::beside_others();
+    let mut cluster = Cluster::prepare("warnings", Options::default().shards(&[1, 1, 1]));
+    cluster.set_more(2, "[kafka.log]\nretention.ms = 5000\n");
+    cluster.start_all();
+    for (name, factor) in [("one", 1), ("two", 2), ("three", 3)] {
+        cluster.command(&format!("topic create {name} --replicas {factor}"));
+    }
+    cluster.wait_healthy(FORM_TIMEOUT);
+    let health = cluster.command("cluster health");
+    let warnings: Vec<&str> = health.lines().filter_map(|line| line.strip_prefix("warning: ")).collect();
+    let expected = [
+        "1 topic(s) have one replica and lose records with its disk: one;",
+        "1 topic(s) have two replicas and are unavailable while either is down: two;",
+        "the nodes disagree on log.retention.ms: 5000 on node 2, no value on node 1 and 3;",
+    ];
+    assert_eq!(warnings.len(), expected.len(), "{health}");
+    assert!(warnings.iter().zip(expected).all(|(found, expected)| found.starts_with(expected)), "{health}");
+    let logs: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
+    assert!(logs.contains("a topic with two replicas is unavailable"));
+}

@@ -1,0 +1,60 @@
+//! A cluster comes back by itself: at new addresses, and from a rolling restart on empty disks.
+
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
+use chronik_tests::{http, lock};
+
+const RECORDS: usize = 600;
+
+/// A cluster with records in six partitions.
+fn filled(name: &str) -> Cluster {
+    let mut cluster = Cluster::start(name);
+    cluster.command("topic create kept --partitions 6");
+    let value = "x".repeat(5_000);
+    for partition in 0..6 {
+        cluster.produce("kept", partition, &[value.as_str(); RECORDS / 6]);
+    }
+    cluster.wait_in_sync("kept", FORM_TIMEOUT);
+    cluster
+}
+
+fn assert_whole(cluster: &mut Cluster) {
+    cluster.wait_healthy(FORM_TIMEOUT);
+    assert_eq!(
+        cluster.command("consume kept --from beginning --until-end --format %o").lines().count(),
+        RECORDS
+    );
+}
+
+#[test]
+fn all_nodes_return_at_new_addresses() {
+    let _machine = lock::beside_others();
+    let mut cluster = filled("new-addresses");
+    let old = cluster.raft_address(2);
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.move_all();
+    cluster.spawn(1);
+    let tried = [old, cluster.raft_address(2)].map(|address| format!("{address}: connection refused"));
+    cluster.wait("the log names the node, both addresses and the reason", FORM_TIMEOUT, |cluster| {
+        let names_both = |line: &str| line.contains("node=2") && tried.iter().all(|one| line.contains(one));
+        cluster.log(1).lines().any(|line| line.contains("cannot reach a node") && names_both(line))
+    });
+    cluster.spawn(2);
+    cluster.spawn(3);
+    assert_whole(&mut cluster);
+}
+
+/// As a StatefulSet with ephemeral volumes does it: the next node is wiped as soon as one is ready.
+#[test]
+fn a_rolling_restart_that_goes_by_readiness_loses_nothing_on_empty_disks() {
+    let _machine = lock::beside_others();
+    let mut cluster = filled("rollout");
+    for id in [3, 2, 1] {
+        cluster.stop(id);
+        cluster.wipe(id);
+        cluster.spawn(id);
+        cluster.wait("the node is ready", FORM_TIMEOUT, |cluster| {
+            http::get(&cluster.admin_address(id), "/health/ready").is_ok_and(|(status, _)| status == 200)
+        });
+    }
+    assert_whole(&mut cluster);
+}
