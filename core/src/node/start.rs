@@ -188,7 +188,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let network = raft.map(|listener| {
         let security =
             link_security(config.security.links.mode, &keepers).with_joining(&config.security.links.joining);
-        (listener, peer_network(config, &identity, &snapshot, advertised.as_ref(), security))
+        (listener, peer_network(config, &identity, incarnation, &snapshot, advertised.as_ref(), security))
     });
     Ok(Opened {
         identity,
@@ -295,6 +295,7 @@ fn bind_raft(config: &ServerConfig) -> Result<Option<BoundListener>, StartError>
 fn peer_network(
     config: &ServerConfig,
     identity: &Identity,
+    incarnation: Uuid,
     snapshot: &Snapshot,
     advertised: Option<&Endpoint>,
     security: LinkSecurity,
@@ -308,7 +309,7 @@ fn peer_network(
         address: advertised.map(|endpoint| links::address(endpoint).into()),
     };
     let configured = config.peers.iter().map(|(node, peer)| (*node, peer.raft.clone())).collect();
-    PeerNetwork::new(config.node_id, &ours, configured, snapshot, security, config.timing)
+    PeerNetwork::new(incarnation, &ours, configured, snapshot, security, config.timing)
 }
 
 fn link_security(mode: LinksMode, keepers: &Keepers) -> LinkSecurity {

@@ -144,7 +144,7 @@ impl Claims {
                     claim.was_fresh || registered.is_none_or(|registered| registered == claim.directory)
                 }
             };
-            if !allowed || members.removed.contains(&claim.directory) {
+            if !(allowed || members.is_outdated) || members.removed.contains(&claim.directory) {
                 claim.superseded.store(true, Ordering::Relaxed);
             }
         }

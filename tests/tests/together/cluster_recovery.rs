@@ -48,7 +48,8 @@ fn all_nodes_return_at_new_addresses() {
 fn a_rolling_restart_that_goes_by_readiness_loses_nothing_on_empty_disks() {
     let _machine = lock::beside_others();
     let mut cluster = filled("rollout");
-    for id in [3, 2, 1] {
+    // The last node starts from a metadata image that names the old disks of the others.
+    for id in [3, 2, 1, 3] {
         cluster.stop(id);
         cluster.wipe(id);
         cluster.spawn(id);

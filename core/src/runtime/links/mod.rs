@@ -36,6 +36,7 @@ use chronik_net::rt::clock;
 use chronik_net::rt::mailbox::Receiver;
 use chronik_net::rt::seldom::Seldom;
 use chronik_wal::types::{NodeId, PeerId, ShardId};
+use uuid::Uuid;
 
 use self::members::Addresses;
 use crate::config::endpoint::Endpoint;
@@ -66,6 +67,8 @@ pub enum Notice {
 #[derive(Debug)]
 pub struct PeerNetwork {
     node: NodeId,
+    /// What this start of the node registers with.
+    incarnation: Uuid,
     registry: Arc<Registry>,
     config: PeerConfig,
     /// The raft addresses of the file's peers, this node's own among them.
@@ -78,7 +81,7 @@ impl PeerNetwork {
     /// The network of a node that is about to start.
     #[must_use]
     pub fn new(
-        node: NodeId,
+        incarnation: Uuid,
         ours: &Identity,
         configured: BTreeMap<NodeId, Endpoint>,
         snapshot: &Snapshot,
@@ -90,8 +93,16 @@ impl PeerNetwork {
         for ms in [&mut config.liveness.timeout_ms, &mut config.connect_ms, &mut config.handshake_ms] {
             *ms = timing.scaled(*ms);
         }
-        let registry = Registry::secured(ours, members::members(&configured, snapshot), security);
-        Arc::new(Self { node, registry, config, configured, malformed_said: AtomicBool::new(false) })
+        let registry =
+            Registry::secured(ours, members::members(&configured, snapshot, incarnation), security);
+        Arc::new(Self {
+            node: NodeId(ours.node),
+            incarnation,
+            registry,
+            config,
+            configured,
+            malformed_said: AtomicBool::new(false),
+        })
     }
 
     /// The cluster is known, and durably so: later greetings name it.
@@ -108,7 +119,7 @@ impl PeerNetwork {
     }
 
     fn set_members(&self, snapshot: &Snapshot) {
-        self.registry.set_members(members::members(&self.configured, snapshot));
+        self.registry.set_members(members::members(&self.configured, snapshot, self.incarnation));
     }
 }
 

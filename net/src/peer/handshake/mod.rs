@@ -142,6 +142,9 @@ pub struct Members {
     /// Whether nodes of a cluster that are not listed are talked to as well: while this one is not part of
     /// it.
     pub admits_strangers: bool,
+    /// This node has not caught up with the metadata since its start. The controller may be a node that was added
+    /// or got a new disk meanwhile, so neither is a reason to refuse a node of the cluster.
+    pub is_outdated: bool,
     /// The nodes, each with its registered directory where that is known.
     pub nodes: BTreeMap<i32, Option<Uuid>>,
     /// The host of each node's address, where it is known: its certificate must be for that.
@@ -382,7 +385,7 @@ pub fn judge(
         return refuse(RefusalCode::Removed, text);
     }
     match members.nodes.get(&them) {
-        _ if theirs.cluster.is_none() => Ok(version),
+        _ if theirs.cluster.is_none() || members.is_outdated => Ok(version),
         None if !members.admits_strangers => {
             let text = format!(
                 "node {them} is no member of the cluster any more: start it on an empty data directory to let it join again"

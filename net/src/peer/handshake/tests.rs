@@ -66,6 +66,20 @@ fn each_reason_for_a_refusal() {
 }
 
 #[test]
+fn a_node_with_outdated_metadata_accepts_new_nodes_and_new_disks_of_its_cluster() {
+    let outdated = Members { is_outdated: true, ..members() };
+    let code =
+        |theirs: Greeting| judge(&greeting(1), &outdated, None, &theirs).err().map(|refusal| refusal.code);
+    assert_eq!(code(greeting(7)), None);
+    assert_eq!(code(Greeting { directory: Uuid::from_u128(9), ..greeting(2) }), None);
+    assert_eq!(code(greeting(4)), Some(RefusalCode::Removed));
+    assert_eq!(
+        code(Greeting { cluster: ClusterId::new("other"), ..greeting(2) }),
+        Some(RefusalCode::Cluster)
+    );
+}
+
+#[test]
 fn the_newest_common_version_is_chosen() {
     let ours = Greeting { versions: (2, 5), ..greeting(1) };
     for (theirs, agreed) in [((1, 3), Some(3)), ((5, 9), Some(5)), ((1, 1), None), ((6, 9), None)] {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use chronik_net::peer::Members;
 use chronik_wal::types::NodeId;
+use uuid::Uuid;
 
 use crate::config::endpoint::Endpoint;
 use crate::metadata::snapshot::Snapshot;
@@ -76,8 +77,13 @@ fn known_endpoints<'a>(
 
 /// The nodes that this one has links with. Until there is a cluster, any node may turn out to be one of its
 /// founders. A removed node gets no link any more, even if the file names it; a node that the metadata do not
-/// know (yet) gets one if the file names it.
-pub(crate) fn members(configured: &BTreeMap<NodeId, Endpoint>, snapshot: &Snapshot) -> Members {
+/// know (yet) gets one if the file names it. The metadata is outdated until it names this start's `incarnation`.
+pub(crate) fn members(
+    configured: &BTreeMap<NodeId, Endpoint>,
+    snapshot: &Snapshot,
+    incarnation: Uuid,
+) -> Members {
+    let is_outdated = snapshot.brokers.get(&snapshot.node).is_none_or(|own| own.incarnation != incarnation);
     let from_file = configured.keys().map(|node| (node.0, None));
     let registered = snapshot.brokers.iter().map(|(node, broker)| (node.0, Some(broker.directory)));
     let guests = snapshot.guests.keys().filter(|node| !snapshot.brokers.contains_key(node));
@@ -89,7 +95,14 @@ pub(crate) fn members(configured: &BTreeMap<NodeId, Endpoint>, snapshot: &Snapsh
     let hosts = known_endpoints(configured, snapshot).into_iter();
     let hosts = hosts.map(|(node, endpoint)| (node.0, endpoint.host.as_str().into())).collect();
     let configured = configured.iter().map(|(node, endpoint)| (node.0, address(endpoint).into())).collect();
-    Members { admits_strangers: snapshot.cluster_id.is_none(), nodes, removed, hosts, configured }
+    Members {
+        admits_strangers: snapshot.cluster_id.is_none(),
+        is_outdated,
+        nodes,
+        removed,
+        hosts,
+        configured,
+    }
 }
 
 /// As it is dialled.

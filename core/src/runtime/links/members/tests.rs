@@ -46,9 +46,9 @@ fn the_metadata_know_better_than_the_file() {
 
 #[test]
 fn strangers_are_let_in_until_there_is_a_cluster() {
-    let before = members(&configured(), &snapshot(None, &[]));
+    let before = members(&configured(), &snapshot(None, &[]), Uuid::nil());
     assert!(before.admits_strangers);
-    let after = members(&configured(), &snapshot(Some("c"), &[(2, None), (4, None)]));
+    let after = members(&configured(), &snapshot(Some("c"), &[(2, None), (4, None)]), Uuid::nil());
     assert!(!after.admits_strangers);
     let directories: Vec<_> =
         after.nodes.iter().map(|(node, directory)| (*node, directory.is_some())).collect();
@@ -64,13 +64,13 @@ fn a_removed_node_is_talked_to_until_it_is_out_of_the_metadata_group() {
     let mut snapshot = snapshot(Some("c"), &[(2, None)]);
     let leaving = [(NodeId(4), departed)].into();
     snapshot.departures = Arc::new(Departures { leaving, ..Departures::default() });
-    let now = members(&configured(), &snapshot);
+    let now = members(&configured(), &snapshot, Uuid::nil());
     assert_eq!((now.nodes[&4], now.removed.len()), (Some(directory), 0));
     assert_eq!(&*known_addresses(NodeId(1), &configured(), &snapshot)[&NodeId(4)], "d:4");
 
     let removed = [directory, Uuid::from_u128(3)].into();
     snapshot.departures = Arc::new(Departures { removed, ..Departures::default() });
-    let now = members(&configured(), &snapshot);
+    let now = members(&configured(), &snapshot, Uuid::nil());
     assert!(!now.nodes.contains_key(&4) && now.removed.contains(&directory));
     assert!(now.removed.contains(&Uuid::from_u128(3)), "though the file names it");
     assert!(!known_addresses(NodeId(1), &configured(), &snapshot).contains_key(&NodeId(4)));
@@ -101,4 +101,11 @@ fn what_a_node_says_counts_until_it_is_not_there_or_the_metadata_say_something_n
     addresses.hear(NodeId(3), address("moved"));
     assert_eq!(addresses.all().len(), 2 + HEARD_MAX);
     assert_eq!(addresses.all()[&NodeId(3)], address("moved"), "a member is heard all the same");
+}
+
+#[test]
+fn the_members_are_outdated_until_this_start_is_registered() {
+    let registered = snapshot(Some("c"), &[(1, None), (2, None)]);
+    assert!(members(&configured(), &registered, Uuid::from_u128(5)).is_outdated);
+    assert!(!members(&configured(), &registered, Uuid::nil()).is_outdated);
 }
