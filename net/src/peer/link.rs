@@ -262,6 +262,14 @@ impl Core {
 
     /// Warns now and then that no address works. Every shard has a link to the node; one of them logs.
     fn log_unreachable(&self, failures: &[Failure]) {
+        use DownReason::{RefusedByPeer, RefusedByUs, Security};
+        // A node that responds and is rejected has its own log line.
+        if failures
+            .iter()
+            .all(|failure| matches!(failure.reason, RefusedByPeer(_) | RefusedByUs(_) | Security(_)))
+        {
+            return;
+        }
         let is_due = self.targets.borrow_mut().missed(clock::monotonic_ms());
         if is_due && self.source_shard == 0 {
             let tried = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
