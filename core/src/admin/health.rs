@@ -154,7 +154,9 @@ fn catching_up(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
     let leaderless: usize = answers.reports.iter().map(|report| report.totals.offline).sum();
     let behind = possible.into_iter().filter(|partition| is_behind(snapshot.node, partition)).count();
     let count = behind.max(leaderless.saturating_sub(without_quorum.len()));
-    (count > 0).then(|| format!("catching up: {count} replicas on this node are not yet in sync"))
+    (count > 0).then(|| {
+        format!("catching up: {count} replicas on this node are not yet in sync; cluster health names them")
+    })
 }
 
 /// Whether a majority of a partition's brokers is up. Without one, waiting for it would not end.

@@ -30,8 +30,8 @@ impl Draft {
         count_created(&mut self.load, command);
     }
 
-    /// Whether a broker is drained: marked, and without replicas. The mark alone does not say so, because a
-    /// lower replication factor of any topic sets it too.
+    /// Whether a broker is drained: marked, and without replicas. The mark alone does not say so, because
+    /// earlier versions set it for a lower replication factor of any topic.
     fn is_drained(&self, node: NodeId) -> bool {
         self.state.draining().contains(&node) && self.load.is_empty_on(node)
     }

@@ -77,7 +77,7 @@ impl Replication {
 
     /// A partition may prefer another replica than before.
     pub(crate) fn preference_changed(&mut self, context: &ShardContext, group: RaftGroupId) {
-        if self.preferred_elsewhere(context, group).is_some() {
+        if context.config.auto_leader_rebalance_enable && self.preferred_elsewhere(context, group).is_some() {
             self.balance.misplaced.entry(group).or_insert(context.now.mono_ms);
         }
     }
@@ -91,9 +91,8 @@ impl Replication {
     /// Begins a check when one is due, and the transfers that there is room for.
     pub(crate) fn balance(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        let is_wanted = context.config.auto_leader_rebalance_enable && context.serves();
         let balance = &mut self.balance;
-        if is_wanted && balance.to_check.is_empty() && now_ms >= balance.next_check_ms {
+        if context.serves() && balance.to_check.is_empty() && now_ms >= balance.next_check_ms {
             let every_s = u64::try_from(context.config.leader_imbalance_check_interval_seconds).unwrap_or(1);
             balance.next_check_ms = now_ms.saturating_add(every_s.saturating_mul(1_000));
             balance.to_check = balance.misplaced.keys().rev().copied().collect();

@@ -269,9 +269,8 @@ fn requested_mark(request: &AlterPartitionReassignmentsRequest, state: &Metadata
     is_news.then_some(Command::MarkDraining { node, draining })
 }
 
-/// Marks brokers as being drained off which a placement takes replicas without putting any elsewhere, and
-/// lifts the marks of those that it gives some: internal topics would grow back onto the former as soon as
-/// nothing moves.
+/// Marks brokers as being drained off which an internal topic shrinks: it would grow back onto them as soon as
+/// nothing moves. Lifts the marks of brokers that get a replica.
 fn marks_of(state: &MetadataState, command: &Command, is_called_off: bool) -> Vec<Command> {
     let Command::PlaceReplicas { id, partition, replicas } = command else { return Vec::new() };
     let Some(before) = state.partition(id, *partition).map(Partition::target) else { return Vec::new() };
@@ -281,7 +280,8 @@ fn marks_of(state: &MetadataState, command: &Command, is_called_off: bool) -> Ve
     };
     let given = without(replicas, &before).into_iter().map(|node| (node, false));
     let taken = without(&before, replicas).into_iter().map(|node| (node, true));
-    let taken = taken.filter(|_| replicas.len() < before.len() && !is_called_off);
+    let is_internal = state.topic_by_id(id).is_some_and(|topic| topic.is_internal());
+    let taken = taken.filter(|_| is_internal && replicas.len() < before.len() && !is_called_off);
     let is_news = |(node, draining): &(NodeId, bool)| {
         state.brokers().contains_key(node) && state.draining().contains(node) != *draining
     };
