@@ -17,10 +17,11 @@ use std::time::{Duration, Instant};
 
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
 /// A restarted node stays for so long before the next one goes: three times in a row hardly long enough to
-/// join a group, then longer than the clients' sessions (6 s). A coordinator that takes over gives each
-/// member a new session, as Kafka's does: a member whose goodbye was lost would otherwise never be missed.
+/// join a group, then longer than the return of leaderships (6 s) and the clients' sessions (6 s) together.
+/// A coordinator that takes over gives each member a new session, as Kafka's does: a member whose LeaveGroup
+/// was lost would otherwise never be missed.
 const STAYS: [Duration; 4] =
-    [Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(8)];
+    [Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(15)];
 /// Within a stay it is looked this often whether the client is done.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -161,7 +162,7 @@ fn a_consumer_asks_its_former_coordinator() {
         return;
     }
     let _machine = lock::alone();
-    let mut cluster = Cluster::start("former-coordinator");
+    let mut cluster = Cluster::start_with("former-coordinator", Options::default().fixed_leaders());
     create_replicated(&mut cluster.connect(1), "offered", 2, &[]);
     coordinator_other_than(&mut cluster, 1, "makes the topic of offsets", -1);
     // Node 1 leads everything after this; the client moves the leaders back.

@@ -5,7 +5,7 @@
 //! back; SIGKILL node 1; 50 more to node 2 with acks=all succeed; all 100 are read; node 1 returns and
 //! catches up. Nothing is lost.
 
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::program::{java, python, run};
 use chronik_tests::records::read_all;
 use chronik_tests::toolchain::Toolchain;
@@ -15,7 +15,7 @@ use chronik_tests::{lock, report};
 #[test]
 fn restart_with_topics_and_a_killed_leader() {
     let _machine = lock::alone();
-    let mut cluster = Cluster::start("report-002");
+    let mut cluster = Cluster::start_with("report-002", Options::default().fixed_leaders());
     killed_leader(&mut cluster);
     restart_with_topics(&mut cluster);
 }

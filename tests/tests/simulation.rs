@@ -85,7 +85,7 @@ fn fresh_seeds_of_clusters() {
 }
 
 /// Seeds that had all pairs once, so that the suite is quick.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1499, 488, 27, 2334, 23, 2, 48, 202];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[2_200_448, 2_200_991, 2_200_033, 2_200_678, 2_201_074];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "the seeds to put into the list")]

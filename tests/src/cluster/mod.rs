@@ -76,6 +76,12 @@ impl Options {
         crate::groups::QUICK.iter().fold(self, |options, (name, value)| options.kafka(name, value))
     }
 
+    /// With leaders that stay where elections put them, for a test that sends its own requests to one.
+    #[must_use]
+    pub fn fixed_leaders(self) -> Self {
+        self.kafka("auto.leader.rebalance.enable", "false")
+    }
+
     /// With a proxy between the nodes.
     #[must_use]
     pub fn cuts(mut self) -> Self {

@@ -17,6 +17,10 @@ fn a_drained_node_gets_no_partitions_until_it_is_added_again() {
     let _machine = lock::beside_others();
     let options = Options { settings: Vec::new(), ..Options::default() };
     let mut cluster = Cluster::start_with("drained", options.shards(&[1, 1, 1]));
+    // A node that a lower replication factor leaves empty is not drained.
+    cluster.command("topic create shrunk");
+    cluster.command("topic alter shrunk --replicas 1");
+    assert!(!cluster.command("cluster status").contains("drain"));
     cluster.command("topic create before --partitions 3 --replicas 2");
     cluster.command("cluster drain 3");
     cluster.stop(3);

@@ -6,7 +6,7 @@
 //! order says nothing about it.
 
 use chronik_net::codec::ErrorCode;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::program::{python, run};
 use chronik_tests::records::{batch, read_all};
 use chronik_tests::toolchain::Toolchain;
@@ -20,7 +20,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 #[test]
 fn metadata_names_the_leader_that_raft_elected() {
     let _machine = lock::beside_others();
-    let mut cluster = Cluster::start("report-001");
+    let mut cluster = Cluster::start_with("report-001", Options::default().fixed_leaders());
     create_replicated(&mut cluster.connect(1), TOPIC, 3, &[]);
     let mut produced = [0_usize; 3];
     produce_everywhere(&mut cluster, &mut produced);

@@ -30,8 +30,7 @@ fn consumers_go_from_classic_and_back_while_their_coordinator_is_killed_after_ea
     }
     let _machine = lock::beside_others();
     let options = Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1");
-    let mut cluster =
-        Cluster::start_with("groups-migration", options.kafka("auto.leader.rebalance.enable", "false"));
+    let mut cluster = Cluster::start_with("groups-migration", options.fixed_leaders());
     let (order, mut command, mut kills) = (cluster.directory().join("kill"), java(), 0);
     command.args(["migration", &cluster.bootstrap()]).arg(&order).env("CHRONIK_TEST_REPLICAS", "3");
     std::thread::scope(|scope| {

@@ -111,7 +111,7 @@ fn lag_is_counted_wherever_the_partitions_are_and_is_unknown_while_one_is_down()
     let _machine = lock::beside_others();
     let options =
         CONFIGS.iter().fold(Options::default(), |options, (name, value)| options.kafka(name, value));
-    let mut cluster = Cluster::start_with("group-lag", options.shards(&[2, 2, 2]));
+    let mut cluster = Cluster::start_with("group-lag", options.shards(&[2, 2, 2]).fixed_leaders());
     ["t", "changes"].into_iter().for_each(|topic| create(&mut cluster.connect(1), topic, PARTITIONS, &[]));
     find_coordinator(&mut cluster.connect(1), 0, "any");
     let leaders: BTreeMap<i32, i32> = cluster.wait_led("t", FORM_TIMEOUT);

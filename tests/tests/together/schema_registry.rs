@@ -2,9 +2,9 @@
 //! of registry and broker.
 
 use chronik_tests::broker::Broker;
-use chronik_tests::process::{Process, eventually, free_port};
+use chronik_tests::process::{Process, eventually, free_port, soon};
 use chronik_tests::toolchain::{self, Toolchain};
-use chronik_tests::{http, lock, paths};
+use chronik_tests::{http, lock, paths, report};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -42,8 +42,20 @@ impl Registry {
 
     fn register(&self, subject: &str, schema: &Value) -> Value {
         let body = serde_json::json!({ "schema": schema.to_string() }).to_string();
-        let answer = self.ask("POST", &format!("/subjects/{subject}/versions"), &body);
-        answer.expect("the schema is taken")["id"].clone()
+        let path = format!("/apis/ccompat/v7/subjects/{subject}/versions");
+        let post = || http::ask(&self.address, "POST", &path, &body, ANSWER_TIMEOUT);
+        // The registry serves HTTP while it still replays its topic, and may reject a write then.
+        let mut answer = post();
+        soon(ANSWER_TIMEOUT, || {
+            let is_taken = matches!(answer, Ok((200, _)));
+            if !is_taken {
+                report(&format!("the registry has not taken a schema: {answer:?}"));
+                answer = post();
+            }
+            is_taken
+        });
+        let Ok((200, body)) = answer else { panic!("the schema is not taken: {answer:?}") };
+        serde_json::from_str::<Value>(&body).expect("the answer is JSON")["id"].clone()
     }
 }
 

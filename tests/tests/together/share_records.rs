@@ -210,8 +210,7 @@ fn retention_takes_records_that_are_held_released_or_unread() {
 #[test]
 fn what_is_accepted_never_returns_and_all_else_does_whichever_node_fails() {
     let _machine = lock::beside_others();
-    let options =
-        cluster::Options::default().quick_groups().cuts().kafka("auto.leader.rebalance.enable", "false");
+    let options = cluster::Options::default().quick_groups().cuts().fixed_leaders();
     let mut cluster = Cluster::start_with("share-failover", options);
     create_replicated(&mut cluster.connect(1), "jobs", 1, &[]);
     alter_group(&mut cluster.connect(1), "jobs", &[FROM_START]);

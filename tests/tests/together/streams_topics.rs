@@ -44,8 +44,7 @@ fn made(cluster: &Cluster, node: i32, group: &str) -> BTreeMap<Uuid, usize> {
 fn internal_topics_are_made_once_whenever_the_coordinator_is_killed() {
     let _machine = lock::beside_others();
     let options = Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1");
-    let mut cluster =
-        Cluster::start_with("streams-topics", options.kafka("auto.leader.rebalance.enable", "false"));
+    let mut cluster = Cluster::start_with("streams-topics", options.fixed_leaders());
     create_replicated(&mut cluster.connect(1), "words", PARTITIONS as i32, &[]);
     find_coordinator(&mut cluster.connect(1), 0, "any");
     // After so many milliseconds, or as soon as another node knows one of the topics.
