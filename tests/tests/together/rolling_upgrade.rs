@@ -1,6 +1,7 @@
 //! Three nodes of an older version become this one under load, node by node, and one goes back in between.
 //!
-//! `CHRONIK_TEST_OLDER` names the server of a commit before 04d62b0, which has no consumer groups.
+//! `CHRONIK_TEST_OLDER` names the server of an older commit. If it lacks the consumer group protocol, as those before
+//! 04d62b0 do, the protocol must stay unavailable until the last node is upgraded.
 
 use std::path::PathBuf;
 
@@ -14,6 +15,15 @@ use chronik_tests::workload::{self, Load};
 use chronik_tests::{lock, report};
 
 const UNSUPPORTED_VERSION: i16 = 35;
+const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
+
+fn offers_consumer_groups(cluster: &Cluster) -> bool {
+    let mut connection = cluster.connect(1);
+    // ApiVersions in version 0: after 10 bytes, the response has 6 for each API, which begin with its key.
+    connection.send_frame(&[0, 18, 0, 0, 0, 0, 0, 9, 0xff, 0xff]).expect("a frame can be sent");
+    let response = connection.receive().expect("ApiVersions has a response");
+    response[10..].chunks(6).any(|api| api[..2] == CONSUMER_GROUP_HEARTBEAT.to_be_bytes())
+}
 
 fn error_of_joining(cluster: &Cluster, node: i32) -> i16 {
     let request = ModernRequest::ConsumerGroupHeartbeat(joining("modern", "one", "load"));
@@ -32,13 +42,16 @@ fn nothing_is_lost_and_what_is_new_waits_for_the_last_node() {
     let mut cluster = Cluster::prepare("rolling-upgrade", Options::default());
     (1..=3).for_each(|node| cluster.spawn_version(node, &older));
     cluster.wait_formed(FORM_TIMEOUT);
+    let must_wait = !offers_consumer_groups(&cluster);
     create_replicated(&mut cluster.connect(1), "load", 3, &[]);
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "load", 3));
     load.wait_group_settled(FORM_TIMEOUT);
     // The restart of the last older node leaves the metadata to a newer one.
     let steps = [(1, &newer), (2, &newer), (3, &older), (2, &older), (2, &newer), (3, &newer)];
     for (step, (node, version)) in steps.into_iter().enumerate() {
-        assert!(step == 0 || error_of_joining(&cluster, 1) == UNSUPPORTED_VERSION, "step {step}");
+        if step > 0 {
+            assert_eq!(error_of_joining(&cluster, 1) == UNSUPPORTED_VERSION, must_wait, "step {step}");
+        }
         cluster.stop(node);
         cluster.spawn_version(node, version);
         cluster.wait_healthy(FORM_TIMEOUT);
