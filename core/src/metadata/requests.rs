@@ -123,6 +123,11 @@ impl ControllerRequest {
     /// changes nothing, and the leader, of whichever version, answers it when its quorum has been heard.
     pub const CATCH_UP: Self = Self::AutoCreate(Vec::new());
 
+    /// Whether this is [`Self::CATCH_UP`].
+    pub(crate) fn is_catch_up(&self) -> bool {
+        matches!(self, Self::AutoCreate(names) if names.is_empty())
+    }
+
     /// Whether it is about users or their rights, of which older nodes know nothing.
     #[must_use]
     pub fn is_of_security(&self) -> bool {

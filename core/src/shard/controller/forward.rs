@@ -294,7 +294,7 @@ impl ControllerHost {
     pub(crate) fn forward_timed_out(&mut self, context: &mut ShardContext, sequence: u64) {
         // A change is done once the controller says so. A catch-up is not: it needs the metadata here.
         if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence)
-            && matches!(&*forward.request, ControllerRequest::AutoCreate(names) if names.is_empty())
+            && forward.request.is_catch_up()
         {
             forward.stage = Stage::Waiting;
         }
