@@ -146,17 +146,30 @@ pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
     let nodes = view.eligible();
     let mut load = Load::of(view, &nodes);
     let mut placed: Vec<Vec<i32>> = view.partitions.iter().map(Partition::target).collect();
+    // A move between shards can make a further move between nodes possible. No step makes the nodes less even,
+    // so both loops end.
     even_replicas(&mut load, &mut placed);
-    shards::even(shards::Role::Replica, view, layout, &mut load, &mut placed);
+    loop {
+        shards::even(shards::Role::Replica, view, layout, &mut load, &mut placed);
+        if !even_replicas(&mut load, &mut placed) {
+            break;
+        }
+    }
     even_leaders(&mut load, &mut placed);
-    shards::even(shards::Role::Leader, view, layout, &mut load, &mut placed);
+    loop {
+        shards::even(shards::Role::Leader, view, layout, &mut load, &mut placed);
+        if !even_leaders(&mut load, &mut placed) {
+            break;
+        }
+    }
     let changed =
         view.partitions.iter().zip(placed).filter(|(partition, after)| partition.target() != *after);
     changed.map(|(partition, after)| Move::new(partition, after)).collect()
 }
 
-/// One replica at a time from the node with the most to the one with the fewest.
-fn even_replicas(load: &mut Load, placed: &mut [Vec<i32>]) {
+/// One replica at a time from the node with the most to the one with the fewest. Returns whether any moved.
+fn even_replicas(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
+    let mut has_changed = false;
     let mut by_node: BTreeMap<i32, BTreeSet<usize>> = BTreeMap::new();
     for (at, replicas) in placed.iter().enumerate() {
         for node in replicas {
@@ -169,7 +182,9 @@ fn even_replicas(load: &mut Load, placed: &mut [Vec<i32>]) {
         load.count(&placed[at], 1);
         by_node.entry(from).or_default().remove(&at);
         by_node.entry(to).or_default().insert(at);
+        has_changed = true;
     }
+    has_changed
 }
 
 /// The pair of nodes that differ the most, and a partition that the first has and the second has not.
@@ -188,13 +203,17 @@ fn next_replica(
 }
 
 /// One preferred leader at a time from the node with the most to the one with the fewest that has a replica.
-fn even_leaders(load: &mut Load, placed: &mut [Vec<i32>]) {
+/// Returns whether any moved.
+fn even_leaders(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
+    let mut has_changed = false;
     while let Some((to, at)) = next_leader(load, placed) {
         load.count(&placed[at], -1);
         placed[at].retain(|node| *node != to);
         placed[at].insert(0, to);
         load.count(&placed[at], 1);
+        has_changed = true;
     }
+    has_changed
 }
 
 fn next_leader(load: &Load, placed: &[Vec<i32>]) -> Option<(i32, usize)> {

@@ -2,7 +2,7 @@
 //!
 //! A partition's shard on each node is fixed by its Raft group, so only the choice of nodes can change. Two nodes
 //! exchange partitions while that lowers the sum of the squared counts on their shards: first within each topic,
-//! then over all topics.
+//! then over all topics. Where no two nodes can gain, several pass partitions on in a ring.
 //!
 //! Invariants: nodes get no less even; no topic gets less even; every step lowers a sum, so the search ends, and
 //! a second plan is empty.
@@ -63,6 +63,8 @@ pub(super) fn even(role: Role, view: &View, layout: &Layout, load: &mut Load, pl
                 has_changed |= search.exchange(*scope, range.clone(), *from, *to);
             }
         }
+        has_changed =
+            has_changed || scopes.iter().any(|(scope, range)| search.rotate(*scope, range.clone(), &pairs));
     }
 }
 
@@ -161,6 +163,50 @@ impl Search<'_> {
         }
         has_changed
     }
+
+    /// Passes one partition on from each node of a ring, if some ring gains. Returns whether one did.
+    fn rotate(&mut self, scope: Scope, range: std::ops::Range<usize>, pairs: &[(i32, i32)]) -> bool {
+        let best = |search: &Self, (from, to): (i32, i32)| {
+            search.take_best(scope, (from, to), &mut search.candidates(range.clone(), from, to))
+        };
+        let gains: Vec<_> = pairs.iter().filter_map(|pair| Some((*pair, best(self, *pair)?.1))).collect();
+        let ring = gaining_ring(&gains);
+        let (mut steps, mut total) = (Vec::new(), 0);
+        for &(from, to) in &ring {
+            let Some((at, gain)) = best(self, (from, to)) else { break };
+            self.step(at, from, to);
+            steps.push((at, from, to));
+            total += gain;
+        }
+        let has_gained = steps.len() == ring.len() && total > 0;
+        if !has_gained {
+            steps.into_iter().rev().for_each(|(at, from, to)| self.step(at, to, from));
+        }
+        has_gained
+    }
+}
+
+/// Steps between nodes that form a ring with a positive total gain; empty if there is none (Bellman-Ford).
+fn gaining_ring(gains: &[((i32, i32), i64)]) -> Vec<(i32, i32)> {
+    let mut totals: BTreeMap<i32, i64> =
+        gains.iter().flat_map(|((from, to), _)| [(*from, 0), (*to, 0)]).collect();
+    let (mut before, mut improved) = (BTreeMap::new(), None);
+    for _ in 0..totals.len() {
+        improved = None;
+        for &((from, to), gain) in gains {
+            if totals[&from] + gain > totals[&to] {
+                totals.insert(to, totals[&from] + gain);
+                before.insert(to, from);
+                improved = Some(to);
+            }
+        }
+    }
+    // A node that still improves in the last round lies behind a ring.
+    let Some(start) = improved.map(|node| totals.keys().fold(node, |node, _| before[&node])) else {
+        return Vec::new();
+    };
+    let next = |(from, _): &(i32, i32)| (*from != start).then(|| (before[from], *from));
+    std::iter::successors(Some((before[&start], start)), next).collect()
 }
 
 #[cfg(test)]
@@ -231,23 +277,36 @@ mod tests {
         );
     }
 
+    /// Checks that no shard leads much more than its share after one plan, and that a second plan is empty.
+    fn check_rebalance(case @ (nodes, shards, factor, partitions, is_wide): (i32, u16, i32, i32, bool)) {
+        let topics = if is_wide { vec![partitions] } else { vec![1; partitions as usize] };
+        let (before, layout) = aligned(nodes, shards, factor.min(nodes), &topics);
+        let after = rebalanced(before, &layout);
+        let share = f64::from(partitions) / f64::from(nodes) / f64::from(shards);
+        let most = range(&after.partitions, &layout, 1).1;
+        assert!(most as f64 <= 1.25 * share + 2.0, "{most} leaders with a share of {share}: {case:?}");
+        assert_eq!(rebalance_shards(&after, &layout), [], "{case:?}");
+    }
+
+    #[test]
+    fn moves_between_nodes_that_shard_moves_make_possible_are_in_the_first_plan() {
+        check_rebalance((8, 8, 2, 96, false));
+    }
+
+    #[test]
+    fn several_nodes_pass_leaders_on_where_no_two_can_exchange_them() {
+        check_rebalance((6, 9, 3, 318, false));
+        check_rebalance((8, 2, 2, 392, true));
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
         fn a_rebalanced_cluster_is_even_and_stays_as_it_is(
-            nodes in 1i32..=8,
-            shards in 2u16..=16,
-            factor in 1i32..=3,
-            partitions in 1i32..400,
-            is_wide: bool,
+            case in (1i32..=8, 2u16..=16, 1i32..=3, 1i32..400, any::<bool>()),
         ) {
-            let topics = if is_wide { vec![partitions] } else { vec![1; partitions as usize] };
-            let (before, layout) = aligned(nodes, shards, factor.min(nodes), &topics);
-            let after = rebalanced(before, &layout);
-            let share = f64::from(partitions) / f64::from(nodes) / f64::from(shards);
-            prop_assert!(range(&after.partitions, &layout, 1).1 as f64 <= 1.25 * share + 2.0);
-            prop_assert_eq!(rebalance_shards(&after, &layout), []);
+            check_rebalance(case);
         }
     }
 }
