@@ -47,11 +47,13 @@ pub struct ConnectionLimits {
     pub per_ip: usize,
     /// What the limit of open files leaves for connections.
     pub by_open_files: usize,
+    /// Number of connections that the node's memory budget allows.
+    pub by_memory: usize,
 }
 
 impl Default for ConnectionLimits {
     fn default() -> Self {
-        Self { total: usize::MAX, per_ip: usize::MAX, by_open_files: usize::MAX }
+        Self { total: usize::MAX, per_ip: usize::MAX, by_open_files: usize::MAX, by_memory: usize::MAX }
     }
 }
 
@@ -81,6 +83,9 @@ impl Gate {
         if open >= limits.by_open_files {
             return Err(Limit::OpenFiles);
         }
+        if open >= limits.by_memory {
+            return Err(Limit::Memory);
+        }
         let mut per_ip = self.per_ip.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let count = per_ip.entry(ip).or_insert(0);
         if *count >= limits.per_ip {
@@ -105,6 +110,8 @@ enum Limit {
         "as many are open as the limit of open files allows: raise `ulimit -n`, or LimitNOFILE= in the unit file, and restart"
     )]
     OpenFiles,
+    #[error("as many are open as the memory budget allows: raise the memory setting, and restart")]
+    Memory,
 }
 
 /// The right of one connection to be open.

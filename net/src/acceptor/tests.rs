@@ -85,6 +85,7 @@ fn limits_close_what_is_too_much_and_give_places_back() {
         ConnectionLimits { total: 2, ..ConnectionLimits::default() },
         ConnectionLimits { per_ip: 2, ..ConnectionLimits::default() },
         ConnectionLimits { by_open_files: 2, ..ConnectionLimits::default() },
+        ConnectionLimits { by_memory: 2, ..ConnectionLimits::default() },
     ] {
         let listener = bind(&local(0)).unwrap();
         let (address, (senders, shards)) = (listener.address(), mailboxes(1));

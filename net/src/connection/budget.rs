@@ -32,12 +32,13 @@ impl Budget {
     }
 
     /// Whether `connection` may take more memory now.
-    pub(super) fn may_read(&self, connection: u64) -> bool {
+    pub(super) fn may_read(&self, connection: u64, is_within_frame: bool) -> bool {
         if self.used_bytes.get() < self.limit_bytes || self.overdraft.get() == Some(connection) {
             return true;
         }
         if self.answering_bytes.get() == 0 && self.overdraft.get().is_none() {
-            self.overdraft.set(Some(connection));
+            // Between two frames a client may send nothing for long, and would keep the overdraft from the others.
+            self.overdraft.set(is_within_frame.then_some(connection));
             return true;
         }
         false
@@ -107,23 +108,31 @@ mod tests {
         let budget = Budget::new(100);
         let event = Rc::new(Event::new());
         budget.start(1, 100);
-        assert!(!budget.may_read(2));
+        assert!(!budget.may_read(2, true));
         budget.wait(&event);
         budget.finish(100);
-        assert!(event.take() && budget.may_read(2));
+        assert!(event.take() && budget.may_read(2, true));
 
         budget.resize(0, 60);
         budget.resize(0, 60);
         assert!(budget.is_used_up());
-        assert!(budget.may_read(2), "the first to ask may finish its frame");
-        assert!(!budget.may_read(3));
+        assert!(budget.may_read(2, true), "the first to ask may finish its frame");
+        assert!(!budget.may_read(3, true));
         budget.wait(&event);
         budget.resize(60, 0);
         budget.start(2, 60);
         assert!(event.take());
-        assert!(!budget.may_read(3), "an answer will free memory");
+        assert!(!budget.may_read(3, true), "an answer will free memory");
         budget.finish(60);
         assert_eq!(budget.used_bytes(), 60);
-        assert!(budget.may_read(3));
+        assert!(budget.may_read(3, true));
+    }
+
+    #[test]
+    fn a_connection_between_two_frames_does_not_take_the_overdraft() {
+        let budget = Budget::new(100);
+        budget.resize(0, 100);
+        assert!(budget.may_read(1, false) && budget.may_read(2, true));
+        assert!(!budget.may_read(3, true) && !budget.may_read(1, false));
     }
 }

@@ -9,7 +9,7 @@
 //! trip and 17 µs of CPU on the shard; 256-byte requests 128 at a time 0.25 µs of CPU each; frames of 1 MiB
 //! 3.8 GB/s and 0.09 s of CPU a GB.
 //!
-//! Reading order: this file (the service's view), `pipeline` (order), `budget` (memory), `shared` (state and
+//! Reading order: this file (the service's view), `pipeline` (order), `budget` and `responses` (memory), `shared` (state and
 //! answers), `socket`, `reader`, `writer`, `set` (all connections of a shard: adoption, idle clients,
 //! shutdown), `moving` (from one shard to another).
 //!
@@ -39,6 +39,7 @@ mod budget;
 mod moving;
 mod pipeline;
 mod reader;
+mod responses;
 mod set;
 mod shared;
 #[cfg(test)]
@@ -46,6 +47,7 @@ mod tests;
 mod writer;
 
 pub use moving::{Moved, Ways};
+pub use responses::ResponseBudget;
 pub use set::{ConnectionStats, Connections};
 pub use shared::{Responder, Slot};
 
@@ -237,6 +239,9 @@ pub enum CloseReason {
     /// Half a frame held memory that others wait for.
     #[error("half a frame, and others wait for its memory")]
     Stalled,
+    /// The client did not read its responses, whose memory other clients need.
+    #[error("the client does not read its responses, and others need their memory")]
+    NotReading,
     /// The service asked for it.
     #[error("{0}")]
     Service(&'static str),

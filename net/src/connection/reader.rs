@@ -276,7 +276,10 @@ impl<'a, S: Service> Reader<'a, S> {
     }
 
     async fn wait_for_memory(&self) {
-        while !self.shared.budget.may_read(self.shared.info.id) && self.shared.ending().is_none() {
+        let is_within_frame = self.unread.frames.is_within_frame();
+        while !self.shared.budget.may_read(self.shared.info.id, is_within_frame)
+            && self.shared.ending().is_none()
+        {
             self.shared.budget.wait(&self.shared.progress);
             self.shared.progress.wait().await;
         }

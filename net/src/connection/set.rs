@@ -12,7 +12,7 @@ use super::budget::Budget;
 use super::moving::{self, Moved, Unread, Ways};
 use super::reader::Reader;
 use super::shared::{Ending, Shared};
-use super::{CloseReason, ConnectionConfig, ConnectionInfo, Service, writer};
+use super::{CloseReason, ConnectionConfig, ConnectionInfo, ResponseBudget, Service, writer};
 use crate::acceptor::{Accepted, Permit};
 use crate::rt::clock;
 use crate::rt::event::Event;
@@ -95,6 +95,7 @@ pub struct Connections<S: Service> {
     config: ConnectionConfig,
     ways: Ways<S::Connection>,
     budget: Rc<Budget>,
+    responses: Rc<ResponseBudget>,
     scratch: Scratch,
     counters: Counters,
     open: RefCell<BTreeMap<u64, Rc<Shared>>>,
@@ -119,11 +120,23 @@ impl<S: Service> Connections<S> {
     /// As [`Self::new`], with connections that may move to the shards at the end of `ways`.
     #[must_use]
     pub fn linked(service: Rc<S>, config: ConnectionConfig, ways: Ways<S::Connection>) -> Rc<Self> {
+        Self::budgeted(service, config, ways, Rc::new(ResponseBudget::new(usize::MAX)))
+    }
+
+    /// As [`Self::linked`], with a budget for unsent responses that the service knows too.
+    #[must_use]
+    pub fn budgeted(
+        service: Rc<S>,
+        config: ConnectionConfig,
+        ways: Ways<S::Connection>,
+        responses: Rc<ResponseBudget>,
+    ) -> Rc<Self> {
         let set = Rc::new(Self {
             service,
             config,
             ways,
             budget: Rc::new(Budget::new(config.shard_request_bytes_max)),
+            responses,
             scratch: Scratch::default(),
             counters: Counters::default(),
             open: RefCell::default(),
@@ -149,6 +162,7 @@ impl<S: Service> Connections<S> {
         }
         let Accepted { id, socket, peer, local, listener, permit } = accepted;
         let info = ConnectionInfo { id, peer, local, listener };
+        self.responses.cap_socket(&socket);
         let socket = Socket::adopt(socket);
         let transport = match self.service.security(&info) {
             None => Transport::plain(socket),
@@ -164,7 +178,7 @@ impl<S: Service> Connections<S> {
 
     /// What the sides of a connection share here.
     pub(super) fn shared(&self, info: ConnectionInfo) -> Rc<Shared> {
-        Rc::new(Shared::new(info, self.config, self.budget.clone()))
+        Rc::new(Shared::new(info, self.config, self.budget.clone(), self.responses.clone()))
     }
 
     pub(super) fn serve_in_task(
@@ -243,6 +257,9 @@ impl<S: Service> Connections<S> {
 
     /// The connection is no longer here.
     fn forget(&self, shared: &Shared) {
+        // Requests that are still under way keep `shared` alive.
+        shared.out.take();
+        shared.count_unsent();
         self.open.borrow_mut().remove(&shared.info.id);
         self.one_closed.notify();
     }
@@ -257,6 +274,24 @@ impl<S: Service> Connections<S> {
         let open: Vec<_> = self.open.borrow().values().cloned().collect();
         for shared in open {
             shared.end(ending, CloseReason::Shutdown);
+        }
+    }
+
+    /// Closes connections that leave responses unread, the largest first, while the budget for them is low.
+    fn close_not_reading(&self, now_ms: u64) {
+        let mut used_bytes = self.responses.used_bytes();
+        if self.responses.patience_ms(used_bytes).is_none() {
+            return;
+        }
+        let is_blocked = |shared: &&Rc<Shared>| !shared.out.borrow().is_empty();
+        let mut blocked: Vec<_> = self.open.borrow().values().filter(is_blocked).cloned().collect();
+        blocked.sort_by_key(|shared| std::cmp::Reverse(shared.unsent_bytes()));
+        for shared in blocked {
+            let idle_ms = now_ms.saturating_sub(shared.last_activity_ms.get());
+            if self.responses.patience_ms(used_bytes).is_some_and(|patience_ms| idle_ms >= patience_ms) {
+                used_bytes -= shared.unsent_bytes();
+                shared.end(Ending::Now, CloseReason::NotReading);
+            }
         }
     }
 
@@ -328,6 +363,7 @@ async fn sweep<S: Service>(set: Weak<Connections<S>>) {
     loop {
         let Some(strong) = set.upgrade() else { return };
         strong.close_idle(clock::monotonic_ms());
+        strong.close_not_reading(clock::monotonic_ms());
         let pause_ms = (strong.config.idle_ms / 4).clamp(1, SWEEP_MS_MAX);
         drop(strong);
         sleep(Duration::from_millis(pause_ms)).await;

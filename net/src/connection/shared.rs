@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use super::budget::Budget;
 use super::pipeline::{Answer, Pipeline};
-use super::{CloseReason, ConnectionConfig, ConnectionInfo, Outcome};
+use super::{CloseReason, ConnectionConfig, ConnectionInfo, Outcome, ResponseBudget};
 use crate::rt::clock;
 use crate::rt::event::Event;
 use crate::rt::safety::{self, Outstanding};
@@ -28,6 +28,9 @@ pub(super) struct Shared {
     pub(super) info: ConnectionInfo,
     pub(super) config: ConnectionConfig,
     pub(super) budget: Rc<Budget>,
+    responses: Rc<ResponseBudget>,
+    /// Bytes of this connection that `responses` counts.
+    unsent_bytes: Cell<usize>,
     pub(super) pipeline: RefCell<Pipeline>,
     pub(super) out: RefCell<OutQueue>,
     /// Something that a request of this connection waits for has changed: wakes the reading side.
@@ -53,11 +56,18 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(info: ConnectionInfo, config: ConnectionConfig, budget: Rc<Budget>) -> Self {
+    pub(super) fn new(
+        info: ConnectionInfo,
+        config: ConnectionConfig,
+        budget: Rc<Budget>,
+        responses: Rc<ResponseBudget>,
+    ) -> Self {
         Self {
             info,
             config,
             budget,
+            responses,
+            unsent_bytes: Cell::new(0),
             pipeline: RefCell::default(),
             out: RefCell::default(),
             progress: Rc::default(),
@@ -161,9 +171,21 @@ impl Shared {
         if idle {
             *self.outstanding.borrow_mut() = None;
         }
+        self.count_unsent();
         self.budget.finish(request_bytes);
         self.answered.notify();
         self.progress.notify();
+    }
+
+    /// Brings the shard's count of unsent responses up to date.
+    pub(super) fn count_unsent(&self) {
+        let bytes = self.pipeline.borrow().answer_bytes() + self.out.borrow().len_bytes();
+        self.responses.resize(self.unsent_bytes.replace(bytes), bytes);
+    }
+
+    /// Bytes of its responses that are not sent yet.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes.get()
     }
 
     /// Gives up every request under way: they may still complete, to no effect.

@@ -20,6 +20,11 @@ use crate::rt::transport::{Sent, Transport};
 /// input.
 const CLIENT_GONE_GRACE: Duration = Duration::from_millis(500);
 
+/// After a client has read nothing for this long, its unsent responses are copied out of larger buffers, in steps
+/// of so many bytes. The response budget then counts all the memory that they hold.
+const DETACH_AFTER: Duration = Duration::from_millis(20);
+const DETACH_STEP_BYTES: usize = 1 << 20;
+
 /// Sends answers until the connection is to end or to move and nothing is left to send, or the socket fails.
 pub(super) async fn run(shared: &Shared, socket: &Transport, counters: &Counters) {
     loop {
@@ -77,6 +82,7 @@ async fn wait(shared: &Shared) {
 async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::io::Result<()> {
     let (sent, outcome) = socket.send(&mut shared.out.borrow_mut())?;
     counters.count_sent(sent);
+    shared.count_unsent();
     if sent > 0 {
         shared.last_activity_ms.set(crate::rt::clock::monotonic_ms());
     }
@@ -88,15 +94,24 @@ async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::
         }
         Sent::Full => {}
     }
-    let sent = poll_fn(|context| {
+    let detaching = async {
+        sleep(DETACH_AFTER).await;
+        while shared.out.borrow_mut().detach(DETACH_STEP_BYTES) {
+            yield_now().await;
+        }
+        std::future::pending().await
+    };
+    let sending = poll_fn(|context| {
         // Polled until it waits, for its waker; what it tells is read from `ending`.
         while pin!(shared.ending_asked_of_writer.wait()).poll(context).is_ready() {}
         if shared.ending() == Some(Ending::Now) {
             return Poll::Ready(Ok(0));
         }
         socket.poll_send(context, &mut shared.out.borrow_mut())
-    })
-    .await?;
+    });
+    let sent = or(sending, detaching).await?;
     counters.count_sent(sent);
+    shared.count_unsent();
+    shared.last_activity_ms.set(crate::rt::clock::monotonic_ms());
     Ok(())
 }

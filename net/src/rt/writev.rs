@@ -15,11 +15,16 @@ use rustix::net::{SendAncillaryBuffer, SendFlags, send, sendmsg};
 /// copying.
 pub const SLICES_PER_CALL: usize = 128;
 
+/// Longest slice that [`OutQueue::detach`] copies. The copy of a longer one would hold up the shard.
+const DETACH_BYTES_MAX: usize = 4 << 20;
+
 /// Bytes to send, in order.
 #[derive(Debug, Default)]
 pub struct OutQueue {
     slices: VecDeque<Bytes>,
     bytes: usize,
+    /// Number of slices at the front that [`OutQueue::detach`] has handled.
+    detached: usize,
 }
 
 impl OutQueue {
@@ -36,6 +41,20 @@ impl OutQueue {
         }
         self.bytes += slice.len();
         self.slices.push_back(slice);
+    }
+
+    /// Replaces slices by copies, up to about `bytes_max`. A slice keeps the whole buffer alive that it is
+    /// part of, such as a produce request for many partitions. Returns whether slices remain.
+    pub fn detach(&mut self, bytes_max: usize) -> bool {
+        let mut copied = 0;
+        while let Some(slice) = self.slices.get_mut(self.detached).filter(|_| copied < bytes_max) {
+            if slice.len() <= DETACH_BYTES_MAX {
+                *slice = Bytes::copy_from_slice(slice);
+                copied += slice.len();
+            }
+            self.detached += 1;
+        }
+        self.detached < self.slices.len()
     }
 
     /// Bytes that wait.
@@ -88,6 +107,7 @@ impl OutQueue {
             }
             sent -= first.len();
             self.slices.pop_front();
+            self.detached = self.detached.saturating_sub(1);
         }
     }
 }
@@ -180,5 +200,16 @@ mod tests {
         let mut queue = OutQueue::new();
         queue.push(Bytes::from_static(b"ab"));
         queue.advance(3);
+    }
+
+    #[test]
+    fn a_detached_queue_has_the_same_bytes_and_keeps_no_larger_buffer_alive() {
+        let request = Bytes::from((0..=255).collect::<Vec<u8>>());
+        let mut queue = OutQueue::new();
+        [0..10, 100..110, 200..210].into_iter().for_each(|range| queue.push(request.slice(range)));
+        assert!(queue.detach(10) && !request.is_unique());
+        queue.advance(15);
+        assert!(!queue.detach(usize::MAX) && request.is_unique());
+        assert_eq!((queue.first(), queue.len_bytes()), (&request[105..110], 15));
     }
 }

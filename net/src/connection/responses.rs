@@ -1,0 +1,102 @@
+//! The memory that the unsent responses of one shard may hold. Shared by its connections and its service.
+//!
+//! A response counts from its completion until the socket has taken it. The service asks how large a response
+//! may be, and connections whose clients do not read are closed when the budget runs low.
+//!
+//! Invariant: if the service keeps to [`ResponseBudget::allowance`], apart from one record batch per response,
+//! the total stays below one and a half times the limit plus one response.
+
+use std::cell::Cell;
+use std::os::fd::{AsFd, AsRawFd};
+
+/// The allowance while the limit is reached, so that clients which read still make progress.
+const ALLOWANCE_MIN: usize = 64 << 10;
+
+/// How long a client may leave a response unread: at three quarters of the limit, and at the limit.
+const UNREAD_MS: (u64, u64) = (30_000, 5_000);
+
+/// From this limit on, the kernel alone decides how much it queues for a socket.
+const UNCAPPED_FROM_BYTES: usize = 128 << 20;
+
+/// Counts the unsent responses of a shard.
+#[derive(Debug)]
+pub struct ResponseBudget {
+    limit_bytes: usize,
+    used_bytes: Cell<usize>,
+}
+
+impl ResponseBudget {
+    /// A budget of `limit_bytes`.
+    #[must_use]
+    pub fn new(limit_bytes: usize) -> Self {
+        Self { limit_bytes, used_bytes: Cell::new(0) }
+    }
+
+    /// Bytes of records that the next response may carry; with 0 it must carry none.
+    #[must_use]
+    pub fn allowance(&self) -> usize {
+        match self.used_bytes.get() {
+            used if used / 3 >= self.limit_bytes / 2 => 0,
+            used => (self.limit_bytes.saturating_sub(used) / 2).max(ALLOWANCE_MIN),
+        }
+    }
+
+    /// Bytes of the responses that are not sent yet.
+    #[must_use]
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.get()
+    }
+
+    /// Limits the unsent bytes that the kernel queues for a socket, where the budget is small. They are megabytes
+    /// for each client that does not read, and count against the cgroup's memory limit.
+    pub(super) fn cap_socket(&self, socket: &impl AsFd) {
+        if self.limit_bytes >= UNCAPPED_FROM_BYTES {
+            return;
+        }
+        let bytes = (self.limit_bytes / 128).max(ALLOWANCE_MIN) as libc::c_int;
+        let (descriptor, len) = (socket.as_fd().as_raw_fd(), size_of_val(&bytes) as libc::socklen_t);
+        // SAFETY: the descriptor is open, and the value is an int of the given length that outlives the call.
+        // A failure leaves the kernel's default.
+        unsafe {
+            libc::setsockopt(
+                descriptor,
+                libc::IPPROTO_TCP,
+                libc::TCP_NOTSENT_LOWAT,
+                (&raw const bytes).cast(),
+                len,
+            );
+        }
+    }
+
+    /// The unsent responses of a connection have changed from `before` to `now` bytes.
+    pub(super) fn resize(&self, before: usize, now: usize) {
+        self.used_bytes.set(self.used_bytes.get() - before + now);
+    }
+
+    /// How long a client may leave a response unread while `used_bytes` are held; none for no limit.
+    pub(super) fn patience_ms(&self, used_bytes: usize) -> Option<u64> {
+        let (low, exhausted) = UNREAD_MS;
+        (used_bytes >= self.limit_bytes / 4 * 3).then_some(if used_bytes < self.limit_bytes {
+            low
+        } else {
+            exhausted
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn responses_that_are_never_read_stay_within_one_and_a_half_limits() {
+        let budget = ResponseBudget::new(8 << 20);
+        assert_eq!((budget.allowance(), budget.patience_ms(0)), (4 << 20, None));
+        (0..10_000).for_each(|_| budget.resize(0, budget.allowance()));
+        let used = budget.used_bytes();
+        assert!((12 << 20..(12 << 20) + ALLOWANCE_MIN).contains(&used), "{used}");
+        assert_eq!((budget.allowance(), budget.patience_ms(used)), (0, Some(UNREAD_MS.1)));
+        budget.resize(used, 7 << 20);
+        assert_eq!((budget.allowance(), budget.patience_ms(7 << 20)), (512 << 10, Some(UNREAD_MS.0)));
+    }
+}
