@@ -379,6 +379,10 @@ impl World {
             }
             (Asked::Read(place, offset), Reply::Fetch(outcomes)) => self.read_on(place, offset, outcomes),
             (Asked::Time(place, timestamp), Reply::Offsets(answers)) => {
+                // Leadership may be returning to the preferred replica.
+                if answers[0].error == ErrorCode::NotLeaderOrFollower && self.plan.balances {
+                    return Ok(());
+                }
                 self.clients.reading.tasks.pop_front();
                 self.check_time(place, timestamp, answers[0].offset.0)
             }
@@ -439,7 +443,11 @@ impl World {
                 _ => Ok(()),
             };
         }
-        self.retained(place, format!("the search for {timestamp} found {offset}"))
+        let first = read.iter().find(|seen| seen.timestamp >= timestamp && seen.offset >= log_start);
+        let why = format!(
+            "the search for {timestamp} found {offset}, not {first:?}; the log starts at {log_start}"
+        );
+        self.retained(place, why)
     }
 
     /// Passes a finding over where retention may explain it.

@@ -41,6 +41,8 @@ struct Producer {
 pub(super) struct Expected {
     producers: BTreeMap<i64, Producer>,
     aborted: Vec<AbortedTransaction>,
+    /// The offsets of all abort markers, also of transactions without a batch in this partition.
+    abort_markers: Vec<KafkaOffset>,
     /// The next marker of each producer after that part, if the history has one: its offset, and whether it commits.
     next_markers: BTreeMap<i64, (KafkaOffset, bool)>,
     /// The value of each record of an ended transaction, and whether its marker commits it.
@@ -99,6 +101,7 @@ impl Expected {
             return;
         };
         let open = std::mem::take(&mut producer.open);
+        self.abort_markers.extend((!marker.commits).then_some(info.base_offset));
         self.ended.extend(open.iter().filter_map(|written| Some((written.value?, marker.commits))));
         if let Some(first) = open.first().filter(|_| !marker.commits) {
             let (first_offset, last_offset) = (first.info.base_offset, info.base_offset);
@@ -134,8 +137,7 @@ impl Expected {
         // Compaction removes aborted records, and with them the need to list them. It removes markers too, after which
         // a replay may take earlier transactions for the beginning of an aborted one. `check_listed` checks what
         // consumers make of that.
-        let is_known =
-            |found: &AbortedTransaction| expected.iter().any(|known| known.last_offset == found.last_offset);
+        let is_known = |found: &AbortedTransaction| self.abort_markers.contains(&found.last_offset);
         match found == expected || (partition.is_compacted() && found.iter().all(is_known)) {
             true => Ok(()),
             false => Err(format!("the aborted transactions are {found:?}, the history has {expected:?}")),
