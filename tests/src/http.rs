@@ -39,3 +39,19 @@ pub fn ask(address: &str, method: &str, path: &str, body: &str, patience: Durati
     ensure!(!head.to_lowercase().contains("chunked"), "a plain body");
     Ok((status, body.to_string()))
 }
+
+/// The sum of the series that begin with `prefix`, from an admin endpoint.
+#[must_use]
+pub fn metric(admin: &str, prefix: &str) -> f64 {
+    let (_, text) = get(admin, "/metrics").expect("the metrics can be read");
+    series(&text, prefix).iter().sum()
+}
+
+/// The values of the series that begin with `prefix`, in the text of `/metrics`.
+#[must_use]
+pub fn series(text: &str, prefix: &str) -> Vec<f64> {
+    text.lines()
+        .filter(|line| line.starts_with(prefix))
+        .filter_map(|line| line.rsplit(' ').next()?.parse().ok())
+        .collect()
+}

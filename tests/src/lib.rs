@@ -19,6 +19,7 @@
 pub mod acls;
 pub mod bench_run;
 pub mod broker;
+pub mod cgroup;
 pub mod chaos;
 pub mod cluster;
 pub mod compare;

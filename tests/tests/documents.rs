@@ -166,13 +166,14 @@ fn the_tables_are_those_of_the_code() {
 }
 
 /// Programs that the manual may show without a test that parses their arguments: those of others.
-const OF_OTHERS: [&str; 14] = [
+const OF_OTHERS: [&str; 15] = [
     "apt",
     "chromium",
     "curl",
     "docker",
     "export",
     "kcat",
+    "mv",
     "pidof",
     "seq",
     "sudo",

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_tests::number;
-use chronik_tests::sim::{Pairs, Report, RunPlan, run};
+use chronik_tests::sim::{Incident, Pairs, Report, RunPlan, run};
 
 /// How long fresh seeds of a node on its own are tried.
 const FRESH: Duration = Duration::from_secs(20);
@@ -84,8 +84,16 @@ fn fresh_seeds_of_clusters() {
     fresh(FRESH_CLUSTERS, |seed| RunPlan::mixed(seed, 3));
 }
 
+/// Three nodes whose disks fill up, or of which one is restored from an older copy.
+#[test]
+fn fresh_seeds_of_incidents() {
+    fresh(FRESH, |seed| {
+        RunPlan::with_incident(seed, [Incident::FullDisks, Incident::Restore][seed as usize % 2])
+    });
+}
+
 /// Seeds that had all pairs once, so that the suite is quick.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[2_200_448, 2_200_991, 2_200_033, 2_200_678, 2_201_074];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[2_200_448, 2_200_991, 2_200_033, 2_200_678, 2_201_074, 1, 6, 22, 68];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "the seeds to put into the list")]
@@ -227,7 +235,7 @@ fn planted_bugs_of_producer_state_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::AbortedForgotten, 3, 5),
+        (Bug::AbortedForgotten, 3, 11),
         (Bug::CatchUpStateLost, 3, 3),
         (Bug::ProducersEvicted, 1, 0),
         (Bug::ProducerStateCut, 1, 1),
@@ -282,6 +290,28 @@ fn planted_bugs_of_clusters_are_found() {
     };
     // The scope fails if one of them does.
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
+}
+
+/// Bugs that keep a full or a restored node from recovering.
+#[cfg(debug_assertions)]
+#[test]
+fn planted_bugs_of_incidents_are_found() {
+    use chronik_tests::sim::{Bug, Planted};
+    // With each the seed to begin with: one that found it once, so that the suite is quick.
+    let bugs = [
+        (Bug::DiskLowIgnored, Incident::FullDisks, 17),
+        (Bug::LogStartNotShared, Incident::FullDisks, 2),
+        (Bug::OutdatedDataIgnored, Incident::Restore, 0),
+    ];
+    for (bug, incident, first) in bugs {
+        // Large batches fill a disk sooner.
+        let plan = |seed| RunPlan { places: true, ..RunPlan::with_incident(seed, incident) };
+        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+            transacts: false,
+            churns: false,
+            ..plan(seed)
+        });
+    }
 }
 
 /// Bugs by which somebody goes on by rights that are gone.

@@ -71,6 +71,12 @@ pub enum Bug {
     ProducerStateCut,
     /// A transaction is verified by topic name, while its markers go by topic id.
     VerifiedByName,
+    /// A leader accepts records although its followers are low on disk space.
+    DiskLowIgnored,
+    /// A follower that is out of disk space deletes records only when the entry that says so reaches it.
+    LogStartNotShared,
+    /// A node goes on although its data directory lacks entries that it has acknowledged.
+    OutdatedDataIgnored,
 }
 
 #[cfg(debug_assertions)]

@@ -173,6 +173,12 @@ pub struct StartArgs {
     /// Number of shards. Without it: one for each core, within the cgroup's CPU quota.
     #[arg(long, value_name = "N")]
     pub shards: Option<String>,
+    /// Memory budget of the node, such as 4GiB. Without it: the cgroup's memory limit, else the machine's memory.
+    #[arg(long, value_name = "SIZE")]
+    pub memory: Option<String>,
+    /// Free disk space, such as 1GiB, at which produce requests are rejected so that deletions still succeed.
+    #[arg(long, value_name = "SIZE")]
+    pub disk_reserve: Option<String>,
     /// What the shards run on: ring, epoll or glommio.
     #[arg(long, value_name = "RUNTIME")]
     pub runtime: Option<String>,
@@ -304,6 +310,8 @@ settings! {
     "heartbeat_interval_ms" "--heartbeat-interval-ms" "CHRONIK_HEARTBEAT_INTERVAL_MS" heartbeat_interval_ms;
     "rack" "--rack" "CHRONIK_RACK" rack;
     "shards" "--shards" "CHRONIK_SHARDS" shards;
+    "memory" "--memory" "CHRONIK_MEMORY" memory;
+    "disk_reserve" "--disk-reserve" "CHRONIK_DISK_RESERVE" disk_reserve;
     "runtime" "--runtime" "CHRONIK_RUNTIME" runtime;
     "log" "--log" "CHRONIK_LOG" log;
     "log_format" "--log-format" "CHRONIK_LOG_FORMAT" log_format;

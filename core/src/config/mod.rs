@@ -19,6 +19,7 @@ pub mod endpoint;
 pub(crate) mod group;
 pub(crate) mod layers;
 pub mod server;
+mod size;
 pub(crate) mod suggest;
 pub mod tables;
 pub(crate) mod throttled;

@@ -9,6 +9,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_net::codec::{
@@ -16,6 +17,7 @@ use chronik_net::codec::{
     FetchRequest, FetchResponse, FetchTopicResponse, RequestHeader, TopicRef,
 };
 use chronik_net::rt::clock;
+use chronik_net::rt::executor::sleep;
 use chronik_security::acl::Operation;
 use chronik_security::principal::Principal;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, ShardId};
@@ -42,6 +44,9 @@ const RACK_FROM: i16 = 11;
 const EMPTY_BATCH_FROM: i16 = 11;
 /// First version with sessions; before, a request has the defaults that mean "none".
 const SESSIONS_FROM: i16 = 7;
+
+/// Delay of a response without records while memory for responses is used up, so that the client does not spin.
+const NO_MEMORY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the client asked for, resolved: outcomes are in the order of `partitions`.
 struct Reading {
@@ -74,6 +79,7 @@ pub fn start(
     connection.session_id = plan.session_id;
     let max_bytes = request.max_bytes.min(snapshot.config.fetch_max_bytes);
     let max_bytes = u32::try_from(max_bytes).unwrap_or(0).min(meter.fetch_bytes_max());
+    let max_bytes = max_bytes.min(context.response_allowance().max(1));
     let is_committed_only = request.isolation_level == 1;
     let api = header.api.name();
     let mut judge = TopicJudge { context, connection, snapshot: &snapshot, api, operation: Operation::Read };
@@ -117,7 +123,12 @@ pub fn start(
             let is_empty = |piece: &Bytes| batch::peek(piece).is_ok_and(|info| info.is_without_records());
             outcomes.iter_mut().for_each(|outcome| outcome.records.retain(|piece| !is_empty(piece)));
         }
-        trim(&mut outcomes, max_bytes as usize);
+        let allowance = context.response_allowance();
+        trim(&mut outcomes, max_bytes.min(allowance) as usize);
+        if allowance == 0 {
+            outcomes.iter_mut().for_each(|outcome| outcome.records = Vec::new());
+            sleep(NO_MEMORY_PAUSE).await;
+        }
         if !meter.may_send(|| record_bytes(&outcomes)) {
             return frame(too_soon(&context, &plan, &meter).encode(&header));
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use chronik_net::codec::{ErrorCode, StrBytes, TopicRef};
-use chronik_net::connection::{self, Call, CloseReason, ConnectionInfo, Service, Slot};
+use chronik_net::connection::{self, Call, CloseReason, ConnectionInfo, ResponseBudget, Service, Slot};
 use chronik_net::rt::clock;
 use chronik_security::tls::{expires_at_s, principal};
 use chronik_wal::types::{RaftGroupId, ShardId};
@@ -54,6 +54,8 @@ pub struct HandlerContext {
     pub of_all: Vec<Arc<ShardMetrics>>,
     /// The fetch sessions of the connections that are on this shard.
     pub sessions: RefCell<SessionCache>,
+    /// The memory for the unsent responses of these connections.
+    pub responses: Rc<ResponseBudget>,
     /// The share sessions of the node.
     pub share_sessions: Arc<ShareSessions>,
     /// Who may come in, and what each may do.
@@ -73,6 +75,12 @@ impl HandlerContext {
     fn may_join(&self, shard: ShardId) -> bool {
         let metrics = self.of_all.get(usize::from(shard.0));
         metrics.is_some_and(|metrics| metrics.load_permille.get() <= JOIN_LOAD_MAX_PERMILLE)
+    }
+
+    /// Bytes of records that a response may carry now, within the memory budget; with 0 it must carry none.
+    #[must_use]
+    pub fn response_allowance(&self) -> u32 {
+        u32::try_from(self.responses.allowance()).unwrap_or(u32::MAX)
     }
 
     /// Tells the metrics how many fetch sessions there are.
@@ -251,6 +259,9 @@ impl Service for BrokerService {
         }
         if let CloseReason::Stalled = reason {
             self.0.metrics.limits.hit(Limit::RequestMemory, 1, clock::monotonic_ms());
+        }
+        if let CloseReason::NotReading = reason {
+            self.0.metrics.limits.hit(Limit::ResponseMemory, 1, clock::monotonic_ms());
         }
         if let CloseReason::Security(_) = reason {
             connection.visit.failed();

@@ -75,6 +75,12 @@ limits! {
     RequestMemory "request_memory"
         "closed a connection whose incomplete request held memory that others wait for; see \
          queued.max.request.bytes",
+    ResponseMemory "response_memory"
+        "closed a connection that did not read its responses while memory for responses was low; check the \
+         consumer, or raise the node's memory setting",
+    DiskSpace "disk_space"
+        "rejected records because this node, or a follower that the partition needs, has reached its disk_reserve; \
+         delete records or topics, lower their retention, or add space",
     QuotaEntities "quota_entities"
         "too many clients have quotas in use; further ones share one quota",
     MutationQuotas "mutation_quotas"

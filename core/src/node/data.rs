@@ -109,6 +109,7 @@ pub fn open_shards(
     own: Broker,
 ) -> Result<Vec<ShardStart>, StartError> {
     let disk = &Patient(disk);
+    super::outdated::check(disk, &setup.data_dir)?;
     let seeds = seeds(setup, identity);
     let mut recovered = recover_wals(disk, &seeds, setup.recovery_threads)?;
     let log = MetadataLog::open(disk, &seeds[0], &mut recovered[0])?;

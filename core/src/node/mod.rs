@@ -10,8 +10,11 @@
 mod copy_on_write;
 pub mod data;
 pub(crate) mod descriptors;
+mod disk_budget;
 pub mod dump;
+mod memory;
 mod opening;
+pub mod outdated;
 mod privacy;
 pub mod repair;
 pub(crate) mod shard_task;
@@ -43,7 +46,7 @@ use crate::runtime::pump::{Mail, Remaining};
 use crate::security::arrivals::ArrivalRates;
 
 /// Pieces of mail that a shard's mailbox holds; senders keep the rest in order.
-const MAILBOX_CAPACITY: usize = 8_192;
+const MAILBOX_CAPACITY: usize = 2_048;
 
 /// Sockets on their way to a shard.
 const SOCKETS_CAPACITY: usize = 1_024;
@@ -78,6 +81,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         signposts,
         disk,
         descriptors,
+        memory,
         locks,
         metrics,
     } = opened;
@@ -120,6 +124,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             senders: mail.clone(),
             snapshot: published.clone(),
             security: security.clone(),
+            memory,
             disk: disk.clone(),
             network,
             notices: notice_sender.clone(),
@@ -137,7 +142,8 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         }
     }
     // `max.connections` and `max.connections.per.ip` are read for each connection.
-    let limits = ConnectionLimits { by_open_files: descriptors.connections, ..ConnectionLimits::default() };
+    let (by_open_files, by_memory) = (descriptors.connections, memory.connections());
+    let limits = ConnectionLimits { by_open_files, by_memory, ..ConnectionLimits::default() };
     let named = |listener: &ReservedPort| (listener.name().to_owned(), listener.address());
     let bound: Vec<(String, SocketAddr)> = listeners.iter().map(named).collect();
     let addresses: Vec<String> = bound.iter().map(|(name, address)| format!("{name}://{address}")).collect();
@@ -157,7 +163,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         wal_dir: identity.wal_dir.clone(),
         listeners: bound,
         shards: mail.clone(),
-        metrics,
+        metrics: metrics.clone(),
         snapshot: published.clone(),
         acceptor: stats.clone(),
     });
@@ -175,7 +181,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         acceptor = Some(doors.open(&published)?);
         admin.opens();
         tracing::info!(node = config.node_id.0, shards = shard_count, listeners = ?addresses, "ready");
-        notices.until_stop()
+        notices.until_stop(&published, &metrics)
     });
     tracing::info!(
         signal = ended.as_ref().ok().copied(),

@@ -24,10 +24,12 @@ use chronik_wal::identity::Identity;
 use chronik_wal::types::NodeId;
 use uuid::Uuid;
 
+use super::memory::Trimmer;
 use super::start::StartError;
 use crate::config::server::ServerConfig;
 use crate::metadata::recency::Recency;
 use crate::metadata::snapshot::Snapshot;
+use crate::metrics::ShardMetrics;
 use crate::runtime::links::Notice;
 use crate::runtime::links::PeerNetwork;
 use crate::security::keepers::Keepers;
@@ -41,6 +43,9 @@ const LEADERS_WAIT: Duration = Duration::from_millis(500);
 
 /// Between two looks whether the files of certificates have changed.
 const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
+
+/// Interval of the checks for memory that can go back to the system.
+const TRIM_CHECK_EVERY: Duration = Duration::from_secs(3);
 
 /// Between two looks at the metadata: at first, and at most.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
@@ -108,13 +113,27 @@ impl Notices<'_> {
     }
 
     /// Takes notices until a signal asks for the end, and gives its name.
-    pub(super) fn until_stop(&mut self) -> Result<AskedBy, StartError> {
+    pub(super) fn until_stop(
+        &mut self,
+        published: &ArcSwap<Snapshot>,
+        metrics: &[Arc<ShardMetrics>],
+    ) -> Result<AskedBy, StartError> {
+        let (mut trimmer, mut certificates_at) = (Trimmer::new(), Instant::now());
         loop {
-            match self.inbox.recv_timeout(CERTIFICATES_EVERY) {
+            match self.inbox.recv_timeout(TRIM_CHECK_EVERY) {
                 Ok(Notice::Cluster(id)) => self.note(&id)?,
                 Ok(Notice::Reload) => self.look_at_certificates(true),
                 Ok(Notice::Stop(name)) => return Ok(name),
-                Err(RecvTimeoutError::Timeout) => self.look_at_certificates(false),
+                Err(RecvTimeoutError::Timeout) => {
+                    let connections = metrics.iter().map(|shard| shard.connections.get()).sum();
+                    let partitions =
+                        published.load().topics.values().map(|topic| topic.partitions.len() as u64).sum();
+                    trimmer.check(connections, partitions);
+                    if certificates_at.elapsed() >= CERTIFICATES_EVERY {
+                        certificates_at = Instant::now();
+                        self.look_at_certificates(false);
+                    }
+                }
                 Err(RecvTimeoutError::Disconnected) => return Ok("nobody"),
             }
         }

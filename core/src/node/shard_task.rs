@@ -1,6 +1,7 @@
 //! One shard's executor: opens the shard, then runs its pump, its mail and its connections.
 
 use std::cell::RefCell;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use chronik_net::acceptor::Accepted;
-use chronik_net::connection::{ConnectionConfig, Connections, Moved, Ways};
+use chronik_net::connection::{ConnectionConfig, Connections, Moved, ResponseBudget, Ways};
 use chronik_net::rt::event::Event as Wake;
 use chronik_net::rt::executor::{sleep, spawn};
 use chronik_net::rt::helper::HelperPool;
@@ -18,6 +19,8 @@ use chronik_security::sasl::Mechanism;
 use chronik_wal::disk::Disk;
 
 use super::data::ShardStart;
+use super::memory::MemoryBudget;
+use super::outdated::{self, Outdated};
 use crate::config::broker::BrokerConfig;
 use crate::handlers::fetch_session::SessionCache;
 use crate::handlers::modern::sessions::ShareSessions;
@@ -68,6 +71,8 @@ pub struct ShardTask {
     pub snapshot: Arc<ArcSwap<Snapshot>>,
     /// Who may come in, and what each may do.
     pub security: Arc<NodeSecurity>,
+    /// The node's memory budget.
+    pub memory: MemoryBudget,
     /// The disk.
     pub disk: Arc<dyn Disk>,
     /// The links with other nodes and the sockets of nodes that dial this one; none for a node on its own.
@@ -102,6 +107,7 @@ impl ShardTask {
             senders,
             snapshot,
             security,
+            memory,
             disk,
             network,
             notices,
@@ -125,7 +131,9 @@ impl ShardTask {
             true => Some(PasswordThread::start(security.clone(), seed.shard.0).map_err(text)?),
             false => None,
         };
+        let responses = Rc::new(ResponseBudget::new(memory.response_bytes()));
         let context = Rc::new(HandlerContext {
+            responses: responses.clone(),
             router: router.clone(),
             own_shard: Rc::downgrade(&shard),
             node_probe: Box::new(peers.clone()),
@@ -137,8 +145,8 @@ impl ShardTask {
             password_thread,
             data_dir: seed.data_dir.clone(),
         });
-        let bounds = connection_config(config, seed.shard_count);
-        let connections = Connections::linked(Rc::new(BrokerService(context)), bounds, ways);
+        let bounds = connection_config(config, seed.shard_count, &memory);
+        let connections = Connections::budgeted(Rc::new(BrokerService(context)), bounds, ways, responses);
         let stop = Rc::new(Wake::new());
         if let Some(sockets) = peer_sockets {
             let sockets = sockets.bind().map_err(text)?;
@@ -166,10 +174,22 @@ impl ShardTask {
         });
         // The main thread waits for this and nothing else.
         let _ = ready.send(Ok(()));
-        let pump = Pump::new(shard, router, peers, snapshot, helpers, disk, remaining);
+        let mut pump = Pump::new(shard, router, peers, snapshot, helpers, disk.clone(), remaining);
+        pump.on_outdated = Box::new(move |evidence| end_outdated(&*disk, &seed.data_dir, evidence));
         pump.run().await;
         Ok(())
     }
+}
+
+/// Marks the data directory as an outdated copy and ends the process, with the remedy as its last log line.
+fn end_outdated(disk: &dyn Disk, data_dir: &Path, evidence: &str) -> ! {
+    if let Err(error) = outdated::mark(disk, data_dir) {
+        tracing::error!(%error, "cannot mark the data directory as outdated; do not start the node on it again");
+    }
+    // Held to the end, so that no other thread logs after it.
+    let _stderr = std::io::stderr().lock();
+    tracing::error!("{evidence}: {}", Outdated(data_dir.to_owned()));
+    std::process::exit(1)
 }
 
 fn text(error: impl std::fmt::Display) -> String {
@@ -183,7 +203,7 @@ fn sessions(config: &BrokerConfig, seed: &crate::shard::open::ShardSeed) -> Sess
     SessionCache::new(own, seed.shard.0, seed.shard_count, (seed.seed & 0xffff_ffff) as u32)
 }
 
-fn connection_config(config: &BrokerConfig, shard_count: u16) -> ConnectionConfig {
+fn connection_config(config: &BrokerConfig, shard_count: u16, memory: &MemoryBudget) -> ConnectionConfig {
     let defaults = ConnectionConfig::default();
     let queued = usize::try_from(config.queued_max_request_bytes).unwrap_or(0);
     let share = queued / usize::from(shard_count).max(1);
@@ -191,7 +211,7 @@ fn connection_config(config: &BrokerConfig, shard_count: u16) -> ConnectionConfi
         frame_bytes_max: usize::try_from(config.socket_request_max_bytes).unwrap_or(defaults.frame_bytes_max),
         stranger_frame_bytes_max: usize::try_from(config.sasl_server_max_receive_size)
             .unwrap_or(defaults.stranger_frame_bytes_max),
-        shard_request_bytes_max: if queued == 0 { defaults.shard_request_bytes_max } else { share.max(1) },
+        shard_request_bytes_max: if queued == 0 { memory.request_bytes() } else { share.max(1) },
         idle_ms: u64::try_from(config.connections_max_idle_ms).unwrap_or(u64::MAX),
         ..defaults
     }

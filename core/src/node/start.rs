@@ -29,6 +29,9 @@ use uuid::Uuid;
 use super::copy_on_write;
 use super::data::{self, DataSetup, ShardStart};
 use super::descriptors::{Descriptors, TooFewDescriptors};
+use super::disk_budget;
+use super::memory::MemoryBudget;
+use super::outdated::Outdated;
 use super::sparing_disk::SparingDisk;
 use super::wal_place::{self, WalPlaceError};
 use crate::admin::signpost::Signposts;
@@ -71,6 +74,8 @@ pub enum StartError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     WalPlace(#[from] WalPlaceError),
+    #[error(transparent)]
+    Outdated(#[from] Outdated),
     #[error(transparent)]
     Reshard(#[from] ReshardError),
     #[error(transparent)]
@@ -133,6 +138,8 @@ pub struct Opened {
     pub disk: Arc<dyn Disk>,
     /// How many descriptors are for what.
     pub(super) descriptors: Descriptors,
+    /// How much memory is for what.
+    pub(super) memory: MemoryBudget,
     /// On its directories, held as long as the node runs.
     pub locks: Vec<DirectoryLock>,
     /// What the shards count.
@@ -175,10 +182,11 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let shards = config.shards.unwrap_or(identity.shards);
     let descriptors = Descriptors::share(preflight::raise_open_files(), shards, config.raft.is_some())?;
     descriptors.tell();
+    let memory = MemoryBudget::choose(config.memory, shards);
     let files = Arc::new(FileCache::new(descriptors.files));
     let disk: Arc<dyn Disk> = Arc::new(SparingDisk::new(files.clone()));
     let first_users = first_users(&config.security)?;
-    let setup = DataSetup { first_users, recency, ..setup(config, &identity, files) };
+    let setup = DataSetup { first_users, recency, ..setup(config, &identity, files, &memory) };
     let identity = data::fit_shards(&*disk, &setup, identity)?;
     let own = own_registration(config, &identity, &listeners, raft.as_ref());
     let (advertised, incarnation) = (own.raft.clone(), own.incarnation);
@@ -204,6 +212,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         signposts,
         disk,
         descriptors,
+        memory,
         locks,
         metrics,
     })
@@ -249,14 +258,27 @@ fn usual_shards(cores: usize) -> u16 {
     if cores <= 2 { 1 } else { u16::try_from(cores.min(SHARDS_MAX)).unwrap_or(1) }
 }
 
-fn setup(config: &ServerConfig, identity: &Identity, files: Arc<FileCache>) -> DataSetup {
+fn setup(
+    config: &ServerConfig,
+    identity: &Identity,
+    files: Arc<FileCache>,
+    memory: &MemoryBudget,
+) -> DataSetup {
+    let shards = config.shards.unwrap_or(identity.shards);
+    let disk_reserve_bytes = config
+        .disk_reserve
+        .unwrap_or_else(|| disk_budget::default_reserve(disk_budget::size_bytes(&config.data_dir), shards));
     DataSetup {
         node: config.node_id,
         peers: config.peers.clone(),
         data_dir: config.data_dir.clone(),
-        shards: config.shards.unwrap_or(identity.shards),
-        wal: wal_config(config, identity),
-        limits: ShardLimits { timing: config.timing, ..ShardLimits::default() },
+        shards,
+        wal: wal_config(config, identity, shards),
+        limits: memory.limit(ShardLimits {
+            timing: config.timing,
+            disk_reserve_bytes,
+            ..ShardLimits::default()
+        }),
         configs: static_configs(config),
         first_users: Vec::new(),
         recency: Arc::default(),
@@ -268,8 +290,9 @@ fn setup(config: &ServerConfig, identity: &Identity, files: Arc<FileCache>) -> D
 }
 
 /// Where partitions' files cannot take them, large batches go through the WAL as all others do.
-fn wal_config(config: &ServerConfig, identity: &Identity) -> WalConfig {
+fn wal_config(config: &ServerConfig, identity: &Identity, shards: u16) -> WalConfig {
     let mut wal = WalConfig::new(&config.data_dir, identity.wal(ShardId(0)));
+    disk_budget::fit_wal(&mut wal, disk_budget::size_bytes(identity.wal_root(&config.data_dir)), shards);
     if !copy_on_write::takes_placed_batches(&identity_path(&config.data_dir)) {
         wal.placed_bytes_min = usize::MAX;
     }

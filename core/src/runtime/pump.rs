@@ -107,6 +107,8 @@ pub struct Pump {
     pub disk: Arc<dyn Disk>,
     /// What keeps the pump running after its own shard has stopped.
     pub remaining: Remaining,
+    /// Ends the process, given the evidence that the data directory is an outdated copy.
+    pub on_outdated: Box<dyn Fn(&str)>,
     own_handover_told: bool,
     own_stop_told: bool,
     pace: Pace,
@@ -145,6 +147,7 @@ impl Pump {
             helpers,
             disk,
             remaining,
+            on_outdated: Box::new(|_| std::process::abort()),
             own_handover_told: false,
             own_stop_told: false,
             pace: Pace::default(),
@@ -277,6 +280,9 @@ impl Pump {
     }
 
     fn carry_out(&mut self, outputs: Outputs) {
+        if let Some(evidence) = outputs.outdated {
+            (self.on_outdated)(&evidence);
+        }
         if let Some(why) = outputs.fatal {
             tracing::error!(why, "this node stops");
             std::process::abort();

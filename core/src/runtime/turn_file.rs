@@ -17,7 +17,7 @@ use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps}
 use chronik_wal::types::TurnNumber;
 
 /// The buffer that turns are written from has so many bytes, and grows for longer turns.
-const BUFFER_BYTES: usize = 1 << 20;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Up to here. A longer turn, which is one batch as a rule, brings its own.
 const BUFFER_BYTES_MAX: usize = 8 << 20;

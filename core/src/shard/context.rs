@@ -25,6 +25,7 @@ use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, Produc
 use super::open::Damaged;
 use super::partition::{Partition, Waiter, Waiting};
 use super::replication::gone_among;
+use super::space::DiskSpace;
 use super::stop::Stopping;
 use crate::config::broker::BrokerConfig;
 use crate::metadata::command::Replica;
@@ -69,6 +70,7 @@ pub(crate) struct ShardContext {
     pub(super) older_nodes: BTreeMap<NodeId, u16>,
     pub(super) changed: Changed,
     pub(super) memory: MemoryUse,
+    pub(super) space: DiskSpace,
     pub(super) jobs: BTreeMap<JobId, JobOwner>,
     pub(super) timers: BTreeSet<(u64, Timer)>,
     pub(super) next_number: u64,

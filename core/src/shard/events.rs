@@ -3,6 +3,7 @@
 //! Only data. [`super::Shard::handle`] takes events in, [`super::Shard::take_outputs`] gives what is to be
 //! carried out.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use chronik_raft::eraftpb::MessageType;
@@ -105,6 +106,8 @@ pub enum Job {
     Wal(WalJob),
     /// On batches that have just come.
     Open(OpenJob),
+    /// Measures the free space of a directory's file system.
+    FreeSpace(PathBuf),
 }
 
 impl Job {
@@ -115,6 +118,7 @@ impl Job {
             Self::File(job) => JobDone::File(job.run(disk)),
             Self::Wal(job) => JobDone::Wal(job.run(disk)),
             Self::Open(job) => JobDone::Opened(job.run()),
+            Self::FreeSpace(directory) => JobDone::FreeSpace(disk.free_space(&directory).ok()),
         }
     }
 }
@@ -128,6 +132,8 @@ pub enum JobDone {
     Wal(std::io::Result<()>),
     /// The batches, judged.
     Opened(Vec<Opened>),
+    /// Free bytes, if the file system reports them.
+    FreeSpace(Option<u64>),
 }
 
 /// What a shard wants done. Drained after each turn.
@@ -147,6 +153,8 @@ pub struct Outputs {
     pub publish: Option<(Arc<Snapshot>, Arc<[Change]>)>,
     /// The node cannot go on: the process must end at once, without another write.
     pub fatal: Option<String>,
+    /// Evidence that the data directory is an outdated copy. The process must record it and end at once.
+    pub outdated: Option<String>,
 }
 
 /// The bounds of a shard.
@@ -161,9 +169,17 @@ pub struct ShardLimits {
     pub write_behind_bytes: u64,
     /// Applied entries reach the files at the latest after this time.
     pub write_behind_age_ms: u64,
-    /// Space is allocated so far ahead in files that large batches go to directly: a fraction of a second at the
-    /// disk's full speed.
+    /// Most space that is preallocated in a file that large batches go to directly: a fraction of a second at
+    /// the disk's full speed.
     pub ahead_bytes: u64,
+    /// Free disk space of the whole node at which produce is rejected (`space.rs`); 0 for none.
+    pub disk_reserve_bytes: u64,
+    /// Bytes of records in the fetches that wait or are being read; beyond it fetches return less.
+    pub fetch_bytes_max: u64,
+    /// Most memory for the keys of a round of compaction, whatever `log.cleaner.dedupe.buffer.size` allows.
+    pub compaction_bytes_max: u64,
+    /// Bytes of WAL entries that a start keeps in memory; further committed ones go to partition files first.
+    pub recovery_bytes_max: u64,
     /// Requests that wait for something (produce, fetch, offsets); more are answered as unavailable.
     pub pending_max: usize,
     /// A coordinator writes its live state again when its partition has grown by this much, and by four times
@@ -192,6 +208,10 @@ impl Default for ShardLimits {
             write_behind_bytes: 1 << 20,
             write_behind_age_ms: 2_000,
             ahead_bytes: 64 << 20,
+            disk_reserve_bytes: 0,
+            fetch_bytes_max: 128 << 20,
+            compaction_bytes_max: u64::MAX,
+            recovery_bytes_max: u64::MAX,
             pending_max: 100_000,
             coordinator_log_bytes: 16 << 20,
             metadata_log_bytes: 8 << 20,
@@ -221,6 +241,8 @@ pub(crate) enum JobOwner {
     Share(u64),
     /// The WAL itself.
     Wal,
+    /// A measurement of free disk space.
+    Space,
     /// Batches that are opened before they are proposed.
     Opening,
     /// Files that were dropped.

@@ -71,7 +71,8 @@ impl ShardContext {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
         let followed = in_memory - self.driver.led_bytes() as u64 - self.unfollowed_bytes();
         let room = budget.saturating_sub(in_memory).min(share(budget).saturating_sub(followed));
-        let mut bytes = room.min(wanted);
+        let space = self.space_to_follow();
+        let mut bytes = room.min(space).min(wanted);
         while bytes > 0 && !self.has_wal_room(bytes) {
             bytes /= 2;
         }
@@ -81,7 +82,8 @@ impl ShardContext {
         // Whatever its size, one entry passes where there is room for a large one.
         let passes_beyond =
             !self.disk_is_full() && self.passes_beyond(budget, in_memory) && self.has_wal_room(1);
-        Room { bytes, takes_one: passes_beyond || !(self.waits_for_disk() || self.wal.is_overdrawn()) }
+        let takes_one = passes_beyond || !(self.waits_for_disk() || self.wal.is_overdrawn());
+        Room { bytes, takes_one: takes_one && space > 0 }
     }
 
     /// Whether so many bytes may exceed the budget. What is larger than half of it would hardly ever find the

@@ -73,6 +73,15 @@ pub enum PeerMessage {
         /// Below this offset each key has one record at most.
         up_to: KafkaOffset,
     },
+    /// The sender's disk is low on space; to every shard, and repeated while it lasts.
+    DiskLow,
+    /// A leader's committed log start, to a follower that lags and is low on disk space.
+    LogStart {
+        /// The partition's Raft group.
+        group: RaftGroupId,
+        /// Records below this offset are deleted.
+        offset: KafkaOffset,
+    },
     /// What a partition's leader and the coordinator of a transaction say to each other.
     Transaction {
         /// The partition that it is for: a coordinator's, or one that takes part.

@@ -42,6 +42,7 @@ pub(crate) mod partition;
 pub(crate) mod replication;
 pub(crate) mod report;
 pub mod shares;
+mod space;
 mod stop;
 pub(crate) mod storage;
 mod to_controller;
@@ -292,6 +293,13 @@ impl Shard {
             PeerMessage::Compacted { group, peer, up_to } => {
                 self.storage.compacted_elsewhere(&mut self.context, from, group, peer, up_to);
             }
+            PeerMessage::DiskLow => self.context.disk_low_reported(from),
+            PeerMessage::LogStart { group, offset } => {
+                if let Some(offset) = self.context.log_start_reported(from, group, offset) {
+                    self.storage.log_start_moved(&mut self.context, group, offset);
+                    self.context.changed.touched.insert(group);
+                }
+            }
             PeerMessage::Transaction { group, message } => self.transaction_message(from, group, message),
             PeerMessage::Share { group, message } => self.share_message(from, group, message),
             PeerMessage::Ask { id, body } => {
@@ -339,6 +347,7 @@ impl Shard {
         let Some(owner) = self.context.jobs.remove(&id) else { return };
         match (owner, done) {
             (JobOwner::Wal, JobDone::Wal(done)) => self.wal_job_done(done),
+            (JobOwner::Space, JobDone::FreeSpace(free_bytes)) => self.context.space_measured(free_bytes),
             (JobOwner::Opening, JobDone::Opened(batches)) => self.clients.opened(&mut self.context, batches),
             (JobOwner::Files(group), JobDone::File(done)) => {
                 self.storage.files_done(&mut self.context, group, done)

@@ -93,7 +93,11 @@ impl Shard {
         self.context.jobs.values().all(|owner| {
             matches!(
                 owner,
-                JobOwner::Wal | JobOwner::Deleted | JobOwner::RemovedFiles(_) | JobOwner::Compaction(_)
+                JobOwner::Wal
+                    | JobOwner::Space
+                    | JobOwner::Deleted
+                    | JobOwner::RemovedFiles(_)
+                    | JobOwner::Compaction(_)
             )
         })
     }

@@ -38,6 +38,7 @@ impl Shard {
         self.clients.retry_held(&mut self.context);
         self.clients.retry_stalled(&mut self.context);
         self.coordinators.retry_appends();
+        let waits_for_commits = self.clients.waits_for_room() && !self.context.has_space_to_produce();
         let makes_more = self.make_partitions();
         let mut more = true;
         let visits_before = self.context.driver.counters().visits;
@@ -79,6 +80,7 @@ impl Shard {
         self.proceed_stop();
         self.tell_leaders();
         self.on_controller(|controller, context| controller.tell_news(context));
+        self.context.watch_space();
         self.context.wal.idle_tick(now.mono_ms);
         while let Some(job) = self.context.wal.next_job(now.mono_ms) {
             self.context.start_job(JobOwner::Wal, Job::Wal(job));
@@ -89,7 +91,7 @@ impl Shard {
             self.storage.placed(turn.placed_len());
             self.context.out.turn = Some(turn);
         }
-        more || makes_more
+        more || makes_more || (waits_for_commits && self.context.has_space_to_produce())
     }
 
     /// When the next timer is due, in monotonic ms.
@@ -100,7 +102,7 @@ impl Shard {
         let files = self.storage.write_behind_due_ms(&self.context);
         let recycling = self.storage.recycle_due_ms(&self.context);
         let compaction = self.storage.compaction_due_ms(&self.context);
-        let log = [self.wal_idle_ms(), self.context.wal.next_piece_ms()];
+        let log = [self.wal_idle_ms(), self.context.wal.next_piece_ms(), self.context.measurement_due_ms()];
         [timer, raft, files, recycling, compaction, self.creation.due_ms(self.context.now.mono_ms)]
             .into_iter()
             .chain(log)

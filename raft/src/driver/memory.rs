@@ -116,6 +116,12 @@ impl Driver {
         self.led_bytes
     }
 
+    /// Bytes of the entries that this node has proposed as a leader and that are not committed.
+    #[must_use]
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.uncommitted_bytes
+    }
+
     /// Bytes of entries taken from leaders that no tail counts yet.
     #[must_use]
     pub fn taken_bytes(&self) -> usize {
@@ -132,10 +138,9 @@ impl Driver {
     pub(super) fn count_tail(&mut self, slot: usize) {
         let group = self.at(slot);
         let old = group.counted;
-        let new = Counted {
-            bytes: group.storage().tail.bytes(),
-            leads: group.node.raft.state == StateRole::Leader,
-        };
+        let leads = group.node.raft.state == StateRole::Leader;
+        let uncommitted_bytes = if leads { group.node.raft.uncommitted_size() } else { 0 };
+        let new = Counted { bytes: group.storage().tail.bytes(), uncommitted_bytes, leads };
         group.counted = new;
         self.count_change(old, new);
     }
@@ -143,6 +148,7 @@ impl Driver {
     pub(super) fn count_change(&mut self, old: Counted, new: Counted) {
         self.tail_bytes = self.tail_bytes + new.bytes - old.bytes;
         self.led_bytes = self.led_bytes + new.led_bytes() - old.led_bytes();
+        self.uncommitted_bytes = self.uncommitted_bytes + new.uncommitted_bytes - old.uncommitted_bytes;
     }
 }
 
@@ -150,6 +156,7 @@ impl Driver {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counted {
     pub bytes: usize,
+    pub uncommitted_bytes: usize,
     pub leads: bool,
 }
 

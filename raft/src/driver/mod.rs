@@ -136,6 +136,8 @@ pub struct Driver {
     tail_bytes: usize,
     /// Of these, the ones of groups that this node leads.
     led_bytes: usize,
+    /// Bytes that the leaders here have proposed and not committed.
+    uncommitted_bytes: usize,
     /// Bytes of entries from leaders that have not been visited yet.
     taken_bytes: usize,
     /// Groups whose leaders were told that there is no room for their entries.
@@ -175,6 +177,7 @@ impl Driver {
             evictable: VecDeque::new(),
             tail_bytes: 0,
             led_bytes: 0,
+            uncommitted_bytes: 0,
             taken_bytes: 0,
             short: BTreeSet::new(),
             last_tick_ms: None,

@@ -229,6 +229,11 @@ impl World {
             return;
         }
         let before = self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start));
+        self.delete_before(place, target, before);
+    }
+
+    pub(super) fn delete_before(&mut self, place: Place, target: Target, before: i64) {
+        let floor = self.model.floor(place);
         if let Some(partition) = self.model.partition(place) {
             partition.delete_asked = partition.delete_asked.max(before);
         }

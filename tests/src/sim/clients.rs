@@ -207,7 +207,11 @@ impl World {
         self.note_troubles();
         self.knock()?;
         if self.nodes.iter().any(|node| node.is_up()) {
+            let is_deleting = self.phase == Phase::Work
+                && self.clients.operations + 1 >= self.plan.operations
+                && !self.deletions_are_done()?;
             match self.phase {
+                Phase::Work if is_deleting => {}
                 Phase::Work => self.work(),
                 _ => self.finish_step()?,
             }
@@ -223,6 +227,7 @@ impl World {
         // Until there is a cluster with a topic, nothing that clients do counts; for a while.
         if !self.model.topics.is_empty() || self.now_us() > FORMING_US_MAX {
             self.clients.operations += 1;
+            self.incident_step();
         }
         if self.clients.operations >= self.plan.operations {
             self.phase = Phase::Settle;

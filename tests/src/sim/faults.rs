@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 
 use super::disk::forget_producers;
-use super::node::NOTING;
+use super::node::{NOTING, OUTDATED};
 use super::setup::{Planted, RunPlan};
 use super::world::{Happening, Phase, World};
 
@@ -277,7 +277,8 @@ impl World {
             self.clear_up(node);
         }
         let full = is_full.then_some("ended by a full disk");
-        let Some(doom) = self.weather.nodes[node].doom.take().or(full) else {
+        let outdated = (why.starts_with(OUTDATED) && self.was_restored(node)).then_some("found outdated");
+        let Some(doom) = self.weather.nodes[node].doom.take().or(full).or(outdated) else {
             return Err(format!("node {node} died without a cause: {why}"));
         };
         self.count(doom);
@@ -343,7 +344,7 @@ impl World {
         Ok(())
     }
 
-    fn forget_process(&mut self, node: usize, machine_off: bool) {
+    pub(super) fn forget_process(&mut self, node: usize, machine_off: bool) {
         self.nodes[node].die();
         self.watch.node_died(node);
         self.links_end(node, machine_off);
@@ -459,7 +460,13 @@ impl World {
         }
         self.arm_start(node);
         let shards = self.weather.nodes[node].shards;
+        let is_outdated = self.was_restored(node)
+            && self.report.counts.contains_key("found outdated")
+            && !self.report.counts.contains_key("disk wiped");
         match self.nodes[node].start(shards, &mut self.rng) {
+            Ok(()) if is_outdated => {
+                Err(format!("node {node} starts on a directory that it has found outdated"))
+            }
             Ok(()) => {
                 self.count("started");
                 if self.nodes[node].disk.has_crashed() {
@@ -472,7 +479,7 @@ impl World {
                 self.count("died while starting");
                 self.node_died(node, &why)
             }
-            Err(_) if self.weather.nodes[node].rotten => {
+            Err(_) if self.weather.nodes[node].rotten || is_outdated => {
                 // What the metadata or the node itself cannot do without: its operator replaces the disk.
                 self.replace_by_an_empty_one(node);
                 self.queue.after(100_000, Happening::Start(node));

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
+use super::incidents::Incident;
 use super::setup::RunPlan;
 use super::world::Report;
 
@@ -77,7 +78,27 @@ impl RunPlan {
             wipes: all.wipes && draw(0.8),
             bit_rot: all.bit_rot && draw(0.8),
             balances: nodes > 1 && draw(0.5),
+            watches_space: draw(0.6),
             ..all
+        }
+    }
+
+    /// A run of three nodes with features drawn from the seed, and this incident as its only fault.
+    #[must_use]
+    pub fn with_incident(seed: u64, incident: Incident) -> Self {
+        Self {
+            incident: Some(incident),
+            watches_space: true,
+            operations: 1_600,
+            nodes: 3,
+            joiners: 0,
+            moves: false,
+            crashes: 0,
+            disk_faults: false,
+            cuts: false,
+            wipes: false,
+            bit_rot: false,
+            ..Self::mixed(seed, 3)
         }
     }
 }

@@ -39,6 +39,7 @@ mod faults;
 mod finish;
 mod followers;
 mod groups;
+mod incidents;
 mod members;
 mod migrants;
 mod mix;
@@ -59,6 +60,7 @@ mod watch;
 mod world;
 
 pub use chronik_wal::planted::Bug;
+pub use incidents::Incident;
 pub use mix::Pairs;
 pub use setup::{Planted, RunPlan};
 pub use world::{Report, run};

@@ -13,6 +13,7 @@ use chronik_core::metadata::recency::Recency;
 use chronik_core::metadata::snapshot::Snapshot;
 use chronik_core::metadata::state::{Broker, Change};
 use chronik_core::node::data::{DataSetup, fit_shards, open_shards};
+use chronik_core::node::outdated;
 use chronik_core::shard::message::{Call, PeerMessage, PeerOut, Reply, Request};
 use chronik_core::shard::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
 use chronik_wal::disk::{OpenMode, SimDisk};
@@ -32,6 +33,9 @@ use super::setup::{DATA, Planted, RunPlan, WALL_START_MS, data_setup, endpoint, 
 
 /// The message of a node that cannot store the id of the cluster.
 pub const NOTING: &str = "noting the cluster's id";
+
+/// The message of a node that has found its data directory to be an outdated copy.
+pub const OUTDATED: &str = "outdated data directory";
 
 /// Helper threads of a shard.
 const HELPERS: usize = 2;
@@ -267,10 +271,12 @@ impl Node {
         match message {
             PeerMessage::Raft { group, .. }
             | PeerMessage::Compacted { group, .. }
+            | PeerMessage::LogStart { group, .. }
             | PeerMessage::Share { group, .. }
             | PeerMessage::Transaction { group, .. } => {
                 parts.insert(shard_of(group, shards).0, message);
             }
+            PeerMessage::DiskLow => parts.extend((0..shards).map(|shard| (shard, PeerMessage::DiskLow))),
             PeerMessage::Heartbeats(list) => {
                 for (group, heartbeat) in list {
                     let part = parts.entry(shard_of(group, shards).0);
@@ -395,6 +401,10 @@ impl Node {
     }
 
     fn carry_out(&mut self, shard: usize, outputs: Outputs, rng: &mut SmallRng, told: &mut Vec<Told>) {
+        if let Some(evidence) = outputs.outdated {
+            let marked = outdated::mark(&self.disk, Path::new(DATA));
+            return told.push(Told::Died(format!("{OUTDATED}: {evidence}; marked: {marked:?}")));
+        }
         if let Some(why) = outputs.fatal {
             return told.push(Told::Died(why));
         }

@@ -17,6 +17,8 @@ use chronik_wal::types::{NodeId, ShardId};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+use super::incidents::Incident;
+
 /// The data directory on the simulated disk.
 pub const DATA: &str = "/data";
 
@@ -115,6 +117,10 @@ pub struct RunPlan {
     pub balances: bool,
     /// Some batches are large, and go straight to their files.
     pub places: bool,
+    /// Nodes keep a disk reserve, their WALs begin with short segments, and their starts have little memory.
+    pub watches_space: bool,
+    /// The one incident of a run without other faults.
+    pub incident: Option<Incident>,
     /// Users need rights, which come and go.
     pub rights: bool,
     /// There are a consumer group of the new protocol and a share group.
@@ -158,6 +164,8 @@ impl RunPlan {
             small_limits: false,
             balances: false,
             places: false,
+            watches_space: false,
+            incident: None,
             rights: false,
             groups: false,
             streams: false,
@@ -212,6 +220,7 @@ pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
     let wal = WalConfig {
         segment_bytes,
         first_segment_bytes: 48 << 10,
+        busy_bytes: 0,
         piece_bytes: 64 << 10,
         wal_max_bytes: segment_bytes * rng.random_range(5..9),
         turn_bytes_max: 12 << 10,

@@ -106,6 +106,11 @@ impl Watch {
         self.replicas.retain(|(other, _), _| *other != node);
     }
 
+    /// The replicas of a node have gone back to an older copy of its disk.
+    pub fn disk_restored(&mut self, node: usize) {
+        self.durable.retain(|replica, _| self.disks.get(replica).is_none_or(|(other, _)| *other != node));
+    }
+
     /// Looks at the replicas of a shard.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ use rand::{Rng, RngCore, SeedableRng};
 use super::clients::{Clients, Pending};
 use super::consumers::Consumers;
 use super::faults::Weather;
+use super::incidents::{Incident, Progress, RESERVE_BYTES};
 use super::model::Model;
 use super::moved::Readers;
 use super::movers::Movers;
@@ -56,7 +57,7 @@ pub struct Report {
 }
 
 /// What counts as a fault.
-const FAULTS: [&str; 22] = [
+const FAULTS: [&str; 23] = [
     "at the last write of the start",
     "bit rot",
     "clean stop",
@@ -64,6 +65,7 @@ const FAULTS: [&str; 22] = [
     "crash at a write",
     "crash in or after a start",
     "cut off",
+    "disk restored",
     "disk wiped",
     "full disk",
     "killed",
@@ -136,6 +138,7 @@ pub struct World {
     pub(super) model: Model,
     pub(super) clients: Clients,
     pub(super) weather: Weather,
+    pub(super) incident: Progress,
     pub(super) movers: Movers,
     pub(super) readers: Readers,
     pub(super) rights: Rights,
@@ -180,6 +183,12 @@ impl World {
         if plan.small_limits {
             small_limits(&mut rng, &mut limits);
         }
+        if plan.watches_space {
+            limits.recovery_bytes_max = limits.tail_bytes_max / 8;
+            limits.disk_reserve_bytes =
+                if plan.incident == Some(Incident::FullDisks) { RESERVE_BYTES } else { 256 << 10 };
+            (wal.first_segment_bytes, wal.busy_bytes) = (32 << 10, 64 << rng.random_range(10..16));
+        }
         let tail_bytes_max = limits.tail_bytes_max;
         let node = |number| {
             let disk = SimDisk::new(rng.next_u64());
@@ -191,6 +200,7 @@ impl World {
         Self {
             clients: Clients::new(&mut rng, &plan),
             weather: Weather::new(&plan, &mut rng),
+            incident: Progress::default(),
             movers: Movers::default(),
             readers: Readers::default(),
             rights: Rights::default(),

@@ -1,6 +1,7 @@
 //! Suites that wait for programs more than they compute: they run beside each other. What measures, or needs
 //! the machine for itself, is a file of its own beside this directory.
 
+mod backup;
 mod bad_frames;
 mod bad_peers;
 mod bad_requests;
@@ -37,6 +38,7 @@ mod large_records;
 mod main_job;
 mod many_producers;
 mod mirror_maker;
+mod namespaces;
 mod packages;
 mod quotas;
 mod readme;

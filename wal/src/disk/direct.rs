@@ -40,6 +40,12 @@ pub fn whole_pages(position: u64, total: usize, page_bytes: usize) -> (usize, us
 /// # Errors
 /// Those of the write.
 pub fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<bool> {
+    // Aligned memory needs no copy, so a thread that only fills WAL segments keeps no buffer.
+    if let [blocks] = slices
+        && blocks.as_ptr().addr().is_multiple_of(BLOCK_BYTES)
+    {
+        return write_blocks(file, blocks, position);
+    }
     BUFFER.with_borrow_mut(|buffer| {
         let buffer = match buffer {
             Some(buffer) => buffer,

@@ -26,9 +26,11 @@ pub struct WalConfig {
     pub identity: WalIdentity,
     /// Length of a segment in bytes, a multiple of 4 KiB.
     pub segment_bytes: u64,
-    /// Length of the segment that is made at start when no recycled one is at hand; short, so that a first
-    /// start does not wait for 64 MiB of zeros. A multiple of 4 KiB.
+    /// Length of a short segment, a multiple of 4 KiB. A start creates one unless it can recycle a segment,
+    /// and a quiet WAL continues with short ones.
     pub first_segment_bytes: u64,
+    /// The WAL is quiet until it has written so many bytes within a second; 0 for never.
+    pub busy_bytes: u64,
     /// A new segment is made in pieces of so many bytes.
     pub piece_bytes: u64,
     /// All segments together take no more than this. Produce leaves the last segment of it to recycling.
@@ -66,7 +68,8 @@ impl WalConfig {
             partitions: wal_root.join(PARTITIONS),
             identity,
             segment_bytes: 64 << 20,
-            first_segment_bytes: 8 << 20,
+            first_segment_bytes: 4 << 20,
+            busy_bytes: 256 << 10,
             piece_bytes: 1 << 20,
             wal_max_bytes: 1 << 30,
             turn_bytes_max: 4 << 20,

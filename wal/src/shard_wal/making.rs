@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 use super::segments::{FreeSlot, Segment};
 use super::{WalConfig, slot_path};
-use crate::disk::{Disk, OpenMode, Patient};
+use crate::disk::{AlignedBuffer, Disk, OpenMode, Patient};
 use crate::frame::{BLOCK, SegmentHeader, SegmentInfo};
 use crate::types::WalSeq;
 
@@ -152,8 +152,8 @@ impl WalJob {
                 }
                 file.set_len(self.len)?;
             }
-            let zeros = vec![0; usize::try_from(to - from).expect("a piece fits memory")];
-            file.write_past_cache_at(&[&zeros], from)?;
+            let zeros = AlignedBuffer::new(usize::try_from(to - from).expect("a piece fits memory"))?;
+            file.write_past_cache_at(&[zeros.as_bytes()], from)?;
             // ORDER: zeros first. A header before them could vouch for blocks that were never written.
             file.fdatasync()?;
         }

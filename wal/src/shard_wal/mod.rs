@@ -33,6 +33,7 @@ use crate::placing::{PlacedWrite, Places};
 use crate::types::{RaftGroupId, RaftIndex, TurnNumber, WalSeq};
 
 mod config;
+mod demand;
 pub(crate) mod ledger;
 mod making;
 mod open;
@@ -48,6 +49,7 @@ pub use open::write_turn_blocking;
 pub use recycle::{GroupProgress, Needs, StillNeeded};
 pub use turn::{TurnWrite, copy_in_steps};
 
+use demand::Demand;
 use ledger::Ledger;
 use recycle::CheckpointMark;
 use segments::{Segment, Segments, segment_len_for};
@@ -85,6 +87,7 @@ struct Filling {
 pub struct ShardWal {
     config: WalConfig,
     segments: Segments,
+    demand: Demand,
     ledger: Ledger,
     places: Places,
     filling: Filling,
@@ -216,7 +219,7 @@ impl ShardWal {
         if self.refused || self.is_overdrawn() {
             return false;
         }
-        let need = padded_turn_len(bytes + FRAME_HEADER) as u64 + self.config.reserve_bytes;
+        let need = padded_turn_len(bytes + FRAME_HEADER) as u64 + self.reserve_bytes();
         let filling = &self.filling;
         let beyond = self.segments.room_beyond(filling.sequence);
         let taken = filling.position + padded_turn_len(filling.body_len) as u64 + BLOCK as u64;
@@ -370,6 +373,7 @@ impl ShardWal {
             placed_len: filling.placed_len,
         });
         self.sealed_bytes += filling.body_len + filling.placed_len;
+        self.demand.window_bytes += (padded_turn_len(filling.body_len) + filling.placed_len) as u64;
         filling.turn = TurnNumber(filling.turn.0 + 1);
         filling.position += padded_turn_len(filling.body_len) as u64;
         filling.body_len = 0;

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::demand::Demand;
 use super::making::WalJob;
 use super::segments::{FreeSlot, Segment, Segments};
 use super::turn::{Frame, TurnWrite};
@@ -62,6 +63,7 @@ impl ShardWal {
         segments.places_from = has_places.then_some(segment.sequence);
         Ok(ShardWal {
             segments,
+            demand: Demand::new(&config, segment.len),
             ledger: std::mem::take(&mut recovered.ledger),
             places: Places::default(),
             filling: Filling {

@@ -77,11 +77,12 @@ pub enum StillNeeded {
 
 impl ShardWal {
     /// Whether the oldest segment should be freed: more full ones are live than the configuration keeps, or
-    /// the WAL is at its bound and no segment can be prepared.
+    /// the WAL is quiet, at its bound or on a disk that is low on space.
     #[must_use]
     pub fn recycle_wanted(&self) -> bool {
         let full = self.segments.live_count() - 1;
-        full > 0 && (full > self.config.segments_kept || self.is_at_bound())
+        let is_sparing = !self.demand.is_busy || self.demand.is_disk_low;
+        full > 0 && (full > self.config.segments_kept || is_sparing || self.is_at_bound())
     }
 
     /// What keeps the oldest segment alive: at most about `limit` things, so that a call does bounded work.

@@ -24,6 +24,7 @@ pub(crate) fn small_config() -> WalConfig {
         segment_bytes: 64 << 10,
         piece_bytes: 24 << 10,
         first_segment_bytes: 48 << 10,
+        busy_bytes: 0,
         wal_max_bytes: 6 * (64 << 10),
         turn_bytes_max: 12 << 10,
         reserve_bytes: 16 << 10,

@@ -164,10 +164,9 @@ impl Segments {
         false
     }
 
-    /// The length of the next segment that is made.
-    fn next_len(&self, sequence: WalSeq, config: &WalConfig) -> u64 {
-        let longer = self.longer.get(&sequence).copied().or(self.wanted);
-        longer.unwrap_or(0).max(config.segment_bytes)
+    /// The length of the next segment that is made: `usual`, unless a frame needs a longer one.
+    fn next_len(&self, sequence: WalSeq, usual: u64) -> u64 {
+        self.longer.get(&sequence).copied().or(self.wanted).unwrap_or(0).max(usual)
     }
 
     /// The newest segment that is made or being made.
@@ -266,6 +265,7 @@ impl ShardWal {
     /// one. One job at a time, of which a new segment takes several; its result goes to
     /// [`ShardWal::job_done`].
     pub fn next_job(&mut self, now_ms: u64) -> Option<WalJob> {
+        self.demand.update(&self.config, now_ms, self.is_hurried.get() || self.segments.wanted.is_some());
         if self.segments.making.is_some() {
             return self.next_piece(now_ms);
         }
@@ -273,9 +273,14 @@ impl ShardWal {
             return None;
         }
         let free = self.segments.take_slot(&self.config, self.urgency())?;
-        let newest = self.segments.prepared.back().unwrap_or(self.segments.current()).sequence;
-        let sequence = WalSeq(newest.0 + 1);
-        let len = self.segments.next_len(sequence, &self.config);
+        let newest = *self.segments.prepared.back().unwrap_or(self.segments.current());
+        let sequence = WalSeq(newest.sequence.0 + 1);
+        // Frames that were put already count on a full segment.
+        let usual = match sequence > self.filling.sequence {
+            true => self.len_ahead(newest.len, free.filled != Some(self.config.segment_bytes)),
+            false => self.config.segment_bytes,
+        };
+        let len = self.segments.next_len(sequence, usual);
         // The caller that wants this segment asks again if the disk has no room for it.
         let is_waited_for = self.segments.wanted.take().is_some();
         let segment = Segment { sequence, slot: free.slot, len };
@@ -304,7 +309,7 @@ impl ShardWal {
         let filling = &self.filling;
         let rest = filling.segment_len.saturating_sub(filling.position + filling.body_len as u64);
         let beyond = self.segments.room_beyond(filling.sequence).unwrap_or(0);
-        (rest + beyond).saturating_sub(self.config.reserve_bytes)
+        (rest + beyond).saturating_sub(self.reserve_bytes())
     }
 
     /// When the next piece of a segment that is being made is due.
@@ -329,9 +334,22 @@ impl ShardWal {
         }
         let filling = &self.filling;
         let rest = filling.segment_len.saturating_sub(filling.position + filling.body_len as u64);
-        let beyond = self.segments.prepared_from(filling.sequence);
-        let ready = beyond.map_or(0, |count| rest + count as u64 * self.config.segment_bytes);
-        ready < self.config.segment_bytes + self.config.reserve_bytes
+        if self.segments.prepared_from(filling.sequence).is_none() {
+            return true;
+        }
+        let WalConfig { segment_bytes, first_segment_bytes, reserve_bytes, .. } = self.config;
+        let beyond = self.segments.prepared.iter().filter(|segment| segment.sequence > filling.sequence);
+        let ahead = beyond.map(|segment| segment.len.min(segment_bytes)).sum::<u64>();
+        if !self.demand.is_busy {
+            // Only the header of a new segment lets the files of released ones be removed.
+            return ahead == 0 && (rest < first_segment_bytes / 2 || self.segments.retired.len() > 1);
+        }
+        if self.is_hurried.get() && (1..segment_bytes).contains(&ahead) {
+            // A waiting batch may be too long for the short segments that are prepared.
+            return true;
+        }
+        let is_frugal = self.demand.is_disk_low && !self.is_hurried.get();
+        rest + ahead < reserve_bytes + if is_frugal { first_segment_bytes } else { segment_bytes }
     }
 
     /// Whether a segment is wanted and none can be made before one is released.

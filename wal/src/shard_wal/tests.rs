@@ -564,3 +564,32 @@ fn a_checkpoint_is_written_even_when_the_wal_is_at_its_bound() {
     while rig.wal.release_oldest().is_ok() {}
     assert!(rig.wal.has_room(3_000) || rig.job().unwrap(), "there is room again");
 }
+
+#[test]
+fn a_quiet_wal_stays_small_and_a_busy_one_gets_full_segments() {
+    let (short, full) = (64 << 10, 1 << 20);
+    let config = WalConfig {
+        first_segment_bytes: short,
+        segment_bytes: full,
+        wal_max_bytes: 8 * full,
+        busy_bytes: 32 << 10,
+        ..small_config()
+    };
+    let mut rig = Rig::open(&SimDisk::new(1), config.clone(), Model::new(), 1).unwrap();
+    assert!(!rig.job().unwrap(), "no segment is prepared for an idle shard");
+    let write = |rig: &mut Rig, pause_ms| {
+        assert!(rig.wal.has_room(3_000));
+        rig.append(A, 3_000);
+        rig.drain().unwrap();
+        rig.recycle().unwrap();
+        rig.now_ms += pause_ms;
+        rig.job().unwrap();
+    };
+    for _ in 0..200 {
+        write(&mut rig, 1_000);
+        assert!(rig.disk.used_bytes() <= 3 * short, "{} bytes", rig.disk.used_bytes());
+    }
+    (0..100).for_each(|_| write(&mut rig, 0));
+    assert_eq!(rig.wal.segments.current().len, full);
+    assert!(recover(&rig.disk, &config).unwrap().damage.is_empty());
+}

@@ -110,6 +110,10 @@ pub struct ServerConfig {
     pub wal_dir: Option<PathBuf>,
     /// How many shards; none for what suits the machine.
     pub shards: Option<u16>,
+    /// Memory budget in bytes; none for the limit of the cgroup or the machine.
+    pub memory: Option<u64>,
+    /// Free disk space in bytes at which produce is rejected; none for the default.
+    pub disk_reserve: Option<u64>,
     /// What the shards run on; none for what the machine allows.
     pub runtime: Option<Runtime>,
     /// Election timeout and heartbeat interval.

@@ -22,10 +22,15 @@ use crate::config::cli::{
 };
 use crate::config::endpoint::Endpoint;
 use crate::config::layers::{BrokerLayers, ConfigMap};
+use crate::config::size::parse_size;
 use crate::config::timing::RaftTiming;
 
 /// Replicas that topics get by default in a cluster of at least as many nodes.
 const REPLICATION_FACTOR_USUAL: i16 = 3;
+
+/// Smallest `memory` and `disk_reserve` in MiB. A smaller number probably lacks its unit.
+const MEMORY_MIB_MIN: u64 = 128;
+const DISK_RESERVE_MIB_MIN: u64 = 16;
 
 /// All that was set, by key: tables joined by dots, `peers.ID.kafka`, `listeners.NAME.bind`, `kafka.CONFIG`.
 #[derive(Debug, Default)]
@@ -98,6 +103,8 @@ impl Settings {
             wal_dir: self.wal_dir(&data_dir)?,
             data_dir,
             shards: self.number("shards", 1, SHARDS_MAX)?,
+            memory: self.size("memory", MEMORY_MIB_MIN)?,
+            disk_reserve: self.size("disk_reserve", DISK_RESERVE_MIB_MIN)?,
             runtime: self.runtime()?,
             timing: self.timing()?,
             rack: self.text("rack").filter(|rack| !rack.is_empty()).map(str::to_owned),
@@ -146,6 +153,17 @@ impl Settings {
             _ => refuse(
                 self.origin(key),
                 format!("{} = {text}: must be a whole number from {least} to {most}", shown(key)),
+            ),
+        }
+    }
+
+    fn size(&self, key: &str, least_mib: u64) -> Result<Option<u64>, ServerConfigError> {
+        let Some(text) = self.text(key) else { return Ok(None) };
+        match parse_size(text) {
+            Some(bytes) if bytes >= least_mib << 20 => Ok(Some(bytes)),
+            _ => refuse(
+                self.origin(key),
+                format!("{key} = {text}: must be a size of at least {least_mib}MiB, such as 512MiB or 4GiB"),
             ),
         }
     }

@@ -123,6 +123,14 @@ fn each_mistake_gets_one_line_that_says_where_what_and_how() {
             "node.toml:1: advertise.kafka = 0.0.0.0: nobody can connect to that; name a host",
         ),
         (
+            "memory = 512",
+            "node.toml:1: memory = 512: must be a size of at least 128MiB, such as 512MiB or 4GiB",
+        ),
+        (
+            "disk_reserve = \"10%\"",
+            "node.toml:1: disk_reserve = 10%: must be a size of at least 16MiB, such as 512MiB or 4GiB",
+        ),
+        (
             "election_timeout_ms = 9",
             "node.toml:1: election_timeout_ms = 9: must be a whole number from 300 to 3000",
         ),

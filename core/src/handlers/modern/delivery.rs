@@ -60,7 +60,8 @@ pub fn start(
 ) -> Later {
     let (snapshot, api) = (context.router.snapshot(), header.api);
     let (refusal, request) = (request.refused(ErrorCode::None), as_fetch(request));
-    let (wish, closes) = (wish(&request, &snapshot, &meter), request.session_epoch == CLOSES);
+    let bytes_max = meter.fetch_bytes_max().min(context.response_allowance().max(1));
+    let (wish, closes) = (wish(&request, &snapshot, bytes_max), request.session_epoch == CLOSES);
     let pause = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let access = connection.access(context, api.name());
     let planned = enter(context, connection, &access, api, &request)
@@ -127,9 +128,9 @@ fn as_fetch(request: ModernRequest) -> ShareFetch {
     }
 }
 
-fn wish(request: &ShareFetch, snapshot: &Snapshot, meter: &Meter) -> Option<Wish> {
+fn wish(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Option<Wish> {
     let positive = |number: i32| u32::try_from(number).unwrap_or(0);
-    let bytes = positive(request.max_bytes.min(snapshot.config.fetch_max_bytes)).min(meter.fetch_bytes_max());
+    let bytes = positive(request.max_bytes.min(snapshot.config.fetch_max_bytes)).min(bytes_max);
     (request.max_records > 0 && request.session_epoch != CLOSES).then(|| Wish {
         min_bytes: positive(request.min_bytes).min(bytes) as usize,
         max_wait_ms: positive(request.max_wait_ms).into(),

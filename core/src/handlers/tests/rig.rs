@@ -73,6 +73,7 @@ impl Rig {
             metrics: Arc::clone(&metrics),
             of_all: vec![metrics],
             share_sessions: Arc::default(),
+            responses: Rc::new(chronik_net::connection::ResponseBudget::new(usize::MAX)),
             sessions: RefCell::new(SessionCache::new(10, 0, 1, 1)),
             security,
             password_thread: None,

@@ -60,6 +60,8 @@ pub(super) struct ClientRequests {
     fetches: BTreeMap<u64, PendingFetch>,
     /// The numbers of these by their calls.
     fetch_calls: BTreeMap<Call, u64>,
+    /// Bytes of records that these hold or are reading.
+    fetch_bytes: u64,
     offset_requests: BTreeMap<u64, PendingOffsets>,
     deletes: BTreeMap<u64, PendingDelete>,
     /// Questions that wait until a quorum is heard.
@@ -108,6 +110,9 @@ impl ClientRequests {
 impl ClientRequests {
     /// Whether nothing is left of any request.
     pub(super) fn is_empty(&self) -> bool {
-        self.pending_count() == 0 && self.stalled.is_empty() && self.fetch_calls.is_empty()
+        self.pending_count() == 0
+            && self.stalled.is_empty()
+            && self.fetch_calls.is_empty()
+            && self.fetch_bytes == 0
     }
 }

@@ -3,7 +3,7 @@
 //! A slice is answered when each of its batches has an outcome: refused at once, applied as proposed, or
 //! timed out. When the WAL or the memory budget has no room, batches wait in `stalled`, in order of arrival,
 //! until there is room or their time is up (`memory.rs`; core/docs/safety.md, rules 4 and 7). When there is
-//! none because the disk is full, they are refused with KAFKA_STORAGE_ERROR, which clients retry (rule 5).
+//! none because a disk is full (`space.rs`), they are refused with KAFKA_STORAGE_ERROR, which clients retry (rule 5).
 //! While a group hands its leadership over, its batches wait too (`waiting_batches.rs`).
 
 use std::collections::VecDeque;
@@ -18,6 +18,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::waiting_batches::WaitingBatch;
 use crate::coordinator::transaction::ProducerEpoch;
+use crate::metrics::limits::Limit;
 use crate::metrics::pauses::Cause;
 use crate::shard::Timer;
 use crate::shard::clients::ClientRequests;
@@ -93,9 +94,13 @@ impl ClientRequests {
                 continue;
             };
             // Asked first: what fits no common segment of the WAL has one made for it.
-            let has_room =
-                context.wal.is_ready_for(item.records.len()) && context.has_room(item.records.len() as u64);
-            if !has_room && !context.disk_is_full() {
+            let lacks_space = context.lacks_space_for(item.group);
+            let has_room = !lacks_space
+                && context.wal.is_ready_for(item.records.len())
+                && context.has_room(item.records.len() as u64)
+                // A batch for another node's partition only needs the response that names the leader.
+                && (context.has_space_to_produce() || context.led(item.group).is_err());
+            if !has_room && !lacks_space && !context.disk_is_full() {
                 if let Some(first) = self.stalled.front_mut() {
                     first.items.push_front((place, item));
                 }
@@ -109,6 +114,7 @@ impl ClientRequests {
                 true => self.propose_item(context, slice, place, acks, item),
                 // Room comes back with space on the disk only: the client is told, and tries again by itself.
                 false => {
+                    context.limit_hit(Limit::DiskSpace, lacks_space.into());
                     context.expect_gaps(item.group);
                     Some(ProduceOutcome::refused(ErrorCode::KafkaStorageError))
                 }
@@ -242,6 +248,7 @@ impl ClientRequests {
         match context.driver.propose(group, proposal) {
             Ok((index, term)) => {
                 context.memory.proposed_bytes += info.size_bytes as u64 + ENTRY_OVERHEAD_BYTES;
+                context.space.take(info.size_bytes as u64);
                 if let Some(partition) = context.partitions.get_mut(&group) {
                     partition.producers.propose(&info, index, term);
                 }

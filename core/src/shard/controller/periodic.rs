@@ -2,6 +2,7 @@
 //! leads the metadata group, the members of that group.
 
 use super::ControllerHost;
+use chronik_net::peer::handshake::GROUPS_FROM;
 use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
@@ -69,11 +70,13 @@ impl ControllerHost {
     fn allow_features(&mut self, context: &mut ShardContext) {
         let Some(controller) = &mut self.controller else { return };
         let (up, older) = (&context.nodes_up, &context.older_nodes);
+        // Later versions have added nothing to what is stored.
+        let lacking = |node: &NodeId| older.get(node).filter(|version| **version < GROUPS_FROM);
         let is_newer =
-            |node: &NodeId| *node == context.node || (up.contains(node) && !older.contains_key(node));
+            |node: &NodeId| *node == context.node || (up.contains(node) && lacking(node).is_none());
         let brokers = controller.planned().brokers();
         let all_newer = !brokers.is_empty() && brokers.keys().all(is_newer);
-        let oldest = brokers.keys().filter_map(|node| older.get(node)).min();
+        let oldest = brokers.keys().filter_map(lacking).min();
         if !(all_newer || oldest.is_some()) || !self.unproposed.is_empty() {
             return;
         }

@@ -14,6 +14,9 @@ use super::{OpenError, ShardSeed};
 /// Bytes of entries gathered before they are written to files during recovery.
 const FLUSH_BYTES: usize = 4 << 20;
 
+/// So few bytes of a group stay in memory whatever the budget: thousands of small writes would delay the start.
+const KEPT_BYTES_MIN: u64 = 8 << 10;
+
 /// Bytes of WAL entries kept in memory of a group that is not served.
 const DAMAGED_BYTES_MAX: u64 = 1 << 20;
 
@@ -24,6 +27,29 @@ pub(super) struct OpenedGroup {
     pub(super) state: GroupState,
     pub(super) entries: Vec<LogEntry>,
     pub(super) placed: Vec<Placed>,
+}
+
+impl OpenedGroup {
+    /// Takes its entries from `budget`, after writing the committed ones to the files if they do not fit.
+    pub(super) fn fit(
+        mut self,
+        disk: &dyn Disk,
+        policy: &RollPolicy,
+        budget: &mut u64,
+    ) -> Result<Self, FilesError> {
+        let bytes = |entries: &[LogEntry]| entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+        if bytes(&self.entries) > KEPT_BYTES_MIN.max(*budget) {
+            let is_sole = is_sole_voter(&self.state);
+            let committed =
+                self.entries.partition_point(|entry| is_sole || entry.index <= self.state.hard.commit);
+            append_all(disk, &mut self.files, &self.entries[..committed], policy)?;
+            let written = self.files.written().index;
+            self.entries.retain(|entry| entry.index > written);
+            self.placed.retain(|placed| placed.index > written);
+        }
+        *budget = budget.saturating_sub(bytes(&self.entries));
+        Ok(self)
+    }
 }
 
 /// Removes all files of a replica.
@@ -92,7 +118,7 @@ pub(super) fn open_group(
         let committed = sole || location.index <= recovered.commit;
         if committed && bytes > FLUSH_BYTES && *budget < bytes {
             append_all(disk, &mut files, &entries, policy).map_err(|error| fail(error.to_string()))?;
-            entries.clear();
+            entries.retain(|entry| entry.index > files.written().index);
             bytes = 0;
         }
     }
@@ -109,6 +135,7 @@ pub(super) fn is_sole_voter(state: &GroupState) -> bool {
     chronik_raft::voters(&state.configuration).is_some_and(|voters| voters == [state.peer])
 }
 
+/// Writes committed entries to the files. On a full disk it stops early, and the rest stays in memory.
 fn append_all(
     disk: &dyn Disk,
     files: &mut PartitionLog,
@@ -117,7 +144,10 @@ fn append_all(
 ) -> Result<(), FilesError> {
     let mut rest = entries;
     while let Some(job) = files.append(rest, *policy, 0, &mut |_| None) {
-        files.finished(job.run(disk))?;
+        match files.finished(job.run(disk)) {
+            Err(FilesError::NoSpace { .. }) => break,
+            result => result?,
+        }
         let written = files.written().index;
         rest = &rest[rest.partition_point(|entry| entry.index <= written)..];
     }

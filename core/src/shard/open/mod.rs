@@ -45,7 +45,7 @@ mod metadata_log;
 
 pub use metadata_log::MetadataLog;
 
-use files::{few_entries, open_group, remove_files};
+use files::{OpenedGroup, few_entries, open_group, remove_files};
 
 /// Why a shard cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -208,6 +208,7 @@ impl Shard {
             metrics: seed.metrics.clone(),
             changed: Changed::default(),
             memory: MemoryUse::default(),
+            space: Default::default(),
             stopping: Stopping::No,
             out: super::Outputs::default(),
         };
@@ -262,6 +263,7 @@ impl Shard {
     ) -> Result<(), OpenError> {
         let snapshot = self.context.snapshot.clone();
         let mut budget = usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX);
+        let mut spare_bytes = seed.limits.recovery_bytes_max;
         for topic in snapshot.topics.values() {
             for (number, partition) in topic.partitions.iter().enumerate() {
                 let Some(own) = self.context.own_replica(partition) else { continue };
@@ -323,10 +325,13 @@ impl Shard {
                     &policy,
                     &mut budget,
                 );
-                let opened = match opened {
+                let fit = |opened: OpenedGroup| {
+                    opened.fit(disk, &policy, &mut spare_bytes).map_err(|error| error.to_string())
+                };
+                let opened = match opened.map_err(|error| error.to_string()).and_then(fit) {
                     Ok(opened) => opened,
-                    Err(error) => {
-                        self.mark_damaged(&topic.name, number, group, damaged(error.to_string()));
+                    Err(reason) => {
+                        self.mark_damaged(&topic.name, number, group, damaged(reason));
                         continue;
                     }
                 };

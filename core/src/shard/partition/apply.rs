@@ -56,19 +56,11 @@ impl Partition {
                     None => Applied::Batch(info),
                 }
             }
-            EntryKind::LogStart => match entry.payload_offset() {
-                Some(offset) if offset > self.log_start && offset <= self.high_watermark => {
-                    self.log_start = offset;
-                    self.trimming = false;
-                    self.epochs.advance_start(offset);
-                    self.producers.begin_at(offset);
-                    Applied::LogStart(offset)
-                }
-                _ => {
-                    self.trimming = false;
-                    Applied::Nothing
-                }
-            },
+            EntryKind::LogStart => {
+                self.trimming = false;
+                let moved = entry.payload_offset().filter(|offset| self.move_log_start(*offset));
+                moved.map_or(Applied::Nothing, Applied::LogStart)
+            }
             EntryKind::CompactedTo => {
                 let offset = entry.payload_offset().unwrap_or_default();
                 self.compacted_everywhere = self.compacted_everywhere.max(offset);
@@ -77,5 +69,16 @@ impl Partition {
             }
             EntryKind::Empty | EntryKind::ConfChange | EntryKind::ConfChangeV2 => Applied::Nothing,
         }
+    }
+
+    /// Moves the log start to an offset that a committed entry names. Returns whether it has moved.
+    pub fn move_log_start(&mut self, offset: KafkaOffset) -> bool {
+        let moves = offset > self.log_start && offset <= self.high_watermark;
+        if moves {
+            self.log_start = offset;
+            self.epochs.advance_start(offset);
+            self.producers.begin_at(offset);
+        }
+        moves
     }
 }

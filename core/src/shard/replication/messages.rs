@@ -11,7 +11,10 @@
 use std::collections::VecDeque;
 
 use chronik_raft::driver::{Outgoing, Room, entry_bytes};
-use chronik_raft::eraftpb::Message;
+use chronik_raft::eraftpb::{Message, MessageType};
+use chronik_raft::error::StepError;
+use chronik_wal::frame::BATCH_HEADER;
+use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 
 use super::Replication;
@@ -52,15 +55,18 @@ impl Replication {
             return tracing::debug!(group = group.0, peer = peer.0, node = from.0, "not its replica");
         }
         context.follower_heard(group);
+        let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
         let taken = match group {
             RaftGroupId::METADATA => context.driver.step(peer, group, message),
             _ => {
                 let throttled = self.takes_throttled(context, group, &message);
                 let room = match throttled {
                     Some(false) => Room { bytes: 0, takes_one: false },
-                    _ => context.room_to_follow(message_bytes(&message)),
+                    _ => room_for(context, &message),
                 };
+                let before = context.driver.taken_bytes();
                 let taken = context.driver.step_within(peer, group, message, room);
+                context.space.take((context.driver.taken_bytes() - before) as u64);
                 if throttled.is_some() {
                     context.driver.hold_leader(group, true);
                 }
@@ -68,6 +74,9 @@ impl Replication {
             }
         };
         self.throttled_heard(context, group, peer);
+        if let (Err(StepError::PastEnd), Some(commit)) = (taken, commit) {
+            report_outdated(context, from, group, commit);
+        }
         if let Err(error) = taken {
             tracing::debug!(group = group.0, node = from.0, %error, "a message of a peer is dropped");
         }
@@ -164,6 +173,31 @@ impl Replication {
             context.out.peer.push(PeerOut { node, message: PeerMessage::Heartbeats(list) });
         }
     }
+}
+
+/// The room for an append. Entries that are not batches, such as a log start, need no free disk space.
+fn room_for(context: &ShardContext, message: &Message) -> Room {
+    let room = context.room_to_follow(message_bytes(message));
+    if !context.space.is_low() {
+        return room;
+    }
+    let small = message.entries.iter().take_while(|entry| entry.data.len() < BATCH_HEADER);
+    Room { bytes: room.bytes.max(small.map(|entry| entry_bytes(entry) as u64).sum()), ..room }
+}
+
+/// A heartbeat commits only entries that this replica has acknowledged, and these were durable. So a log that
+/// ends before them is an older copy, and has lost votes too (core/docs/safety.md, rule 8).
+fn report_outdated(context: &mut ShardContext, leader: NodeId, group: RaftGroupId, commit: u64) {
+    let Some(partition) = context.partitions.get(&group).filter(|_| !is_planted(Bug::OutdatedDataIgnored))
+    else {
+        return;
+    };
+    let (name, last) = (&partition.name, context.driver.last_index(group).unwrap_or_default());
+    context.out.outdated.get_or_insert(format!(
+        "node {leader} reports that this node had acknowledged entry {commit} of {}-{}, but the log here ends at \
+         entry {last}",
+        name.topic, name.index
+    ));
 }
 
 /// Whether a node may speak for a replica. One that the placement does not name is believed: it may name it

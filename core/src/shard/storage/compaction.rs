@@ -163,7 +163,8 @@ impl Storage {
         let Some(partition) = context.partitions.get(&group) else { return };
         let early = is_planted(Bug::TombstoneRemovedEarly);
         let keys_bytes = context.config.log_cleaner_dedupe_buffer_size.unsigned_abs();
-        let keys_bytes = (keys_bytes / u64::from(context.shard_count)).max(KEYS_BYTES_MIN);
+        let keys_bytes = keys_bytes / u64::from(context.shard_count);
+        let keys_bytes = keys_bytes.min(context.limits.compaction_bytes_max).max(KEYS_BYTES_MIN);
         let policy = CompactionPolicy {
             segment_bytes: partition.config.segment_bytes,
             delete_retention_ms: i64::try_from(partition.config.delete_retention_ms).unwrap_or(i64::MAX),

@@ -20,6 +20,12 @@ use crate::shard::topics::roll_policy;
 /// A partition without large batches for so long gives back what was allocated for them.
 const IDLE_MS: u64 = 30_000;
 
+/// Preallocation begins with this much, and grows with the large batches that the partition gets.
+const AHEAD_FIRST_BYTES: u64 = 4 << 20;
+
+/// All preallocation of a shard takes at most this part of its spare disk space.
+const SPARE_PART: u64 = 4;
+
 /// The partitions that large batches come to.
 #[derive(Debug, Default)]
 pub(super) struct Grounds {
@@ -38,6 +44,8 @@ struct Wanted {
     checkpoint: Option<(TurnNumber, FlushPoint)>,
     /// When a large batch was last written behind (monotonic ms).
     large_at_ms: u64,
+    /// Bytes of all large batches so far.
+    large_bytes: u64,
 }
 
 impl Grounds {
@@ -103,8 +111,11 @@ impl Storage {
 
     /// So many bytes of large batches were written behind in one job.
     pub(super) fn large_written(&mut self, context: &ShardContext, group: RaftGroupId, bytes: u64) {
-        if bytes * 2 >= context.limits.write_behind_bytes && group != RaftGroupId::METADATA {
-            self.grounds.wanted.entry(group).or_default().large_at_ms = context.now.mono_ms;
+        let is_wanted = bytes * 2 >= context.limits.write_behind_bytes && !context.space.is_low();
+        if is_wanted && group != RaftGroupId::METADATA {
+            let wanted = self.grounds.wanted.entry(group).or_default();
+            wanted.large_at_ms = context.now.mono_ms;
+            wanted.large_bytes += bytes;
         }
     }
 
@@ -112,6 +123,13 @@ impl Storage {
     /// job on its files has ended.
     pub(super) fn prepare_ground(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(wanted) = self.grounds.wanted.get(&group) else { return };
+        let share = context.spare_space() / SPARE_PART / self.grounds.wanted.len() as u64;
+        let ahead_bytes =
+            context.limits.ahead_bytes.min(wanted.large_bytes.max(AHEAD_FIRST_BYTES)).min(share);
+        // Less is used up before the next allocation; the batches then go through the WAL.
+        if ahead_bytes < context.limits.ahead_bytes.min(AHEAD_FIRST_BYTES / 2) {
+            return;
+        }
         let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
         else {
             return;
@@ -127,7 +145,6 @@ impl Storage {
             None if is_named(&synced) => return self.checkpoint(context),
             None => return self.flush_soon(context, group, written.index),
         }
-        let ahead_bytes = context.limits.ahead_bytes;
         if partition.files.allocated_to() < written.position + ahead_bytes / 2 {
             if let Some(job) = partition.files.allocate_ahead(ahead_bytes) {
                 self.start_file_job(context, group, job);
@@ -143,9 +160,11 @@ impl Storage {
         context.wal.give_ground(group, ground, pending);
     }
 
-    /// Gives back what is allocated for large batches that do not come any more.
+    /// Gives back what is allocated for large batches that do not come any more, and all of it on a disk that
+    /// is low on space.
     pub(super) fn give_back_grounds(&mut self, context: &mut ShardContext) {
-        let is_idle = |wanted: &Wanted| wanted.large_at_ms + IDLE_MS <= context.now.mono_ms;
+        let is_idle =
+            |wanted: &Wanted| context.space.is_low() || wanted.large_at_ms + IDLE_MS <= context.now.mono_ms;
         let idle = self.grounds.wanted.iter().filter(|(_, wanted)| is_idle(wanted));
         let idle: Vec<RaftGroupId> = idle.map(|(group, _)| *group).collect();
         for group in idle {

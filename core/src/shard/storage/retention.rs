@@ -9,13 +9,18 @@ use super::producers::{count_producers, expire_producers};
 use crate::shard::context::ShardContext;
 use crate::shard::{Job, JobOwner};
 
+/// Retention is checked at least this often while the disk is low on space.
+const LOW_SPACE_CHECK_MS: u64 = 5_000;
+
 impl Storage {
     /// Unlinks files that were renamed long enough ago, and from time to time looks at retention.
     pub(crate) fn check_retention(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
+        // A disk that is low on space does not wait for `file.delete.delay.ms`.
+        let due_ms = if context.space.is_low() { u64::MAX } else { now_ms };
         for group in &groups {
-            let job = context.partitions.get_mut(group).and_then(|partition| partition.files.tick(now_ms));
+            let job = context.partitions.get_mut(group).and_then(|partition| partition.files.tick(due_ms));
             if let Some(job) = job {
                 context.start_job(JobOwner::Deleted, Job::File(job));
             }
@@ -27,6 +32,7 @@ impl Storage {
         self.give_back_grounds(context);
         self.look_for_compaction(context);
         let every_ms = u64::try_from(context.config.log_retention_check_interval_ms).unwrap_or(u64::MAX);
+        let every_ms = if context.is_any_disk_low() { every_ms.min(LOW_SPACE_CHECK_MS) } else { every_ms };
         if now_ms < self.retention_at_ms.saturating_add(every_ms) {
             return;
         }

@@ -194,7 +194,8 @@ impl Rig {
     pub(crate) fn step(&mut self) -> bool {
         let more = self.shard.turn(self.now);
         let outputs = self.shard.take_outputs();
-        let Outputs { replies, messages, peer, turn, jobs, publish, fatal } = outputs;
+        let Outputs { replies, messages, peer, turn, jobs, publish, fatal, outdated } = outputs;
+        assert_eq!(outdated, None);
         assert!(
             peer.is_empty() || !self.setup.cluster.is_empty(),
             "a node on its own has nobody to write to"

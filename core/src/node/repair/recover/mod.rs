@@ -22,7 +22,7 @@ use chronik_wal::identity::Identity;
 use chronik_wal::partition::{PartitionIdentity, PartitionLog};
 use chronik_wal::recovery::RecoveredGroup;
 use chronik_wal::reshard::{Mended, finish_switch, mend};
-use chronik_wal::shard_wal::WalConfig;
+use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 use uuid::Uuid;
 
@@ -32,6 +32,7 @@ use crate::metadata::command::{Command, MetadataReplica, Replica};
 use crate::metadata::image;
 use crate::metadata::snapshot::SnapshotBuilder;
 use crate::metadata::state::MetadataState;
+use crate::node::outdated;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 
 /// A planned recovery, before it is carried out.
@@ -112,6 +113,8 @@ impl Recovery<'_> {
             PartitionLog::sync_salvaged(repair.disk, &repair.store, name, salvaged)?;
         }
         mend(repair.disk, data_dir, identity, &template, &repair.mended)?;
+        outdated::clear(repair.disk, data_dir)
+            .map_err(WalError::io("removal of the outdated marker", data_dir))?;
         Ok(survey)
     }
 

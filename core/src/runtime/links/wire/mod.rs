@@ -10,6 +10,8 @@
 //! kind 6  Compacted   group = the group; one part: peer u64, offset i64                    (all little-endian)
 //! kind 7  Transaction group = the group that it is for; one part, see `transactions`
 //! kind 8  Share       the same; one part: version i16 0, then a `ShareMessage` in Kafka's flexible encoding
+//! kind 9  DiskLow     no part; one frame for each shard
+//! kind 10 LogStart    group = the group; one part: offset i64
 //! ```
 //!
 //! Invariant: nothing from the network is trusted: a frame that does not have exactly this form is
@@ -37,6 +39,8 @@ const KIND_ANSWER: u8 = 5;
 const KIND_COMPACTED: u8 = 6;
 const KIND_TRANSACTION: u8 = 7;
 const KIND_SHARE: u8 = 8;
+const KIND_DISK_LOW: u8 = 9;
+const KIND_LOG_START: u8 = 10;
 
 /// For a shorter batch, computing the checksum again costs no more than using the one that it has.
 const SUMMED_BYTES_MIN: usize = 8 << 10;
@@ -92,6 +96,11 @@ pub fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame
             let target = shard_of(group, shard_count).0;
             take(Frame { parts: vec![body.freeze()], ..Frame::new(KIND_COMPACTED, target, group.0) });
         }
+        PeerMessage::DiskLow => (0..shard_count).for_each(|shard| take(Frame::new(KIND_DISK_LOW, shard, 0))),
+        PeerMessage::LogStart { group, offset } => {
+            let parts = vec![Bytes::copy_from_slice(&offset.0.to_le_bytes())];
+            take(Frame { parts, ..Frame::new(KIND_LOG_START, shard_of(group, shard_count).0, group.0) });
+        }
         PeerMessage::Transaction { group, message } => {
             let parts = vec![transactions::encode(&message)];
             let target = shard_of(group, shard_count).0;
@@ -135,6 +144,13 @@ pub fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
                 peer: PeerId(body.get_u64_le()),
                 up_to: KafkaOffset(body.get_i64_le()),
             })
+        }
+        KIND_DISK_LOW if frame.parts.is_empty() => Ok(PeerMessage::DiskLow),
+        KIND_DISK_LOW => Err(Malformed::Other("a report of low disk space with a body")),
+        KIND_LOG_START => {
+            let group = RaftGroupId(frame.group);
+            let offset = sole_part(frame)?[..].try_into().map_err(|_| Malformed::Other("not an offset"))?;
+            Ok(PeerMessage::LogStart { group, offset: KafkaOffset(i64::from_le_bytes(offset)) })
         }
         KIND_TRANSACTION => {
             let group = RaftGroupId(frame.group);

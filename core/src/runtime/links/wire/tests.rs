@@ -142,3 +142,18 @@ fn an_append_tells_the_checksums_of_its_long_batches() {
         assert_eq!((sum.from, sum.crc), (batch::CRC_START, batch::peek(part).unwrap().crc));
     }
 }
+
+#[test]
+fn low_disk_space_reaches_every_shard_and_a_log_start_its_owner() {
+    let reports = frames(PeerMessage::DiskLow, 3);
+    assert_eq!(reports.iter().map(|frame| frame.target_shard).collect::<Vec<_>>(), [0, 1, 2]);
+    assert!(reports.into_iter().all(|frame| matches!(decode(frame), Ok(PeerMessage::DiskLow))));
+    let message = PeerMessage::LogStart { group: RaftGroupId(5), offset: KafkaOffset(77) };
+    let [frame] = <[Frame; 1]>::try_from(frames(message, 3)).unwrap();
+    assert_eq!(frame.target_shard, shard_of(RaftGroupId(5), 3).0);
+    assert!(decode(Frame { parts: vec![frame.parts[0].slice(1..)], ..frame.clone() }).is_err());
+    assert!(matches!(
+        decode(frame),
+        Ok(PeerMessage::LogStart { group: RaftGroupId(5), offset: KafkaOffset(77) })
+    ));
+}

@@ -42,6 +42,8 @@ pub struct PendingFetch {
     /// Their sum, as other shards know it.
     told: u64,
     reads: usize,
+    /// Its part of the shard's `fetch_bytes`.
+    held_bytes: u64,
     deadline_ms: u64,
     registered: bool,
     now: bool,
@@ -88,6 +90,10 @@ impl ClientRequests {
         if !context.serves() {
             return self.refuse_fetch(context, call, &slice);
         }
+        // Half of what is left, so that every fetch gets some. The first batch is returned in any case.
+        let allowance = context.limits.fetch_bytes_max.saturating_sub(self.fetch_bytes) / 2;
+        slice.max_bytes = slice.max_bytes.min(u32::try_from(allowance.max(1)).unwrap_or(u32::MAX));
+        slice.min_bytes = slice.min_bytes.min(slice.max_bytes);
         let number = context.number();
         let deadline_ms = context.now.mono_ms + u64::from(slice.max_wait_ms);
         let mut budget = slice.max_bytes as usize;
@@ -135,6 +141,7 @@ impl ClientRequests {
             found,
             told: 0,
             reads: 0,
+            held_bytes: 0,
             deadline_ms,
             registered: false,
             now: false,
@@ -354,6 +361,10 @@ impl ClientRequests {
     pub(crate) fn decide_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
         let now_ms = context.now.mono_ms;
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
+        let reading_bytes = (pending.reads * FILE_READ_BYTES_MAX).min(pending.slice.max_bytes as usize);
+        let held_bytes = (pending.bytes() + reading_bytes) as u64;
+        self.fetch_bytes =
+            self.fetch_bytes + held_bytes - std::mem::replace(&mut pending.held_bytes, held_bytes);
         if pending.reads > 0 {
             return;
         }
@@ -380,6 +391,7 @@ impl ClientRequests {
     fn finish_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
         let Some(mut pending) = self.fetches.remove(&fetch) else { return };
         self.fetch_calls.remove(&pending.call);
+        self.fetch_bytes -= pending.held_bytes;
         // ORDER: not before. Another read may be under way, whose records need them.
         pending.outcomes.iter_mut().for_each(FetchOutcome::leave_later_aborted);
         for place in &pending.skipped {

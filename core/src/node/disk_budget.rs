@@ -1,0 +1,57 @@
+//! Sizes the disk reserve and the WAL segments for the node's file systems. Runs on the main thread at the start.
+//!
+//! Invariant: by default the reserve, and the usual four WAL segments of all shards, each take at most an eighth of
+//! their file system, unless that is below their minimum.
+
+use std::path::Path;
+
+use chronik_wal::shard_wal::WalConfig;
+
+/// The default reserve for each shard, and for at least so many shards.
+const RESERVE_SHARD_BYTES: u64 = 64 << 20;
+const RESERVE_SHARDS_MIN: u16 = 4;
+
+/// Shortest full WAL segment.
+const SEGMENT_BYTES_MIN: u64 = 16 << 20;
+
+/// The size of the file system that holds `path`; unlimited if it does not report one.
+pub(super) fn size_bytes(path: &Path) -> u64 {
+    let size = rustix::fs::statvfs(path).map_or(0, |found| found.f_blocks.saturating_mul(found.f_frsize));
+    if size == 0 { u64::MAX } else { size }
+}
+
+/// The default of `disk_reserve`; none on a file system that does not report its space.
+pub(super) fn default_reserve(disk_bytes: u64, shards: u16) -> u64 {
+    match disk_bytes {
+        u64::MAX => 0,
+        _ => (RESERVE_SHARD_BYTES * u64::from(shards.max(RESERVE_SHARDS_MIN))).min(disk_bytes / 8),
+    }
+}
+
+/// Shortens the segments for a small disk.
+pub(super) fn fit_wal(wal: &mut WalConfig, disk_bytes: u64, shards: u16) {
+    while wal.segment_bytes > SEGMENT_BYTES_MIN && 4 * wal.segment_bytes * u64::from(shards) > disk_bytes / 8
+    {
+        wal.segment_bytes /= 2;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_wal::identity::Identity;
+    use chronik_wal::types::{NodeId, ShardId};
+
+    use super::*;
+
+    #[test]
+    fn small_disks_get_a_smaller_reserve_and_shorter_segments() {
+        let sizes_mib = |(disk_mib, shards): (u64, u16)| {
+            let mut wal =
+                WalConfig::new(Path::new("/"), Identity::new(NodeId(1), [1; 16], 1).wal(ShardId(0)));
+            fit_wal(&mut wal, disk_mib << 20, shards);
+            (default_reserve(disk_mib << 20, shards) >> 20, wal.segment_bytes >> 20)
+        };
+        let nodes = [(600, 1), (3_072, 1), (20_480, 16), (1 << 20, 32)];
+        assert_eq!(nodes.map(sizes_mib), [(75, 16), (256, 64), (1_024, 32), (2_048, 64)]);
+    }
+}

@@ -1,0 +1,192 @@
+//! Divides the node's `memory` among its shards and their uses, and returns freed memory to the system. Runs
+//! on the main thread. `core/docs/resources.md` lists the shares.
+//!
+//! Each shard gets a fixed part, so that no counter is shared on the hot path.
+//!
+//! Invariant: above their minimums, the shares add up to less than the budget; the rest is for metadata,
+//! partitions, groups and the allocator.
+
+use std::path::{Path, PathBuf};
+
+use crate::shard::ShardLimits;
+
+/// Memory of one connection with its buffers in the kernel, and of one idempotent producer; about.
+const CONNECTION_BYTES: u64 = 6 << 10;
+const PRODUCER_BYTES: u64 = 300;
+
+/// Budget of a shard below which the minimum shares apply.
+const SHARD_BYTES_MIN: u64 = 32 << 20;
+
+/// The memory that a node may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryBudget {
+    total_bytes: u64,
+    shard_bytes: u64,
+}
+
+impl MemoryBudget {
+    /// The budget of a node with this `memory` setting. Logs it.
+    pub(super) fn choose(configured: Option<u64>, shards: u16) -> Self {
+        let available = available_bytes();
+        let budget = Self::new(configured.unwrap_or(available), shards);
+        let (mib, needed_mib) = (budget.total_bytes >> 20, (SHARD_BYTES_MIN * u64::from(shards)) >> 20);
+        tracing::info!(memory_mib = mib, "memory budget");
+        if budget.total_bytes > available {
+            let available_mib = available >> 20;
+            tracing::warn!(
+                "memory is set to {mib} MiB, but the cgroup or the machine has only {available_mib} MiB"
+            );
+        }
+        if mib < needed_mib {
+            tracing::warn!(
+                "{shards} shards can use {needed_mib} MiB under load, but the memory budget is {mib} MiB; raise \
+                 memory or lower shards"
+            );
+        }
+        budget
+    }
+
+    fn new(total_bytes: u64, shards: u16) -> Self {
+        Self { total_bytes, shard_bytes: (total_bytes / u64::from(shards)).max(SHARD_BYTES_MIN) }
+    }
+
+    /// `limits`, lowered to the shares of one shard.
+    pub(super) fn limit(&self, limits: ShardLimits) -> ShardLimits {
+        ShardLimits {
+            tail_bytes_max: limits.tail_bytes_max.min(self.shard_bytes / 5),
+            fetch_bytes_max: self.response_bytes() as u64,
+            compaction_bytes_max: self.shard_bytes / 16,
+            // Nothing else holds memory yet.
+            recovery_bytes_max: self.shard_bytes / 4,
+            producers_max: limits.producers_max.min(self.shard_bytes / 8 / PRODUCER_BYTES),
+            ..limits
+        }
+    }
+
+    /// Bytes of the requests of one shard.
+    pub(super) fn request_bytes(&self) -> usize {
+        (self.shard_bytes / 10).min(256 << 20) as usize
+    }
+
+    /// Bytes of the unsent responses of one shard.
+    pub(super) fn response_bytes(&self) -> usize {
+        (self.shard_bytes / 12).min(128 << 20) as usize
+    }
+
+    /// Connections of the node.
+    pub(super) fn connections(&self) -> usize {
+        usize::try_from(self.total_bytes / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX)
+    }
+}
+
+/// The lowest memory limit of this process's cgroups, or the machine's memory.
+fn available_bytes() -> u64 {
+    let info = rustix::system::sysinfo();
+    let machine = (info.totalram as usize as u64).saturating_mul(info.mem_unit.into());
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    // "max", the word for no limit, is not a number.
+    let read = |path| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
+    limit_files(&cgroups).into_iter().filter_map(read).fold(machine, u64::min)
+}
+
+/// The files that may limit a process with this `/proc/self/cgroup`: of its cgroup and of all above it. In a
+/// container without a cgroup namespace only the topmost one exists.
+fn limit_files(cgroups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in cgroups.lines() {
+        let Some((controllers, path)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(':'))
+        else {
+            continue;
+        };
+        let (root, names): (_, &[&str]) = match controllers {
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+            }
+            _ => continue,
+        };
+        for directory in Path::new(path.trim_start_matches('/')).ancestors() {
+            files.extend(names.iter().map(|name| Path::new(root).join(directory).join(name)));
+        }
+    }
+    files
+}
+
+/// Returns free heap pages to the system after the node's load has shrunk. The allocator would keep most.
+#[derive(Debug)]
+pub(super) struct Trimmer {
+    /// The most connections and partitions since the last trim.
+    peaks: [u64; 2],
+    /// Deletions finish in the background, so a trim is repeated once.
+    is_repeat_due: bool,
+}
+
+impl Trimmer {
+    /// A trimmer whose first check returns the memory of recovery.
+    pub(super) fn new() -> Self {
+        Self { peaks: [0; 2], is_repeat_due: true }
+    }
+
+    /// Trims if either count has fallen by a quarter. A trim locks the allocator, so steady load causes none.
+    pub(super) fn check(&mut self, connections: u64, partitions: u64) {
+        if self.is_due([connections, partitions]) {
+            #[cfg(target_env = "gnu")]
+            // SAFETY: malloc_trim takes a number, and releases only memory that no allocation uses.
+            unsafe {
+                libc::malloc_trim(0);
+            }
+        }
+    }
+
+    fn is_due(&mut self, counts: [u64; 2]) -> bool {
+        let has_shrunk = counts.iter().zip(self.peaks).any(|(count, peak)| count * 4 <= peak * 3 && peak > 0);
+        self.peaks =
+            std::array::from_fn(|at| if has_shrunk { counts[at] } else { counts[at].max(self.peaks[at]) });
+        std::mem::replace(&mut self.is_repeat_due, has_shrunk) || has_shrunk
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shares_of_all_shards_fit_the_budget() {
+        for (mib, shards) in [(128, 1), (512, 1), (512, 16), (4_096, 4), (24_000, 1), (65_536, 96)] {
+            let budget = MemoryBudget::new(mib << 20, shards);
+            let limits = budget.limit(ShardLimits::default());
+            let of_shard = limits.tail_bytes_max
+                + limits.fetch_bytes_max
+                + limits.compaction_bytes_max
+                + limits.producers_max * PRODUCER_BYTES
+                + (budget.request_bytes() + budget.response_bytes() * 3 / 2) as u64;
+            let all = of_shard * u64::from(shards) + budget.connections() as u64 * CONNECTION_BYTES;
+            assert!(all <= (mib << 20) / 100 * 85, "{all} bytes of {mib} MiB with {shards} shards");
+        }
+    }
+
+    #[test]
+    fn limits_are_read_from_every_level_of_both_cgroup_versions() {
+        let files = limit_files("5:cpu,cpuacct:/other\n4:memory:/docker/a\n0::/pod\n");
+        let expected = [
+            "memory/docker/a/memory.limit_in_bytes",
+            "memory/docker/memory.limit_in_bytes",
+            "memory/memory.limit_in_bytes",
+            "pod/memory.max",
+            "pod/memory.high",
+            "memory.max",
+            "memory.high",
+        ];
+        assert_eq!(files, expected.map(|name| Path::new("/sys/fs/cgroup").join(name)));
+    }
+
+    #[test]
+    fn only_the_start_and_a_shrinking_load_trim() {
+        let mut trimmer = Trimmer::new();
+        let counts = [[0, 0], [100, 8], [90, 8], [70, 8], [70, 8], [70, 8], [70, 2]];
+        assert_eq!(
+            counts.map(|counts| trimmer.is_due(counts)),
+            [true, false, false, true, true, false, true]
+        );
+    }
+}

@@ -1,0 +1,48 @@
+//! The marker of a data directory that other nodes have shown to be an outdated copy (core/docs/safety.md,
+//! rule 8). Blocking; written by the shard that got the evidence, just before the process ends.
+//!
+//! The marker is an empty file, so it fits on a full disk and needs no format version.
+//!
+//! Invariant: a node does not start on a marked directory. A later leader could not detect the loss again.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use chronik_wal::disk::{Disk, OpenMode};
+
+const FILE_NAME: &str = "outdated";
+
+/// A data directory that lacks entries which its node has acknowledged.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the data directory {} is an outdated copy, such as a restored backup, and must not vote again. Move it aside \
+     and start the node with an empty data directory (and an empty wal_dir, if set); the other nodes then fill it",
+    .0.display()
+)]
+pub struct Outdated(pub PathBuf);
+
+/// Marks a data directory, durably.
+///
+/// # Errors
+/// Those of the disk.
+pub fn mark(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
+    disk.open(&data_dir.join(FILE_NAME), OpenMode::ReadWrite)?;
+    disk.sync_dir(data_dir)
+}
+
+/// Rejects a marked data directory.
+pub(super) fn check(disk: &dyn Disk, data_dir: &Path) -> Result<(), Outdated> {
+    match disk.exists(&data_dir.join(FILE_NAME)) {
+        Ok(true) => Err(Outdated(data_dir.to_owned())),
+        // A directory that cannot be read fails the start at its next step.
+        Ok(false) | Err(_) => Ok(()),
+    }
+}
+
+/// Removes the marker of a directory whose node continues as a cluster of its own.
+pub(super) fn clear(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
+    match disk.remove_file(&data_dir.join(FILE_NAME)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| disk.sync_dir(data_dir)),
+    }
+}

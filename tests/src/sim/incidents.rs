@@ -1,0 +1,125 @@
+//! Incidents that take several steps and an operator: disks that fill up, and a node that is restored from an
+//! older copy of its disk. Part of the [`World`].
+//!
+//! Each has runs of its own, without other faults. Together with a second fault, a restore can lose acknowledged
+//! records before any node can detect it (core/docs/safety.md, rule 8).
+
+use std::collections::BTreeMap;
+
+use chronik_wal::disk::SimDisk;
+use chronik_wal::disk::sim::{SimFaults, Survival};
+use chronik_wal::types::RaftGroupId;
+use rand::Rng;
+
+use super::records::Place;
+use super::world::{Happening, World};
+
+/// The disk reserve of a node in a run whose disks fill up.
+pub(super) const RESERVE_BYTES: u64 = 1 << 20;
+
+/// Deletions on full disks take effect within this virtual time, and are requested again this often.
+const DELETION_US: (u64, u64) = (30_000_000, 1_000_000);
+
+/// A restored node is down for so long: the others have elected leaders by then.
+const RESTORE_US: u64 = 4_000_000;
+
+/// What a run with an incident goes through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Incident {
+    /// One disk runs out of space, then a second one gets low. DeleteRecords must still reach every replica.
+    FullDisks,
+    /// A node starts from an older copy of its disk. It must catch up, or stop until its disk is replaced.
+    Restore,
+}
+
+/// How far the incident of a run has come.
+#[derive(Default)]
+pub struct Progress {
+    /// The node that it begins with.
+    node: usize,
+    backup: Option<SimDisk>,
+    /// The log start that each partition is to get.
+    deletions: BTreeMap<Place, (RaftGroupId, i64)>,
+    /// When the deletions were first and last requested.
+    deleting_us: Option<(u64, u64)>,
+}
+
+impl World {
+    /// Takes the step of the incident that is due after the clients' latest operation.
+    pub(super) fn incident_step(&mut self) {
+        let Some(incident) = self.plan.incident else { return };
+        let quarter = self.plan.operations / 4;
+        if self.clients.operations == quarter {
+            self.incident.node = self.rng.random_range(0..self.plan.nodes);
+        }
+        let node = self.incident.node;
+        match (incident, self.clients.operations / quarter, self.clients.operations % quarter) {
+            (Incident::FullDisks, 1, 0) => self.leave_free(node, RESERVE_BYTES / 4 + (40 << 10)),
+            (Incident::FullDisks, 2, 0) => self.leave_free((node + 1) % self.plan.nodes, RESERVE_BYTES / 2),
+            (Incident::Restore, 1, 0) => {
+                self.incident.backup = Some(self.nodes[node].disk.crash(Survival::SyncedOnly))
+            }
+            (Incident::Restore, 2, 0) => self.restore(node),
+            _ => {}
+        }
+    }
+
+    /// Another program takes the rest of a node's disk.
+    fn leave_free(&mut self, node: usize, bytes: u64) {
+        self.count("full disk");
+        let disk = &self.nodes[node].disk;
+        disk.set_faults(SimFaults { capacity: Some(disk.used_bytes() + bytes), ..SimFaults::default() });
+    }
+
+    fn restore(&mut self, node: usize) {
+        let Some(backup) = self.incident.backup.take() else { return };
+        self.count("disk restored");
+        self.forget_process(node, true);
+        self.nodes[node].disk = backup;
+        self.watch.disk_restored(node);
+        self.queue.after(RESTORE_US, Happening::Start(node));
+    }
+
+    /// Whether this node has been restored from a copy of its disk.
+    pub(super) fn was_restored(&self, node: usize) -> bool {
+        self.report.counts.contains_key("disk restored") && self.incident.node == node
+    }
+
+    /// After the clients' work, with the disks still full: deletes most records. Returns whether every replica
+    /// has deleted them.
+    pub(super) fn deletions_are_done(&mut self) -> Result<bool, String> {
+        if self.plan.incident != Some(Incident::FullDisks) {
+            return Ok(true);
+        }
+        let (now_us, (longest_us, every_us)) = (self.now_us(), DELETION_US);
+        let places = self.places();
+        let (first_us, last_us) = *self.incident.deleting_us.get_or_insert((now_us, 0));
+        for (place, target) in places.into_iter().filter(|_| now_us >= last_us + every_us) {
+            let before = self.model.floor(place).high_watermark / 4 * 3;
+            if !self.is_compacted(place) && before > 0 {
+                let (_, before) = *self.incident.deletions.entry(place).or_insert((target.group, before));
+                self.delete_before(place, target, before);
+            }
+            self.incident.deleting_us = Some((first_us, now_us));
+        }
+        match self.replica_with_deleted_records() {
+            Some(why) if now_us > first_us + longest_us => Err(why),
+            pending => Ok(pending.is_none()),
+        }
+    }
+
+    fn replica_with_deleted_records(&self) -> Option<String> {
+        self.nodes.iter().find_map(|node| {
+            self.incident.deletions.values().find_map(|(group, before)| {
+                let partition = node.hosts.iter().find_map(|host| host.shard.partitions().get(group))?;
+                let (start, end) = (partition.log_start.0, partition.high_watermark.0);
+                (start < end.min(*before)).then(|| {
+                    format!(
+                        "node {} keeps {start}..{end} of group {group}, deleted below {before}",
+                        node.number
+                    )
+                })
+            })
+        })
+    }
+}

@@ -1,0 +1,231 @@
+//! A node stays within its memory and its disk: idle, under load, and when all disks of a cluster are full.
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use bytes::BufMut;
+use chronik_net::codec::{ApiKey, ErrorCode};
+use chronik_tests::broker::{Broker, Options, server_binary};
+use chronik_tests::cgroup::MemoryLimit;
+use chronik_tests::cluster::{self, Cluster, FORM_TIMEOUT};
+use chronik_tests::http::metric;
+use chronik_tests::loopdisk::LoopDisk;
+use chronik_tests::process::{Process, eventually, set_open_files, soon, status_kib};
+use chronik_tests::program::run;
+use chronik_tests::records::batch;
+use chronik_tests::wire::Connection;
+use chronik_tests::{bench_run, lock, paths, report};
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn used_mib(directory: &Path) -> u64 {
+    // A file that is deleted meanwhile makes `du` fail, but it still prints the sum.
+    let output = Command::new("du").arg("-sm").arg(directory).output().expect("du starts");
+    String::from_utf8_lossy(&output.stdout).split('\t').next().unwrap().parse().unwrap()
+}
+
+fn command(broker: &Broker, arguments: &str) {
+    run(
+        arguments,
+        Command::new(server_binary()).args(arguments.split(' ')).args(["--bootstrap", &broker.address()]),
+    );
+}
+
+#[test]
+fn thirty_two_idle_shards_are_small_also_after_restarts() {
+    let _machine = lock::alone();
+    let mut broker = Broker::start_with("idle-shards", Options::default().shards(32));
+    command(&broker, "topic create idle --partitions 64");
+    for _ in 0..5 {
+        std::thread::sleep(Duration::from_secs(1));
+        // 286 MiB are 300 MB.
+        eventually("the data directory is small", TIMEOUT, || used_mib(&broker.data_dir()) <= 286);
+        let (disk, memory) = (used_mib(&broker.data_dir()), broker.process().resident_bytes() >> 20);
+        let own_memory = status_kib(broker.process().id(), "RssAnon") >> 10;
+        report(&format!("{disk} MiB of disk, {memory} MiB resident, {own_memory} MiB without the program"));
+        // The program of a debug build is several times as large as the release.
+        assert!(own_memory <= 80, "{own_memory} MiB");
+        broker.stop_cleanly();
+        broker.restart();
+    }
+}
+
+/// Sends a Fetch for 1 MiB of each of 24 partitions, and never reads the response.
+fn stalled_consumer(address: &str, offset: i64) -> Connection {
+    let mut request = Vec::new();
+    request.extend([0, 1, 0, 4, 0, 0, 0, 1, 255, 255]);
+    [-1, 500, 1, 50 << 20].into_iter().for_each(|field| request.put_i32(field));
+    request.extend([0, 0, 0, 0, 1, 0, 4]);
+    request.extend(b"load");
+    request.put_i32(24);
+    for partition in 0..24 {
+        request.put_i32(partition);
+        request.put_i64(offset);
+        request.put_i32(1 << 20);
+    }
+    let mut connection = Connection::open(address);
+    connection.send_frame(&request).expect("the request is sent");
+    connection
+}
+
+#[test]
+fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consumers() {
+    let _machine = lock::alone();
+    let limit = MemoryLimit::create(512 << 20);
+    let mut options = Options::default().shards(2);
+    if limit.is_none() {
+        report("no cgroup can be created here: the limit is the memory setting alone");
+        options = options.argument("--memory").argument("512MiB");
+    }
+    let files = hard_open_files_limit();
+    set_open_files(0, files, files).expect("the soft limit can be raised");
+    let broker = Broker::prepare("small-memory", options);
+    let mut start = broker.command();
+    limit.iter().for_each(|limit| limit.apply(&mut start));
+    let mut server = Process::start("chronik-server", &mut start, &broker.log_path()).expect("it starts");
+    let (address, admin) = (broker.address(), broker.admin_address());
+    eventually("the node serves", TIMEOUT, || Connection::try_open(&address).is_ok());
+    assert!(broker.log().contains("memory_mib=512"), "{}", broker.log());
+    command(&broker, "topic create load --partitions 24");
+    let own_mib = |server: &Process| status_kib(server.id(), "RssAnon") >> 10;
+    let at_first = own_mib(&server);
+
+    let idle: Vec<_> = (0..10_000).map(|_| TcpStream::connect(&address).expect("it is accepted")).collect();
+    eventually("all connections are open", TIMEOUT, || metric(&admin, "chronik_connections ") >= 10_000.0);
+    let with_connections = own_mib(&server);
+    let directory = paths::scratch("small-memory-load");
+    let load = "-t load -p 24 --client native --clients 4 -s 4096 -c 16384 -w 0s -d 15s";
+    let producers = bench_run::start(&address, load, &directory);
+    let end_of =
+        |series: &str| metric(&admin, &format!("chronik_partition_{series}{{topic=\"load\"")) as i64 / 24;
+    eventually("there are records", TIMEOUT, || end_of("high_watermark") > 600);
+    let (mut stalled, mut peak) = (Vec::new(), 0);
+    for number in 0..200 {
+        // Every other one reads from memory, the rest from partition files.
+        let offset = if number % 2 == 0 { end_of("high_watermark") - 300 } else { 0 };
+        stalled.push(stalled_consumer(&address, offset));
+        peak = peak.max(own_mib(&server));
+        std::thread::sleep(Duration::from_millis(30));
+    }
+    let produced = bench_run::end(producers, &directory).succeeded();
+    peak = peak.max(own_mib(&server));
+    assert!(server.exited().is_none() && peak < 400, "{peak} MiB:\n{}", broker.log_tail());
+    let closed = || metric(&admin, "chronik_limit_hits_total{limit=\"response_memory\"");
+    eventually("stalled consumers are disconnected", TIMEOUT, || closed() > 0.0);
+    command(&broker, "consume load --partition 0 --from beginning --count 600 --format %k --delimiter=");
+
+    drop((idle, stalled));
+    command(&broker, "topic delete load");
+    let has_shrunk = soon(Duration::from_secs(30), || own_mib(&server) <= at_first + 40);
+    let (at_last, records) = (own_mib(&server), produced.number("messages"));
+    report(&format!(
+        "MiB: {at_first} at first, {with_connections} with the connections, {peak} at most, {at_last} at last; {records} records"
+    ));
+    assert!(has_shrunk, "memory goes back to the system");
+    assert_eq!(
+        metric(&admin, "chronik_limit_hits_total{limit=\"request_memory\""),
+        0.0,
+        "no producer starves"
+    );
+    server.kill();
+}
+
+#[test]
+fn a_start_after_a_crash_keeps_within_the_memory_budget() {
+    let _machine = lock::alone();
+    let mut broker = Broker::start_with(
+        "small-start",
+        Options::default().shards(2).argument("--memory").argument("128MiB"),
+    );
+    command(&broker, "topic create wide --partitions 100");
+    // Too small for direct writes, so the WAL has all 160 MiB, and no partition has much of it.
+    let (mut connection, value) = (broker.connect(), batch(&[vec![7; 32 << 10]]));
+    for _ in 0..50 {
+        let sent: Vec<_> = (0..100)
+            .map(|partition| connection.produce_send("wide", partition, value.clone()).unwrap())
+            .collect();
+        sent.iter()
+            .for_each(|header| assert_eq!(connection.produce_answer(header).unwrap().error, ErrorCode::None));
+    }
+    broker.kill();
+    broker.restart();
+    let of_files = status_kib(broker.process().id(), "RssFile") << 10;
+    let peak = (broker.process().peak_resident_bytes() - of_files) >> 20;
+    assert!(peak < 100, "{peak} MiB");
+    assert_eq!(metric(&broker.admin_address(), "chronik_partition_log_end_offset{topic=\"wide\""), 5_000.0);
+}
+
+fn hard_open_files_limit() -> u64 {
+    let limits = std::fs::read_to_string("/proc/self/limits").unwrap();
+    let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
+    line.split_whitespace().nth(4).unwrap().parse().unwrap()
+}
+
+#[test]
+fn preallocation_leaves_the_disk_to_records() {
+    let _machine = lock::alone();
+    let Some(disk) = LoopDisk::mount(1_024) else { return };
+    let broker =
+        Broker::start_with("preallocation", Options::default().shards(1).data_dir(&disk.path().join("d")));
+    command(&broker, "topic create wide --partitions 16");
+    let (mut connection, value) = (broker.connect(), batch(&[vec![7; 512 << 10]]));
+    for number in 0..320 {
+        let response = connection.produce("wide", number % 16, value.clone()).expect("a response");
+        assert_eq!(response.error, ErrorCode::None, "batch {number}");
+    }
+    let used = used_mib(&broker.data_dir().join("data"));
+    assert!(used <= 2 * 160, "160 MiB of records take {used} MiB");
+}
+
+/// Node 1 has the smallest disk and falls behind, node 3 has space to the end.
+#[test]
+fn deleting_part_of_the_records_frees_every_full_disk() {
+    let _machine = lock::alone();
+    let Some(disks) = [260, 420, 900].map(LoopDisk::mount).into_iter().collect::<Option<Vec<_>>>() else {
+        return;
+    };
+    let options = cluster::Options::default().shards(&[1, 2, 1]).fixed_leaders();
+    let options =
+        (1..).zip(&disks).fold(options, |options, (id, disk)| options.data_dir(id, &disk.path().join("d")));
+    let mut cluster = Cluster::start_with("full-disks", options);
+    cluster.command("topic create full --config segment.bytes=8388608");
+    cluster.wait_in_sync("full", FORM_TIMEOUT);
+    cluster.command("cluster move-leader full 0 3");
+    let (mut connection, value) = (cluster.connect(3), batch(&[vec![7; 256 << 10]]));
+    let (mut end, started) = (0, Instant::now());
+    loop {
+        let response = connection.produce("full", 0, value.clone()).expect("a response");
+        match response.error {
+            ErrorCode::None => end = response.base_offset + 1,
+            ErrorCode::KafkaStorageError => break,
+            error => {
+                assert!(error == ErrorCode::NotLeaderOrFollower && started.elapsed() < TIMEOUT, "{error:?}")
+            }
+        }
+    }
+    let of_node = |cluster: &Cluster, id, series: &str| metric(&cluster.admin_address(id), series);
+    let ends =
+        [1, 2].map(|id| of_node(&cluster, id, "chronik_partition_log_end_offset{topic=\"full\"") as i64);
+    assert!(ends[0] < end && ends[1] == end, "the followers end at {ends:?}, the leader at {end}");
+    assert!(of_node(&cluster, 3, "chronik_limit_hits_total{limit=\"disk_space\"") > 0.0);
+    assert!(cluster.log(1).contains("free disk space has reached disk_reserve"), "{}", cluster.log(1));
+
+    // Below the end of node 1, which therefore gets no snapshot.
+    let partition = DeleteRecordsPartition::default().with_offset(ends[0] - 10);
+    let topic =
+        DeleteRecordsTopic::default().with_name(TopicName("full".into())).with_partitions(vec![partition]);
+    let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000);
+    let deleted: DeleteRecordsResponse =
+        connection.ask(ApiKey::DeleteRecords, 1, &request).expect("a response");
+    assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
+    cluster.wait("node 1 catches up", FORM_TIMEOUT, |cluster| {
+        of_node(cluster, 1, "chronik_partition_log_end_offset{topic=\"full\"") as i64 > ends[0] + 200
+    });
+    eventually("produce goes on", FORM_TIMEOUT, || {
+        connection.produce("full", 0, value.clone()).expect("a response").error == ErrorCode::None
+    });
+}

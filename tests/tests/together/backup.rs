@@ -1,0 +1,121 @@
+//! The backup page is correct: its commands are run as written, and a node that is restored alone stops.
+
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use chronik_tests::broker::server_binary;
+use chronik_tests::documents::Page;
+use chronik_tests::process::{Process, eventually};
+use chronik_tests::{lock, paths};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+const SERVER: &str = "target/release/chronik-server";
+
+/// A directory in which the commands of the page run.
+struct Machine(tempfile::TempDir);
+
+impl Machine {
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new("sh");
+        command
+            .args(["-ec", &line.replace(SERVER, server_binary().to_str().unwrap())])
+            .current_dir(self.0.path());
+        command
+    }
+
+    fn try_run(&self, line: &str) -> Output {
+        self.command(line).output().expect("sh starts")
+    }
+
+    fn run(&self, line: &str) -> String {
+        let output = self.try_run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    fn spawn(&self, line: &str, id: usize) -> Process {
+        let mut command = self.command(&format!("exec {}", line.trim_end_matches('&')));
+        Process::start("chronik-server", &mut command, &self.0.path().join(format!("{id}.log")))
+            .expect("it starts")
+    }
+
+    fn node(&self, id: usize) -> Process {
+        self.spawn(
+            &format!("{SERVER} start --config {}/core/deploy/node{id}.toml", paths::repository().display()),
+            id,
+        )
+    }
+
+    fn wait_healthy(&self) {
+        eventually("the cluster is healthy", TIMEOUT, || {
+            self.try_run(&format!("{SERVER} cluster health")).status.success()
+        });
+    }
+
+    fn cluster(&self) -> [Process; 3] {
+        let nodes = [1, 2, 3].map(|id| self.node(id));
+        self.wait_healthy();
+        nodes
+    }
+
+    fn records(&self) -> usize {
+        self.run(&format!("{SERVER} consume kept --from beginning --until-end")).lines().count()
+    }
+}
+
+fn stop(nodes: &mut [Process]) {
+    nodes.iter().for_each(|node| node.signal(libc::SIGTERM));
+    nodes.iter_mut().for_each(|node| assert!(node.wait(TIMEOUT).expect("it ends").success()));
+}
+
+#[test]
+fn backups_are_taken_and_restored_as_the_page_shows() {
+    let _machine = lock::beside_others();
+    let _ports = lock::acquire("default-ports");
+    let machine = Machine(paths::scratch("backup"));
+    let blocks = Page::at("core/docs/backup.md").commands();
+    let [back_up, replace, restore, rescue] = &blocks[..] else { panic!("{blocks:?}") };
+    let produce = format!("seq 100 | {SERVER} produce kept");
+
+    let mut nodes = machine.cluster();
+    machine.run(&format!("{SERVER} topic create kept --partitions 6; {produce}"));
+    eventually("node 1 has all records", TIMEOUT, || {
+        let sum = "awk '/^chronik_partition_high_watermark.topic=.kept/ {sum += $2} END {print sum}'";
+        machine.run(&format!("curl -s 127.0.0.1:9644/metrics | {sum}")).trim() == "100"
+    });
+    stop(&mut nodes);
+    machine.run(&back_up.join("\n"));
+
+    // The mistake: one node alone is restored. Every leader has had acknowledgements from it since the backup.
+    let mut nodes = machine.cluster();
+    machine.run(&format!("for n in 1 2 3 4 5 6; do {produce} --partition $((n - 1)); done"));
+    machine.wait_healthy();
+    stop(&mut nodes[1..2]);
+    machine.run("rm -r chronik-data/node2; tar -xzf node2.tar.gz");
+    for _ in 0..2 {
+        assert_eq!(machine.node(2).wait(TIMEOUT).and_then(|status| status.code()), Some(1));
+        let last_line = machine.run("tail -n 1 2.log");
+        assert!(
+            last_line.contains("outdated copy") && last_line.contains("empty data directory"),
+            "{last_line}"
+        );
+    }
+    machine.run(&replace.join("\n"));
+    nodes[1] = machine.node(2);
+    machine.wait_healthy();
+    assert_eq!(machine.records(), 700);
+
+    stop(&mut nodes);
+    machine.run(&restore.join("\n"));
+    let mut nodes = machine.cluster();
+    assert_eq!(machine.records(), 100);
+    stop(&mut nodes);
+
+    let (start, preparation) = rescue.split_last().unwrap();
+    machine.run(&preparation.join("\n"));
+    let mut node = [machine.spawn(start, 1)];
+    machine.wait_healthy();
+    machine.run(&produce);
+    assert_eq!(machine.records(), 200);
+    stop(&mut node);
+}

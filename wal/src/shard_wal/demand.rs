@@ -1,0 +1,60 @@
+//! Decides whether a WAL needs full-size segments, so that an idle shard takes little disk space. Pure; part of
+//! [`ShardWal`].
+//!
+//! A quiet WAL writes short segments, prepares the next one late and releases old ones at once. It becomes busy
+//! when it writes fast or a write has to wait, and stays busy until the process ends.
+
+use super::{ShardWal, WalConfig};
+
+/// The write rate is measured over this time.
+const WINDOW_MS: u64 = 1_000;
+
+/// How much a WAL is asked to write, and whether its disk has space for that.
+#[derive(Debug, Default)]
+pub(super) struct Demand {
+    pub(super) is_busy: bool,
+    pub(super) is_disk_low: bool,
+    window_start_ms: u64,
+    /// Bytes of the group commits since then.
+    pub(super) window_bytes: u64,
+}
+
+impl Demand {
+    /// The demand at a start whose first segment has this length.
+    pub(super) fn new(config: &WalConfig, segment_len: u64) -> Self {
+        Self { is_busy: config.busy_bytes == 0 || segment_len == config.segment_bytes, ..Self::default() }
+    }
+
+    pub(super) fn update(&mut self, config: &WalConfig, now_ms: u64, is_waited_for: bool) {
+        self.is_busy |= is_waited_for || self.window_bytes >= config.busy_bytes;
+        if now_ms >= self.window_start_ms + WINDOW_MS {
+            (self.window_start_ms, self.window_bytes) = (now_ms, 0);
+        }
+    }
+}
+
+impl ShardWal {
+    /// Tells whether the disk is low on space. The WAL then recycles early, and adds only short segments.
+    pub fn set_disk_low(&mut self, is_low: bool) {
+        self.demand.is_disk_low = is_low;
+    }
+
+    /// Bytes that produce leaves free in the prepared segments.
+    pub(super) fn reserve_bytes(&self) -> u64 {
+        let is_short = self.config.busy_bytes > 0 && self.filling.segment_len < self.config.segment_bytes;
+        let most = if is_short { self.config.first_segment_bytes / 4 } else { u64::MAX };
+        self.config.reserve_bytes.min(most)
+    }
+
+    /// The length of a segment that no frame waits for yet, after one of `previous_len`.
+    pub(super) fn len_ahead(&self, previous_len: u64, is_new_slot: bool) -> u64 {
+        let WalConfig { segment_bytes, first_segment_bytes, busy_bytes, .. } = self.config;
+        let may_stay_short = !self.demand.is_busy || (self.demand.is_disk_low && !self.is_hurried.get());
+        match (is_new_slot, busy_bytes) {
+            (_, 0) | (false, _) => segment_bytes,
+            _ if may_stay_short => first_segment_bytes,
+            // In steps: the first load does not wait for the zeros of a full segment.
+            _ => segment_bytes.min(previous_len * 4),
+        }
+    }
+}
