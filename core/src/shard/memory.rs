@@ -72,11 +72,13 @@ impl ShardContext {
         let followed = in_memory - self.driver.led_bytes() as u64 - self.unfollowed_bytes();
         let room = budget.saturating_sub(in_memory).min(share(budget).saturating_sub(followed));
         let space = self.space_to_follow();
-        let mut bytes = room.min(space).min(wanted);
+        let allowed = room.min(space).min(wanted);
+        let mut bytes = allowed;
         while bytes > 0 && !self.has_wal_room(bytes) {
             bytes /= 2;
         }
-        if bytes == 0 && wanted > 0 {
+        // A quiet WAL that cut every append short would never see the load that makes it grow.
+        if (bytes == 0 && wanted > 0 && space > 0) || (bytes < allowed && self.wal.is_quiet()) {
             self.wal.hurry();
         }
         // Whatever its size, one entry passes where there is room for a large one.

@@ -39,6 +39,12 @@ impl ShardWal {
         self.demand.is_disk_low = is_low;
     }
 
+    /// Whether it still uses short segments because little is written.
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        !self.demand.is_busy
+    }
+
     /// Bytes that produce leaves free in the prepared segments.
     pub(super) fn reserve_bytes(&self) -> u64 {
         let is_short = self.config.busy_bytes > 0 && self.filling.segment_len < self.config.segment_bytes;

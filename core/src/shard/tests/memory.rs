@@ -104,6 +104,7 @@ impl Slow {
 fn a_follower_whose_files_lag_keeps_within_its_memory() {
     let mut test = slow();
     let slow = test.slow;
+    test.cluster[slow].prepare_wal();
     test.cluster[slow].hold_jobs = true;
     test.produce(40);
     assert!(tail_bytes(&test.cluster, slow) > BUDGET / 2, "it takes what it has room for");

@@ -228,6 +228,12 @@ impl Rig {
         worked
     }
 
+    /// Has a full WAL segment prepared, as load does: for a test that holds all jobs back afterwards.
+    pub(crate) fn prepare_wal(&mut self) {
+        self.shard.context.wal.hurry();
+        self.settle();
+    }
+
     /// Makes the turn in flight durable.
     pub(crate) fn write_turn(&mut self) -> bool {
         let Some(turn) = self.turn.take() else { return false };

@@ -45,6 +45,7 @@ fn low_numbers_do_not_starve_the_others() {
     let mut rig = Rig::with(Setup { limits, ..Setup::default() });
     rig.topic(TOPIC, 40, &[]);
     let groups: Vec<RaftGroupId> = (0..40).map(|number| rig.group(TOPIC, number)).collect();
+    rig.prepare_wal();
     rig.hold_jobs = true;
     let mut written = BTreeSet::new();
     for _ in 0..4 {
