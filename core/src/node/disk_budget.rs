@@ -14,6 +14,12 @@ const RESERVE_SHARDS_MIN: u16 = 4;
 /// Shortest full WAL segment.
 const SEGMENT_BYTES_MIN: u64 = 16 << 20;
 
+/// Most disk space that the WALs of an idle node take for segments that are prepared before any load.
+const IDLE_BYTES_MAX: u64 = 288 << 20;
+
+/// The first segment of a WAL that prepares a full one at once.
+const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
+
 /// The size of the file system that holds `path`; unlimited if it does not report one.
 pub(super) fn size_bytes(path: &Path) -> u64 {
     let size = rustix::fs::statvfs(path).map_or(0, |found| found.f_blocks.saturating_mul(found.f_frsize));
@@ -28,11 +34,15 @@ pub(super) fn default_reserve(disk_bytes: u64, shards: u16) -> u64 {
     }
 }
 
-/// Shortens the segments for a small disk.
+/// Shortens the segments for a small disk. With few shards, full ones are prepared at the start: filling them
+/// later slows the first load down.
 pub(super) fn fit_wal(wal: &mut WalConfig, disk_bytes: u64, shards: u16) {
     while wal.segment_bytes > SEGMENT_BYTES_MIN && 4 * wal.segment_bytes * u64::from(shards) > disk_bytes / 8
     {
         wal.segment_bytes /= 2;
+    }
+    if (FIRST_SEGMENT_BYTES + wal.segment_bytes) * u64::from(shards) <= IDLE_BYTES_MAX {
+        (wal.first_segment_bytes, wal.busy_bytes) = (FIRST_SEGMENT_BYTES, 0);
     }
 }
 
@@ -44,14 +54,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_disks_get_a_smaller_reserve_and_shorter_segments() {
+    fn small_disks_get_a_smaller_reserve_and_shorter_segments_and_many_shards_grow_on_demand() {
         let sizes_mib = |(disk_mib, shards): (u64, u16)| {
             let mut wal =
                 WalConfig::new(Path::new("/"), Identity::new(NodeId(1), [1; 16], 1).wal(ShardId(0)));
             fit_wal(&mut wal, disk_mib << 20, shards);
-            (default_reserve(disk_mib << 20, shards) >> 20, wal.segment_bytes >> 20)
+            (default_reserve(disk_mib << 20, shards) >> 20, wal.segment_bytes >> 20, wal.busy_bytes > 0)
         };
-        let nodes = [(600, 1), (3_072, 1), (20_480, 16), (1 << 20, 32)];
-        assert_eq!(nodes.map(sizes_mib), [(75, 16), (256, 64), (1_024, 32), (2_048, 64)]);
+        let nodes = [(600, 1), (3_072, 1), (1 << 20, 4), (20_480, 16), (1 << 20, 32)];
+        assert_eq!(
+            nodes.map(sizes_mib),
+            [(75, 16, false), (256, 64, false), (256, 64, false), (1_024, 32, true), (2_048, 64, true)]
+        );
     }
 }

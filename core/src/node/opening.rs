@@ -45,7 +45,7 @@ const LEADERS_WAIT: Duration = Duration::from_millis(500);
 const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
 
 /// Interval of the checks for memory that can go back to the system.
-const TRIM_CHECK_EVERY: Duration = Duration::from_secs(3);
+const TRIM_CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// Between two looks at the metadata: at first, and at most.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));

@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 
 use chronik_net::peer::handshake::DISK_SPACE_FROM;
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
 
 use super::context::ShardContext;
 use super::message::PeerMessage;
-use super::{Job, JobOwner};
+use super::{Event, Job, JobOwner};
 
-/// Free space is measured this often by shard 0, and by a shard that writes or is low on space.
+/// Free space is measured this often by a shard that writes or is low on space.
 const MEASURE_EVERY_MS: u64 = 1_000;
 
 /// Interval of the measurements while a shard has used up its share and waits for its writes to finish.
@@ -129,7 +129,7 @@ impl ShardContext {
         if !space.is_low && self.spare_space() == 0 {
             return Some(at_ms + MEASURE_SOON_MS);
         }
-        (self.id.0 == 0 || space.is_low || space.taken_bytes > 0).then_some(at_ms + MEASURE_EVERY_MS)
+        (space.is_low || space.taken_bytes > 0).then_some(at_ms + MEASURE_EVERY_MS)
     }
 
     /// Starts a measurement if one is due, and forgets reports that have expired.
@@ -183,6 +183,12 @@ impl ShardContext {
             (0, true, false) => tracing::info!(free_bytes, "free disk space is above disk_reserve again"),
             _ => {}
         }
+        if is_low && has_changed && self.id.0 != 0 {
+            // Shard 0 logs it and repeats the report, but may be idle.
+            self.out
+                .messages
+                .push((ShardId(0), Event::Peer { from: self.node, message: PeerMessage::DiskLow }));
+        }
         if is_low && (has_changed || self.id.0 == 0) {
             for node in self.nodes_up.clone() {
                 if !self.is_older_than(node, DISK_SPACE_FROM) {
@@ -193,7 +199,12 @@ impl ShardContext {
     }
 
     /// Another node is low on space. Its replicas that lag get the log start, which frees space without entries.
+    /// A report from another shard of this node causes a measurement.
     pub(super) fn disk_low_reported(&mut self, node: NodeId) {
+        if node == self.node {
+            self.space.measured_at_ms = None;
+            return;
+        }
         let now_ms = self.now.mono_ms;
         let before_ms = self.space.low_nodes.insert(node, now_ms);
         if before_ms.is_some_and(|at_ms| now_ms < at_ms + MEASURE_EVERY_MS / 2)

@@ -1,5 +1,8 @@
 //! Which nodes have had no trouble for so long that they must know whatever is new.
 
+use chronik_wal::types::RaftGroupId;
+
+use super::node::Node;
 use super::world::World;
 
 /// A node without trouble has heard from others within this time, and they from it, whatever befalls the rest.
@@ -19,6 +22,7 @@ impl World {
         for (number, node) in self.nodes.iter().enumerate() {
             let is_well = node.is_up()
                 && !node.paused
+                && (node.disks == 0 || votes_on_metadata(node))
                 && !self.network.is_cut_somewhere(number)
                 && !self.weather.has_bad_disk(number);
             let steady = &mut self.steady[number];
@@ -34,4 +38,11 @@ impl World {
         let count = self.steady.iter().filter(|steady| is_steady(steady)).count();
         is_steady(&self.steady[node]) && count > self.plan.nodes / 2
     }
+}
+
+/// Whether a running node is a voter of the metadata group. With a new disk it adds to no majority before that.
+fn votes_on_metadata(node: &Node) -> bool {
+    let (driver, group) = (node.hosts[0].shard.driver(), RaftGroupId::METADATA);
+    let own = driver.state(group).zip(driver.configuration(group));
+    own.is_some_and(|(state, configuration)| configuration.get_voters().contains(&state.peer.0))
 }

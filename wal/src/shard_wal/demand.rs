@@ -59,8 +59,17 @@ impl ShardWal {
         match (is_new_slot, busy_bytes) {
             (_, 0) | (false, _) => segment_bytes,
             _ if may_stay_short => first_segment_bytes,
-            // In steps: the first load does not wait for the zeros of a full segment.
-            _ => segment_bytes.min(previous_len * 4),
+            // In steps: a first load shares the disk with at most twice as many zeros as it writes itself.
+            _ => segment_bytes.min(previous_len * 2),
+        }
+    }
+
+    /// Bytes that a busy WAL keeps prepared, beside the reserve.
+    pub(super) fn lookahead_bytes(&self) -> u64 {
+        match self.config.busy_bytes {
+            0 => self.config.segment_bytes,
+            _ if self.demand.is_disk_low && !self.is_hurried.get() => self.config.first_segment_bytes,
+            _ => self.config.segment_bytes.min(self.filling.segment_len),
         }
     }
 }

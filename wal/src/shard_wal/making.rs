@@ -21,6 +21,9 @@ use crate::types::WalSeq;
 /// How long the disk is left to others between two pieces.
 const PAUSE_MS: u64 = 20;
 
+/// The pause of a WAL that grows on demand. All shards of a node then grow at once, under load.
+const GROWING_PAUSE_MS: u64 = 200;
+
 /// A segment that is being made.
 #[derive(Debug)]
 pub(super) struct Making {
@@ -94,9 +97,9 @@ impl Making {
     }
 
     /// A piece is there. Gives whether the segment is ready.
-    pub(super) fn piece_done(&mut self, now_ms: u64) -> bool {
+    pub(super) fn piece_done(&mut self, config: &WalConfig, now_ms: u64) -> bool {
         self.filled = self.running_to.take().expect("a piece was being made");
-        self.next_at_ms = now_ms + PAUSE_MS;
+        self.next_at_ms = now_ms + if config.busy_bytes == 0 { PAUSE_MS } else { GROWING_PAUSE_MS };
         self.filled == self.segment.len
     }
 }

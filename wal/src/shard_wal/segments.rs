@@ -344,12 +344,9 @@ impl ShardWal {
             // Only the header of a new segment lets the files of released ones be removed.
             return ahead == 0 && (rest < first_segment_bytes / 2 || self.segments.retired.len() > 1);
         }
-        if self.is_hurried.get() && (1..segment_bytes).contains(&ahead) {
-            // A waiting batch may be too long for the short segments that are prepared.
-            return true;
-        }
-        let is_frugal = self.demand.is_disk_low && !self.is_hurried.get();
-        rest + ahead < reserve_bytes + if is_frugal { first_segment_bytes } else { segment_bytes }
+        // A waiting batch may be too long for the short segments that are prepared.
+        let is_too_short = self.is_hurried.get() && ahead < segment_bytes && rest < segment_bytes;
+        is_too_short || rest + ahead < reserve_bytes + self.lookahead_bytes()
     }
 
     /// Whether a segment is wanted and none can be made before one is released.
@@ -384,7 +381,7 @@ impl ShardWal {
     pub fn job_done(&mut self, result: io::Result<()>, now_ms: u64) -> Result<(), WalError> {
         let mut making = self.segments.making.take().expect("a job was handed out");
         match result {
-            Ok(()) if !making.piece_done(now_ms) => self.segments.making = Some(making),
+            Ok(()) if !making.piece_done(&self.config, now_ms) => self.segments.making = Some(making),
             Ok(()) => {
                 self.segments.longer.remove(&making.segment.sequence);
                 self.segments.prepared.push_back(making.segment);

@@ -589,7 +589,7 @@ fn a_quiet_wal_stays_small_and_a_busy_one_gets_full_segments() {
         write(&mut rig, 1_000);
         assert!(rig.disk.used_bytes() <= 3 * short, "{} bytes", rig.disk.used_bytes());
     }
-    (0..100).for_each(|_| write(&mut rig, 0));
+    (0..300).for_each(|_| write(&mut rig, 0));
     assert_eq!(rig.wal.segments.current().len, full);
     assert!(recover(&rig.disk, &config).unwrap().damage.is_empty());
 }
