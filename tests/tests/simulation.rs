@@ -93,7 +93,7 @@ fn fresh_seeds_of_incidents() {
 }
 
 /// Seeds that had all pairs once, so that the suite is quick.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[2_200_448, 2_200_991, 2_200_033, 2_200_678, 22, 68];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[2_200_448, 2_200_991, 2_200_033, 2_200_678, 68];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "the seeds to put into the list")]
@@ -299,8 +299,8 @@ fn planted_bugs_of_incidents_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::DiskLowIgnored, Incident::FullDisks, 27),
-        (Bug::LogStartNotShared, Incident::FullDisks, 3),
+        (Bug::DiskLowIgnored, Incident::FullDisks, 1),
+        (Bug::LogStartNotShared, Incident::FullDisks, 11),
         (Bug::OutdatedDataIgnored, Incident::Restore, 0),
     ];
     for (bug, incident, first) in bugs {

@@ -56,6 +56,8 @@ impl World {
         match (incident, self.clients.operations / quarter, self.clients.operations % quarter) {
             (Incident::FullDisks, 1, 0) => self.leave_free(node, RESERVE_BYTES / 4 + (40 << 10)),
             (Incident::FullDisks, 2, 0) => self.leave_free((node + 1) % self.plan.nodes, RESERVE_BYTES / 2),
+            // More than the second disk has left, unless the leaders stop in time.
+            (Incident::FullDisks, 2, _) => (0..4).for_each(|_| self.produce_plain()),
             (Incident::Restore, 1, 0) => {
                 self.incident.backup = Some(self.nodes[node].disk.crash(Survival::SyncedOnly))
             }
