@@ -24,6 +24,9 @@ const PAUSE_MS: u64 = 20;
 /// The pause of a WAL that grows on demand. All shards of a node then grow at once, under load.
 const GROWING_PAUSE_MS: u64 = 200;
 
+/// Zeros are written from whole huge pages: the disk then gets a piece as one range instead of hundreds.
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+
 /// A segment that is being made.
 #[derive(Debug)]
 pub(super) struct Making {
@@ -155,8 +158,9 @@ impl WalJob {
                 }
                 file.set_len(self.len)?;
             }
-            let zeros = AlignedBuffer::new(usize::try_from(to - from).expect("a piece fits memory"))?;
-            file.write_past_cache_at(&[zeros.as_bytes()], from)?;
+            let len = usize::try_from(to - from).expect("a piece fits memory");
+            let zeros = AlignedBuffer::new(len.next_multiple_of(HUGE_PAGE_BYTES))?;
+            file.write_past_cache_at(&[&zeros.as_bytes()[..len]], from)?;
             // ORDER: zeros first. A header before them could vouch for blocks that were never written.
             file.fdatasync()?;
         }
