@@ -119,7 +119,11 @@ class Member(threading.Thread):
 
     def run(self):
         while not self.stopping.is_set():
-            for batch in polled(self.consumer, 200):
+            batches = polled(self.consumer, 200)
+            if batches:
+                # Just after a rebalance a partition has no position yet, and the last commit would leave it out.
+                self.commit()
+            for batch in batches:
                 self.records.extend(batch)
             self.partitions = set(self.consumer.assignment())
         self.commit()
