@@ -7,7 +7,7 @@ use std::path::Path;
 
 use chronik_wal::shard_wal::WalConfig;
 
-/// The default reserve for each shard, and for at least so many shards.
+/// The default reserve per shard, and the minimum number of shards that it is computed for.
 const RESERVE_SHARD_BYTES: u64 = 64 << 20;
 const RESERVE_SHARDS_MIN: u16 = 4;
 

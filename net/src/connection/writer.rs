@@ -21,7 +21,7 @@ use crate::rt::transport::{Sent, Transport};
 const CLIENT_GONE_GRACE: Duration = Duration::from_millis(500);
 
 /// After a client has read nothing for this long, its unsent responses are copied out of larger buffers, in steps
-/// of so many bytes. The response budget then counts all the memory that they hold.
+/// of `DETACH_STEP_BYTES`. The response budget then counts all the memory that they hold.
 const DETACH_AFTER: Duration = Duration::from_millis(20);
 const DETACH_STEP_BYTES: usize = 1 << 20;
 

@@ -29,7 +29,7 @@ pub struct WalConfig {
     /// Length of a short segment, a multiple of 4 KiB. A start creates one unless it can recycle a segment,
     /// and a quiet WAL continues with short ones.
     pub first_segment_bytes: u64,
-    /// The WAL is quiet until it has written so many bytes within a second; 0 for never.
+    /// Bytes per second from which the WAL uses full segments; with 0 it uses them from the start.
     pub busy_bytes: u64,
     /// A new segment is made in pieces of so many bytes.
     pub piece_bytes: u64,

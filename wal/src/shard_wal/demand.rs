@@ -34,7 +34,8 @@ impl Demand {
 }
 
 impl ShardWal {
-    /// Tells whether the disk is low on space. The WAL then recycles early, and adds only short segments.
+    /// Tells whether the disk is low on space. The WAL then recycles early. One that grows on demand adds short
+    /// segments, unless a write is waiting.
     pub fn set_disk_low(&mut self, is_low: bool) {
         self.demand.is_disk_low = is_low;
     }
