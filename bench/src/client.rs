@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures_lite::future::block_on;
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -16,6 +16,7 @@ use rdkafka::producer::{DeliveryResult, ProducerContext};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
 use crate::cli::Options;
+use crate::topic_config::{self, Described, TopicConfig};
 
 /// How long an administrative request may take.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -195,18 +196,40 @@ pub fn admin(options: &Options) -> Result<AdminClient<Log>> {
     config.create_with_context(Log).context("cannot create an admin client")
 }
 
+/// A topic to create, with the partitions and replicas of the flags.
+pub fn new_topic<'a>(options: &Options, name: &'a str, configs: &'a [TopicConfig]) -> NewTopic<'a> {
+    let replicas = TopicReplication::Fixed(options.replication_factor as i32);
+    let topic = NewTopic::new(name, options.partitions.unwrap_or(1) as i32, replicas);
+    configs.iter().fold(topic, |topic, config| topic.set(&config.name, &config.value))
+}
+
 /// Makes the topic, unless somebody else just has.
 pub fn create_topic(options: &Options) -> Result<()> {
-    let partitions = options.partitions.unwrap_or(1) as i32;
-    let topic =
-        NewTopic::new(&options.topic, partitions, TopicReplication::Fixed(options.replication_factor as i32));
+    let configs = topic_config::effective(&options.topic_config);
+    let topic = new_topic(options, &options.topic, &configs);
     let admin_options = AdminOptions::new().operation_timeout(Some(ADMIN_TIMEOUT));
     let results = block_on(admin(options)?.create_topics([&topic], &admin_options))?;
     match results.into_iter().next() {
         Some(Ok(_)) | Some(Err((_, RDKafkaErrorCode::TopicAlreadyExists))) => Ok(()),
+        // The rdkafka crate drops the broker's error message, which would name the config.
+        Some(Err((name, code))) if !configs.is_empty() => {
+            bail!(
+                "cannot create the topic {name} with --topic-config {}: {code}",
+                topic_config::listed(&configs)
+            )
+        }
         Some(Err((name, code))) => bail!("cannot create the topic {name}: {code}"),
         None => bail!("the broker's answer does not name the topic {}", options.topic),
     }
+}
+
+/// The topic's configs. Empty if the broker returns an error for the topic: the rdkafka crate drops that error.
+pub fn topic_configs(options: &Options) -> Result<Described> {
+    let admin_options = AdminOptions::new().request_timeout(Some(ADMIN_TIMEOUT));
+    let topic = ResourceSpecifier::Topic(&options.topic);
+    let results = block_on(admin(options)?.describe_configs([&topic], &admin_options))?;
+    let entries = results.into_iter().flatten().flat_map(|resource| resource.entries);
+    Ok(entries.map(|entry| (entry.name, entry.value)).collect())
 }
 
 /// Deletes the topic.

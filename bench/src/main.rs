@@ -42,6 +42,7 @@ mod schedule;
 mod source;
 mod stats;
 mod topic;
+mod topic_config;
 mod topics;
 mod transact;
 mod validation;

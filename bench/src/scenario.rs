@@ -79,7 +79,14 @@ fn options_of(defaults: &Table, run: &Table, overrides: &[OsString]) -> Result<O
     let mut line = vec![OsString::from("chronik-bench")];
     for table in [defaults, run] {
         for (key, value) in table {
-            line.extend(flag(key, value)?);
+            match value {
+                Value::Array(values) if is_repeatable(key) => {
+                    for value in values {
+                        line.extend(flag(key, value)?);
+                    }
+                }
+                value => line.extend(flag(key, value)?),
+            }
         }
     }
     line.extend(overrides.iter().cloned());
@@ -116,6 +123,12 @@ fn flag(key: &str, value: &Value) -> Result<Option<OsString>> {
     ensure!(key != "mode" || text != Mode::Scenario.name(), "a scenario within a scenario");
     ensure!(!takes_no_value(argument.get_action()), "`{key}` is true or false");
     Ok(Some(format!("--{key}={text}").into()))
+}
+
+fn is_repeatable(key: &str) -> bool {
+    Options::command().get_arguments().any(|argument| {
+        argument.get_long() == Some(key) && matches!(argument.get_action(), ArgAction::Append)
+    })
 }
 
 fn takes_no_value(action: &ArgAction) -> bool {
@@ -191,6 +204,15 @@ mod tests {
             assert_eq!((run.options.duration.as_secs(), run.options.verbose), (1, 2));
             assert!(!run.options.create_topic);
         }
+    }
+
+    #[test]
+    fn topic_configs_are_merged_by_name() {
+        let text =
+            "[defaults]\ntopic-config = ['a=1', 'b=1', 'c=1']\n[[run]]\nname = 'one'\ntopic-config = 'b=2'";
+        let runs = plan_with(text, &format!("{LINE} --topic-config c=3")).unwrap();
+        assert_eq!(crate::topic_config::listed(&runs[0].options.topic_config), "a=1, b=2, c=3");
+        assert!(plan_with("[[run]]\nname = 'one'\nconcurrency = [1, 2]", LINE).is_err());
     }
 
     #[test]

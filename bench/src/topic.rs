@@ -4,7 +4,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use rdkafka::consumer::BaseConsumer;
 
 use crate::cli::Options;
@@ -12,9 +12,12 @@ use crate::client::{self, Log};
 use crate::native::admin::Admin;
 use crate::native::offsets::{Offsets, Place};
 use crate::run::Clock;
+use crate::topic_config::{self, Described};
 
 /// How long a new topic may take to have leaders everywhere.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a new topic to reach the broker that is asked for its configs.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Who makes topics and looks at them.
 enum Administrator {
@@ -44,10 +47,34 @@ impl Administrator {
             Self::Native(admin) => admin.create(&options.topic),
         }
     }
+
+    /// The topic's configs; empty while the broker does not know the topic.
+    fn configs(&mut self, options: &Options) -> Result<Described> {
+        match self {
+            Self::Librdkafka(_) => client::topic_configs(options),
+            Self::Native(admin) => admin.configs(&options.topic),
+        }
+    }
+
+    /// Fails unless the topic has the values of `--topic-config`. A new topic is checked too: another client may
+    /// have created it first.
+    fn verify_configs(&mut self, options: &Options) -> Result<()> {
+        let topic = options.topic.as_str();
+        let failure = || format!("cannot check --topic-config against the topic {topic}");
+        let deadline = Instant::now() + DESCRIBE_TIMEOUT;
+        while Instant::now() < deadline {
+            let described = self.configs(options).with_context(failure)?;
+            if !described.is_empty() {
+                return topic_config::verify(topic, &options.topic_config, &described);
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        bail!("{}: the broker returns no configs; check the DescribeConfigs permission", failure())
+    }
 }
 
-/// Makes sure that the topic is there, all its partitions have leaders and their number is the
-/// one asked for. Returns it.
+/// Makes sure that the topic is there, all its partitions have leaders and their number and the topic's configs
+/// are those asked for. Returns the number of partitions.
 pub fn prepare(options: &Options) -> Result<i32> {
     let mut administrator = Administrator::connect(options)?;
     let topic = options.topic.as_str();
@@ -65,6 +92,9 @@ pub fn prepare(options: &Options) -> Result<i32> {
             _ => std::thread::sleep(Duration::from_millis(20)),
         }
     };
+    if !options.topic_config.is_empty() {
+        administrator.verify_configs(options)?;
+    }
     match options.partitions {
         Some(wanted) if wanted as i32 != partitions => {
             bail!("the topic {topic} has {partitions} partitions, not {wanted}: choose another with --topic")

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures_lite::future::block_on;
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::admin::{AdminClient, AdminOptions};
 
 use crate::cli::{Client, Options};
-use crate::client::{Log, admin, metadata};
+use crate::client::{Log, admin, metadata, new_topic};
 use crate::native;
 use crate::run::{Event, Run, spawn};
 use crate::stats::Part;
+use crate::topic_config;
 
 /// Topics unless `--message-count` says otherwise.
 pub const TOPICS_DEFAULT: u64 = 1_000;
@@ -157,8 +158,8 @@ fn carry_out(admin: &AdminClient<Log>, options: &Options, step: Step, topic: &st
     let admin_options = AdminOptions::new().request_timeout(timeout).operation_timeout(timeout);
     let answer = match step {
         Step::Create => {
-            let replicas = TopicReplication::Fixed(options.replication_factor as i32);
-            let new = NewTopic::new(topic, options.partitions.unwrap_or(1) as i32, replicas);
+            let configs = topic_config::effective(&options.topic_config);
+            let new = new_topic(options, topic, &configs);
             let results = block_on(admin.create_topics([&new], &admin_options))?;
             results.into_iter().next()
         }

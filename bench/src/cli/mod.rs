@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use crate::access::{self, Access, Property};
 use crate::payload::PayloadPattern;
+use crate::topic_config::TopicConfig;
 
 /// Tasks at once at most; more would only measure the client's queue.
 const CONCURRENCY_MAX: u32 = 1_000_000;
@@ -127,6 +128,12 @@ pub struct Options {
     #[arg(short = 'r', long, default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=i16::MAX as i64))]
     pub replication_factor: u32,
+
+    /// Config of a topic that is created, as `NAME=VALUE`, such as `retention.ms=60000`. May be repeated. An
+    /// existing topic must already have this value.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = TopicConfig::parse)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub topic_config: Vec<TopicConfig>,
 
     /// Create the topic if it is missing.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set,

@@ -33,6 +33,16 @@ fn every_acknowledgement_level_can_be_written() {
 }
 
 #[test]
+fn topic_configs_can_be_repeated_and_are_recorded() {
+    let line = "chronik-bench --topic-config retention.ms=-1 --topic-config cleanup.policy=compact,delete";
+    let settings = serde_json::to_value(Options::try_parse_from(line.split(' ')).unwrap()).unwrap();
+    assert_eq!(
+        settings["topic_config"],
+        serde_json::json!(["retention.ms=-1", "cleanup.policy=compact,delete"])
+    );
+}
+
+#[test]
 fn combinations_are_checked() {
     let parse = |line: &str| Options::try_parse_from(line.split(' ')).unwrap().check();
     assert!(parse("chronik-bench --validate -s 10").is_err());
@@ -72,6 +82,9 @@ fn values_out_of_range_are_refused_with_the_name_of_the_flag() {
         ("--key-pattern", "none"),
         ("--payload-pattern", "none"),
         ("--compression", "lz5"),
+        ("--topic-config", "retention.ms"),
+        ("--topic-config", "=1"),
+        ("--topic-config", "retention ms=1"),
     ] {
         let error = Options::try_parse_from(["chronik-bench", flag, value]).unwrap_err().to_string();
         assert!(error.contains(flag) && error.contains(value), "{flag} {value}: {error}");

@@ -1,6 +1,6 @@
 //! Administration over our own client. In topics mode a task has a connection, to the brokers of the command line in
-//! turn, and makes and deletes topics on it, one at a time. CreateTopics 4 and DeleteTopics 3 are written by hand: a
-//! few fields each, not in the flexible form.
+//! turn, and makes and deletes topics on it, one at a time. CreateTopics 4, DeleteTopics 3 and DescribeConfigs 1 are
+//! written by hand: a few fields each, not in the flexible form.
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_net::codec::{
@@ -13,9 +13,15 @@ use super::poller::Poller;
 use super::{METADATA_VERSION, SLEEP_NS_MAX};
 use crate::cli::Options;
 use crate::run::Clock;
+use crate::topic_config::{self, Described, TopicConfig};
 
 const CREATE_TOPICS_VERSION: i16 = 4;
 const DELETE_TOPICS_VERSION: i16 = 3;
+const DESCRIBE_CONFIGS_VERSION: i16 = 1;
+/// Resource type of a topic in DescribeConfigs.
+const TOPIC_RESOURCE: i8 = 2;
+/// Smallest config or synonym in a DescribeConfigs response: the lengths of name and value, and the source.
+const CONFIG_BYTES_MIN: usize = 5;
 /// What an answer says of one topic takes at least: its name's length and an error code.
 const ANSWER_BYTES_MIN: usize = 4;
 
@@ -27,6 +33,7 @@ pub struct Admin {
     timeout_ms: i32,
     partitions: i32,
     replicas: i16,
+    configs: Vec<TopicConfig>,
 }
 
 impl Admin {
@@ -42,6 +49,7 @@ impl Admin {
             timeout_ms: options.request_timeout_ms as i32,
             partitions: options.partitions.unwrap_or(1) as i32,
             replicas: options.replication_factor as i16,
+            configs: topic_config::effective(&options.topic_config),
         };
         // A name may have an address at which nobody listens.
         let mut reached = admin.reach();
@@ -88,10 +96,16 @@ impl Admin {
     /// Makes a topic.
     pub fn create(&mut self, topic: &str) -> Result<()> {
         let shape = (self.partitions, self.replicas);
-        let timeout_ms = self.timeout_ms;
-        let encode = |header: &RequestHeader| encode_creation(header, topic, shape, timeout_ms);
+        let (configs, timeout_ms) = (self.configs.clone(), self.timeout_ms);
+        let encode = |header: &RequestHeader| encode_creation(header, topic, shape, &configs, timeout_ms);
         let answer = self.ask((ApiKey::CreateTopics, CREATE_TOPICS_VERSION), encode)?;
         check(answer, topic, true)
+    }
+
+    /// A topic's configs; empty if the broker does not know the topic.
+    pub fn configs(&mut self, topic: &str) -> Result<Described> {
+        let encode = |header: &RequestHeader| encode_description(header, topic);
+        decode_description(self.ask((ApiKey::DescribeConfigs, DESCRIBE_CONFIGS_VERSION), encode)?)
     }
 
     /// Deletes a topic.
@@ -171,14 +185,19 @@ fn encode_creation(
     header: &RequestHeader,
     topic: &str,
     (partitions, replicas): (i32, i16),
+    configs: &[TopicConfig],
     timeout_ms: i32,
 ) -> Result<ResponseFrame, EncodeError> {
     let mut writer = begun(header, topic);
     writer.i32(partitions);
     writer.i16(replicas);
-    // No assignment of replicas, no configuration.
+    // No assignment of replicas.
     writer.length(0);
-    writer.length(0);
+    writer.length(configs.len());
+    for config in configs {
+        writer.string(&config.name);
+        writer.string(&config.value);
+    }
     writer.i32(timeout_ms);
     let is_only_checked = false;
     writer.bool(is_only_checked);
@@ -193,6 +212,44 @@ fn encode_deletion(
     let mut writer = begun(header, topic);
     writer.i32(timeout_ms);
     writer.finish()
+}
+
+fn encode_description(header: &RequestHeader, topic: &str) -> Result<ResponseFrame, EncodeError> {
+    let mut writer = Writer::new(false, 64 + topic.len());
+    header.encode(&mut writer);
+    writer.length(1);
+    writer.i8(TOPIC_RESOURCE);
+    writer.string(topic);
+    // A null list of names requests all configs.
+    writer.null_length();
+    let include_synonyms = false;
+    writer.bool(include_synonyms);
+    writer.finish()
+}
+
+fn decode_description(mut response: FrameReader) -> Result<Described> {
+    let decoded = response.read(|reader| {
+        let _throttle_time_ms = reader.i32()?;
+        let (mut error, mut configs) = (ErrorCode::None, Described::new());
+        for _ in 0..reader.array_length(ANSWER_BYTES_MIN)? {
+            error = ErrorCode::from_wire(reader.i16()?);
+            let (_message, _resource_type, _topic) =
+                (reader.nullable_string()?, reader.i8()?, reader.string()?);
+            for _ in 0..reader.array_length(CONFIG_BYTES_MIN)? {
+                configs.insert(reader.string()?.to_owned(), reader.nullable_string()?.map(str::to_owned));
+                let (_read_only, _source, _is_sensitive) = (reader.bool()?, reader.i8()?, reader.bool()?);
+                for _ in 0..reader.array_length(CONFIG_BYTES_MIN)? {
+                    let _synonym = (reader.string()?, reader.nullable_string()?, reader.i8()?);
+                }
+            }
+        }
+        Ok((error, configs))
+    });
+    match decoded.context("cannot decode the DescribeConfigs response")? {
+        (ErrorCode::None, configs) => Ok(configs),
+        (ErrorCode::UnknownTopicOrPartition, _) => Ok(Described::new()),
+        (error, _) => bail!("{error}"),
+    }
 }
 
 /// The answer must be for the topic, without an error.
@@ -233,8 +290,12 @@ mod tests {
     use chronik_net::codec::StrBytes;
     use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
     use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
+    use kafka_protocol::messages::describe_configs_response::{
+        DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
+    };
     use kafka_protocol::messages::{
-        CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
+        CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
+        DescribeConfigsRequest, DescribeConfigsResponse, TopicName,
     };
     use kafka_protocol::protocol::{Decodable, Encodable};
 
@@ -257,12 +318,14 @@ mod tests {
     fn the_second_codec_reads_a_creation_and_writes_the_answer() {
         let version = CREATE_TOPICS_VERSION;
         let mut bytes = body(ApiKey::CreateTopics, version, |header| {
-            encode_creation(header, "made", (6, 3), 5_000).unwrap()
+            encode_creation(header, "made", (6, 3), &[TopicConfig::parse("a=1").unwrap()], 5_000).unwrap()
         });
         let request = CreateTopicsRequest::decode(&mut bytes, version).unwrap();
         let topic = &request.topics[0];
         assert_eq!((&**topic.name, topic.num_partitions, topic.replication_factor), ("made", 6, 3));
-        assert!(topic.configs.is_empty() && !request.validate_only && bytes.is_empty());
+        let [config] = &topic.configs[..] else { panic!("one config: {topic:?}") };
+        assert_eq!((&*config.name, config.value.as_deref()), ("a", Some("1")));
+        assert!(!request.validate_only && bytes.is_empty());
         assert_eq!(request.timeout_ms, 5_000);
 
         let name = || TopicName(StrBytes::from_static_str("made"));
@@ -276,6 +339,36 @@ mod tests {
         assert!(check(answered(&response(good), version), "other", true).is_err());
         let error = check(answered(&response(bad), version), "made", true).unwrap_err().to_string();
         assert!(error.ends_with(": too many"), "{error}");
+    }
+
+    #[test]
+    fn the_second_codec_reads_a_config_request_and_writes_the_response() {
+        let version = DESCRIBE_CONFIGS_VERSION;
+        let mut bytes =
+            body(ApiKey::DescribeConfigs, version, |header| encode_description(header, "t").unwrap());
+        let request = DescribeConfigsRequest::decode(&mut bytes, version).unwrap();
+        let resource = &request.resources[0];
+        assert_eq!((resource.resource_type, &*resource.resource_name), (TOPIC_RESOURCE, "t"));
+        assert!(resource.configuration_keys.is_none() && bytes.is_empty());
+
+        let config = |name, value: Option<&'static str>| {
+            DescribeConfigsResourceResult::default()
+                .with_name(StrBytes::from_static_str(name))
+                .with_value(value.map(StrBytes::from_static_str))
+                .with_synonyms(vec![DescribeConfigsSynonym::default()])
+        };
+        let decoded = |error: ErrorCode| {
+            let configs = vec![config("a", Some("1")), config("b", None)];
+            let result = DescribeConfigsResult::default().with_error_code(error.code()).with_configs(configs);
+            decode_description(answered(
+                &DescribeConfigsResponse::default().with_results(vec![result]),
+                version,
+            ))
+        };
+        let expected = Described::from([("a".to_owned(), Some("1".to_owned())), ("b".to_owned(), None)]);
+        assert_eq!(decoded(ErrorCode::None).unwrap(), expected);
+        assert!(decoded(ErrorCode::UnknownTopicOrPartition).unwrap().is_empty());
+        decoded(ErrorCode::TopicAuthorizationFailed).unwrap_err();
     }
 
     #[test]

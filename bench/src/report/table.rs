@@ -84,6 +84,9 @@ pub fn overview(runs: &[Named]) -> String {
 pub fn settings(report: &Report, rows: &mut Vec<(&str, String)>) {
     let settings = &report.settings;
     rows.push(("mode", format!("{}, client {}", settings.mode.name(), settings.client.name())));
+    if !settings.topic_config.is_empty() {
+        rows.push(("topic configs", crate::topic_config::listed(&settings.topic_config)));
+    }
     if settings.mode == Mode::Topics {
         let text = format!(
             "{} request(s) at a time on {} client(s), {} partition(s) × {} replica(s) each",

@@ -31,6 +31,30 @@ fn next_offset(broker: &Broker, topic: &str) -> i64 {
 }
 
 #[test]
+fn topic_configs_are_set_on_a_new_topic_and_checked_on_an_existing_one() {
+    let _machine = lock::beside_others();
+    let broker = Broker::start("bench-topic-config");
+    for client in ["librdkafka", "native"] {
+        let run =
+            |flags: &str| bench(&broker, &format!("--client {client} -t {client} -n 5 -d 60s -w 0s {flags}"));
+        let refusal = |flags: &str| {
+            let run = run(flags);
+            assert_eq!(run.output.status.code(), Some(1), "{flags}: {:?}", run.output);
+            run.error_text()
+        };
+        assert!(refusal("--topic-config no.such=1").contains("no.such=1"));
+        run("--topic-config retention.ms=600000 --topic-config segment.ms=700000").succeeded();
+        run("--topic-config segment.ms=700000").succeeded();
+        assert!(
+            refusal("--topic-config retention.ms=5").contains("has retention.ms=600000, not retention.ms=5")
+        );
+        assert!(refusal("--topic-config no.such=1").contains("no config no.such"));
+        run("-m topics --topic-config retention.ms=600000").succeeded();
+        assert_eq!(run("-m topics --topic-config no.such=1").number("failures"), 5);
+    }
+}
+
+#[test]
 fn every_acknowledgement_level_keeps_its_word() {
     let _machine = lock::beside_others();
     let broker = broker_with("bench-native-acks", 3, &["acks1", "acksall", "acks-1", "acks0"]);

@@ -38,7 +38,7 @@ fn every_mode_of_the_native_client_gets_into_a_secured_node() {
 
     // Each run ends by a count: one SCRAM login of a debug build can take 250 ms on a busy machine.
     for arguments in [
-        "-p 3 -c 64 -s 1000 -n 500 -d 60s --validate",
+        "-p 3 -c 64 -s 1000 -n 500 -d 60s --validate --topic-config retention.ms=600000",
         "-c 8 -s 100000 -n 40 -d 60s --payload-pattern zeros",
         "-m consume -c 3 -d 60s",
         "-m round-trip -c 16 -n 100 -d 60s --validate",
