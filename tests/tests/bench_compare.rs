@@ -18,6 +18,7 @@ fn both_sides_are_started_measured_and_set_side_by_side() {
         load: Duration::from_secs(1),
         idle: Duration::from_secs(1),
         only: Some("start".into()),
+        loads: Vec::new(),
         kills: 1,
         restart_bytes: 1 << 20,
     };

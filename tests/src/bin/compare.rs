@@ -1,13 +1,14 @@
 //! `bench/compare`: chronik against Apache Kafka on this machine. See [`chronik_tests::compare`].
 
-use chronik_tests::compare::{Plan, carry_out, groups};
+use chronik_tests::compare::{Plan, carry_out, groups, produce};
 use chronik_tests::{lock, panic_text, paths, report};
 use clap::Parser;
+use clap::builder::PossibleValuesParser;
 use std::io::Write;
 use std::time::Duration;
 
 /// Starts chronik and Apache Kafka (from its Maven artifacts) in turn, runs the same scenarios on both, and
-/// prints one table.
+/// prints their medians and ratios.
 #[derive(Debug, Parser)]
 #[command(name = "bench/compare", max_term_width = 100)]
 struct Arguments {
@@ -15,16 +16,20 @@ struct Arguments {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
     nodes: u8,
     /// How often each scenario is run on each side, in turn; the table has medians.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=20))]
+    #[arg(long, visible_alias = "runs", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=20))]
     rounds: u8,
-    /// Seconds that each load lasts.
+    /// Seconds that each load lasts, except the loads of 60 s.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Only this group of scenarios (one node: loads, transactions, tls, rebalance, heartbeats, queue,
-    /// steady, partitions, start,
-    /// topics, restart, compaction; three: loads, transactions, large, faults, topics).
+    /// Only this group of scenarios (one node: loads, long, transactions, tls, rebalance, heartbeats, queue,
+    /// steady, partitions, start, topics, restart, compaction; three: loads, long, transactions, large, faults,
+    /// topics).
     #[arg(long)]
     only: Option<String>,
+    /// Only these produce loads, separated by commas. G, H, G60 and H60 run on three nodes, the others on one.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["only", "nodes"],
+        value_parser = PossibleValuesParser::new(produce::names()))]
+    loads: Vec<String>,
     /// Leaders of chronik that are killed, in all rounds together; of Kafka's a fifth.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     kills: u16,
@@ -50,6 +55,7 @@ fn main() {
         load: Duration::from_secs(arguments.seconds),
         idle: IDLE,
         only: arguments.only,
+        loads: arguments.loads,
         kills: arguments.kills.into(),
         restart_bytes: arguments.restart_gib << 30,
     };

@@ -4,21 +4,21 @@
 //! Each run has a topic of its own and deletes it, so that none reads or writes over what another has left.
 
 use super::one::at;
-use super::side::Side;
-use super::{Figure, Plan, Target};
+use super::side::{Kind, Side};
+use super::warm_up::WarmUp;
+use super::{Figure, Pairing, Plan, Target, java};
 use crate::program::run;
+use crate::topics;
+use crate::wire::Connection;
 use serde_json::Value;
 use std::process::Command;
 use std::time::Duration;
 
-/// A side is warm after so many runs in a row of which none is better than those before by more than
-/// [`STEADY`]. Two runs that happen to agree say little: a JVM gets faster in steps.
-const WARM_RUNS: usize = 3;
-const STEADY: f64 = 0.05;
-/// A machine that is never steady is measured all the same.
-const WARM_RUNS_MAX: usize = 20;
 /// After each run, for what was written to reach the disk and the deleted files to go.
 const SETTLE: Duration = Duration::from_secs(2);
+
+/// From this many partitions on, Kafka still creates or deletes their files seconds after its response.
+const MANY_PARTITIONS: i32 = 100;
 
 /// The last program that a topic needs deletes it.
 const AND_DELETE: &str = " --delete-topic-after";
@@ -28,10 +28,16 @@ pub struct Load {
     /// What it is called in the table.
     pub scenario: &'static str,
     topic: &'static str,
-    /// Of chronik-bench, beside those that all have.
+    producer: Producer,
+    /// Arguments of the producer, beside those that all loads have.
     arguments: &'static str,
     partitions: i32,
+    /// Duration of a measured run, if not that of the plan.
+    time: Option<Duration>,
+    /// Targets against Kafka's defaults.
     aims: Aims,
+    /// Targets against Kafka with `flush.messages=1`. A load that has them is measured in four columns.
+    durable_aims: Option<Aims>,
     counted: Counted,
     /// Read back afterwards, by these clients.
     readers: &'static [Reader],
@@ -42,6 +48,13 @@ pub(super) struct Aims {
     pub(super) rate: Option<f64>,
     pub(super) cpu: f64,
     pub(super) p99: Option<f64>,
+}
+
+/// The program that writes a load.
+#[derive(Clone, Copy)]
+enum Producer {
+    Bench,
+    Java,
 }
 
 /// What a load consists of.
@@ -59,16 +72,6 @@ pub(super) struct Reader {
     pub(super) cpu: f64,
 }
 
-const READERS: &[Reader] = &[
-    Reader { measures: ["out", "broker CPU a GB out"], arguments: "-c 2", rate: 1.1, cpu: 0.6 },
-    Reader {
-        measures: ["out, native client", "broker CPU a GB out, native client"],
-        arguments: "-c 2 --client native",
-        rate: 2.0,
-        cpu: 0.5,
-    },
-];
-
 pub(super) const fn load(
     scenario: &'static str,
     topic: &'static str,
@@ -77,17 +80,18 @@ pub(super) const fn load(
     (rate, cpu, p99): (f64, f64, f64),
 ) -> Load {
     let aims = Aims { rate: Some(rate), cpu, p99: Some(p99) };
-    Load { scenario, topic, arguments, partitions, aims, counted: Counted::Messages, readers: &[] }
-}
-
-const fn few_outstanding(aims: (f64, f64, f64)) -> Load {
-    let scenario = "256 B, 200 outstanding on 4 native clients, 6 partitions";
-    load(scenario, "native-200", "--client native --clients 4 -c 200 -s 256", 6, aims)
-}
-
-const fn many_outstanding(aims: (f64, f64, f64)) -> Load {
-    let scenario = "256 B, 2,000 outstanding on one native client, 6 partitions";
-    load(scenario, "native-2000", "--client native -c 2000 -s 256", 6, aims)
+    Load {
+        scenario,
+        topic,
+        producer: Producer::Bench,
+        arguments,
+        partitions,
+        time: None,
+        aims,
+        durable_aims: None,
+        counted: Counted::Messages,
+        readers: &[],
+    }
 }
 
 /// Transactions of 100 messages. Their latency lasts until the commit.
@@ -108,38 +112,6 @@ pub const TRANSACTIONS: &[Load] = &[
     ),
 ];
 
-/// On one node.
-pub const ONE: &[Load] = &[
-    few_outstanding((1.1, 0.6, 1.0)),
-    many_outstanding((1.1, 0.5, 1.0)),
-    load("256 B, 128 outstanding on one librdkafka client", "one-256", "-c 128 -s 256", 1, (2.0, 0.2, 0.4)),
-    load("1 KiB, the same", "one-1024", "-c 128 -s 1024", 1, (2.0, 0.2, 0.4)),
-    Load {
-        aims: Aims { rate: None, cpu: 0.5, p99: Some(0.5) },
-        ..load(
-            "256 B, the same at 20,000 a second",
-            "steady",
-            "-c 128 -s 256 --rate-limit 20000",
-            1,
-            (0.0, 0.0, 0.0),
-        )
-    },
-    Load {
-        aims: Aims { rate: Some(1.3), cpu: 0.3, p99: None },
-        readers: READERS,
-        ..load(
-            "1 KiB records, batches of 64 KiB, 6 partitions",
-            "large",
-            "-c 4000 -s 1024 --linger-ms 5 --batch-size 65536",
-            6,
-            (0.0, 0.0, 0.0),
-        )
-    },
-];
-
-/// On three, each record on all.
-pub const THREE: &[Load] = &[few_outstanding((1.5, 0.4, 0.5)), many_outstanding((1.5, 0.4, 0.5))];
-
 impl Load {
     /// The same of connections, not of messages.
     pub(super) const fn of_connections(mut self) -> Self {
@@ -147,67 +119,180 @@ impl Load {
         self
     }
 
-    /// The same, measured in bytes and read back.
-    pub(super) const fn read_back(mut self, aims: Aims, readers: &'static [Reader]) -> Self {
-        (self.aims, self.readers) = (aims, readers);
+    /// Measures the load in bytes and reads it back.
+    pub(super) const fn read_back(mut self, readers: &'static [Reader]) -> Self {
+        self.readers = readers;
         self
     }
 
-    /// Loads a side until it gets no faster.
-    pub fn warm(&self, side: &mut Side, plan: &Plan, mut say: impl FnMut(&str)) {
-        let mut rates = Vec::new();
-        while rates.len() < WARM_RUNS_MAX && !is_warm(&rates) {
-            let now = self.run(side, plan)[0].value;
-            // Where the rate is given, the first figure is a cost.
-            rates.push(if self.aims.rate.is_some() { now } else { now.recip() });
-            let (topic, kind, run) = (self.topic, side.kind(), rates.len());
-            say(&format!("{topic}: {kind}: warming up, run {run}: {}", super::table::number(now)));
-        }
+    /// Sets the targets against Kafka's defaults.
+    pub(super) const fn aiming(mut self, aims: Aims) -> Self {
+        self.aims = aims;
+        self
     }
 
-    /// One run; the first figure is the one that tells whether the side is warm.
-    pub fn run(&self, side: &mut Side, plan: &Plan) -> Vec<Figure> {
-        side.create(self.topic, self.partitions, &[]);
-        let mut figures = self.produce(side, plan, if self.readers.is_empty() { AND_DELETE } else { "" });
+    /// Measures the load in four columns, with targets for each pair.
+    pub(super) const fn paired(mut self, durable: Aims, cached: Aims) -> Self {
+        self.durable_aims = Some(durable);
+        self.aiming(cached)
+    }
+
+    /// Writes the load with `kafka-producer-perf-test.sh`.
+    pub(super) const fn by_java_producer(mut self) -> Self {
+        self.producer = Producer::Java;
+        self
+    }
+
+    /// A variant of the load with a fixed duration and its own name.
+    pub(super) const fn lasting(
+        mut self,
+        time: Duration,
+        name: &'static str,
+        scenario: &'static str,
+    ) -> Self {
+        (self.time, self.topic, self.scenario) = (Some(time), name, scenario);
+        self
+    }
+
+    /// Name of the load, for `--loads`.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        self.topic
+    }
+
+    /// The pairings in which the load is measured. The one with Kafka's defaults is the last.
+    #[must_use]
+    pub fn pairings(&self) -> &'static [Pairing] {
+        if self.durable_aims.is_some() { &[Pairing::Durable, Pairing::Cached] } else { &[Pairing::Defaults] }
+    }
+
+    /// Loads a side until it gets no faster. Returns false if the limit of runs came first.
+    #[must_use]
+    pub fn warm(&self, side: &mut Side, plan: &Plan, mut say: impl FnMut(&str)) -> bool {
+        let kind = side.kind();
+        let is_kafka_cluster = kind == Kind::Kafka && side.addresses().len() > 1;
+        let rule = if is_kafka_cluster { WarmUp::KafkaCluster } else { WarmUp::Short };
+        let mut rate_of_run = |pairing: Pairing| {
+            let first = self.run_for(side, pairing, rule.run_time(plan))[0].value;
+            say(&format!(
+                "{}: {}: warming up: {}",
+                self.topic,
+                pairing.column(kind),
+                super::table::number(first)
+            ));
+            // Where the rate is given, the first figure is a cost.
+            if self.is_paced() { first.recip() } else { first }
+        };
+        let (last, others) = self.pairings().split_last().expect("a load has a pairing");
+        // First, because a new code path makes the JVM discard compiled code.
+        for pairing in others {
+            rate_of_run(*pairing);
+        }
+        let mut rates = vec![rate_of_run(*last)];
+        if kind == Kind::Chronik && !others.is_empty() {
+            // chronik compiles nothing at run time: two runs have grown its WAL and its buffers.
+            return true;
+        }
+        while rates.len() < rule.runs_max() && !rule.is_warm(&rates) {
+            rates.push(rate_of_run(*last));
+        }
+        rule.is_warm(&rates)
+    }
+
+    /// One measured run.
+    pub fn run(&self, side: &mut Side, pairing: Pairing, plan: &Plan) -> Vec<Figure> {
+        self.run_for(side, pairing, self.time.unwrap_or(plan.load))
+    }
+
+    /// The first figure is the one that tells whether the side is warm.
+    fn run_for(&self, side: &mut Side, pairing: Pairing, time: Duration) -> Vec<Figure> {
+        side.create(self.topic, self.partitions, pairing.topic_configs(side.kind()));
+        self.wait_for_partitions(side);
+        let (found, cpu_seconds) = self.produce(side, time);
+        let aims = self.durable_aims.as_ref().filter(|_| pairing == Pairing::Durable).unwrap_or(&self.aims);
+        let mut figures = self.figures(aims, &found, cpu_seconds);
         for (left, reader) in (0..self.readers.len()).rev().zip(self.readers) {
-            figures.extend(reader.run(self, side, if left == 0 { AND_DELETE } else { "" }));
+            let read = reader.run(self, side, if left == 0 { AND_DELETE } else { "" });
+            // The targets of readers are against Kafka's defaults.
+            figures.extend(read.map(|figure| Figure {
+                target: figure.target.filter(|_| pairing != Pairing::Durable),
+                ..figure
+            }));
         }
         run("sync", &mut Command::new("sync"));
         std::thread::sleep(SETTLE);
+        self.wait_for_partitions(side);
         figures
     }
 
-    fn produce(&self, side: &mut Side, plan: &Plan, end: &str) -> Vec<Figure> {
-        // Without a warm-up, so that the nodes' CPU time and the report are of the same messages.
-        let arguments = format!("{} --acks all -w 0s -d {}s{end}", self.arguments, plan.load.as_secs());
-        let (found, cpu_seconds) = measured(side, self.topic, &arguments);
+    fn wait_for_partitions(&self, side: &mut Side) {
+        if self.partitions >= MANY_PARTITIONS {
+            side.wait_until_idle();
+        }
+    }
+
+    fn is_paced(&self) -> bool {
+        self.arguments.contains("--rate-limit")
+    }
+
+    /// Returns the producer's report and the CPU seconds of all nodes. Deletes the topic unless it is read back.
+    fn produce(&self, side: &mut Side, time: Duration) -> (Value, f64) {
+        match self.producer {
+            Producer::Bench => {
+                let end = if self.readers.is_empty() { AND_DELETE } else { "" };
+                // Without a warm-up, so that the nodes' CPU time and the report are of the same messages.
+                let arguments = format!("{} --acks all -w 0s -d {}s", self.arguments, time.as_secs());
+                if self.partitions < MANY_PARTITIONS {
+                    return measured(side, self.topic, &format!("{arguments}{end}"));
+                }
+                // Deleting many partitions takes CPU time that is no cost of the messages.
+                let result = measured(side, self.topic, &arguments);
+                self.delete(side);
+                result
+            }
+            Producer::Java => {
+                let before = side.cpu_seconds();
+                let found = java::produce(side, self.topic, self.arguments, time);
+                let cpu_seconds = side.cpu_seconds() - before;
+                self.delete(side);
+                (found, cpu_seconds)
+            }
+        }
+    }
+
+    fn delete(&self, side: &Side) {
+        topics::delete(&mut Connection::open(&side.addresses()[0]), self.topic);
+    }
+
+    fn figures(&self, aims: &Aims, found: &Value, cpu_seconds: f64) -> Vec<Figure> {
         let figure = |measure, unit, value| Figure::new(self.scenario, measure, unit, value);
-        let cost = Target::AtMost(self.aims.cpu);
+        let rate = |measure, unit, path| Figure {
+            target: aims.rate.map(Target::AtLeast),
+            ..figure(measure, unit, at(found, path))
+        };
+        let cost = Target::AtMost(aims.cpu);
         let mut figures = Vec::new();
         if self.readers.is_empty() {
-            if let Some(aim) = self.aims.rate {
-                let rate = at(&found, "/messages_per_second");
+            if !self.is_paced() {
                 let (measure, unit) = self.counted.rate();
-                figures.push(figure(measure, unit, rate).aims(Target::AtLeast(aim)));
+                figures.push(rate(measure, unit, "/messages_per_second"));
             }
-            let each_us = cpu_seconds * 1e6 / at(&found, "/messages");
+            let each_us = cpu_seconds * 1e6 / at(found, "/messages");
             figures.push(figure(self.counted.cost(), "µs", each_us).aims(cost));
             if self.counted == Counted::Connections {
                 let [full, resumed] =
-                    ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| at(&found, path));
+                    ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| at(found, path));
                 figures.push(figure("of them resumed", "%", resumed / (full + resumed) * 100.0));
             }
         } else {
-            let rate = at(&found, "/megabytes_per_second");
-            let aim = self.aims.rate.map_or(Target::AtLeast(1.0), Target::AtLeast);
-            figures.push(figure("in", "MB/s", rate).aims(aim));
+            figures.push(rate("in", "MB/s", "/megabytes_per_second"));
             figures
-                .push(figure("broker CPU a GB in", "s", cpu_seconds * 1e9 / at(&found, "/bytes")).aims(cost));
+                .push(figure("broker CPU a GB in", "s", cpu_seconds * 1e9 / at(found, "/bytes")).aims(cost));
         }
-        figures.push(figure("p50", "ms", at(&found, "/latency/p50_ms")));
-        let p99 = figure("p99", "ms", at(&found, "/latency/p99_ms"));
-        figures.push(self.aims.p99.map_or(p99.clone(), |aim| p99.aims(Target::AtMost(aim))));
-        figures.push(figure("p99.9", "ms", at(&found, "/latency/p999_ms")));
+        figures.push(figure("p50", "ms", at(found, "/latency/p50_ms")));
+        let p99 = figure("p99", "ms", at(found, "/latency/p99_ms"));
+        figures.push(Figure { target: aims.p99.map(Target::AtMost), ..p99 });
+        figures.push(figure("p99.9", "ms", at(found, "/latency/p999_ms")));
         figures
     }
 }
@@ -242,33 +327,9 @@ impl Reader {
     }
 }
 
-/// Whether the last runs brought no better rate than those before them.
-fn is_warm(rates: &[f64]) -> bool {
-    let best = |rates: &[f64]| rates.iter().copied().fold(0.0, f64::max);
-    rates.len().checked_sub(WARM_RUNS).is_some_and(|before| {
-        let (before, last) = rates.split_at(before);
-        !before.is_empty() && best(last) <= best(before) * (1.0 + STEADY)
-    })
-}
-
 /// A report, and the CPU seconds that all nodes took meanwhile.
 pub(super) fn measured(side: &mut Side, topic: &str, arguments: &str) -> (Value, f64) {
     let before = side.cpu_seconds();
     let found = side.bench(topic, arguments);
     (found, side.cpu_seconds() - before)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_side_is_warm_once_it_gets_no_faster() {
-        assert!(!is_warm(&[]));
-        assert!(!is_warm(&[100.0, 100.0, 100.0]));
-        assert!(is_warm(&[100.0, 100.0, 104.0, 90.0]));
-        // Two that agree by chance, and then the compiler is done.
-        assert!(!is_warm(&[100.0, 100.0, 99.0, 150.0]));
-        assert!(is_warm(&[100.0, 150.0, 99.0, 140.0, 151.0]));
-    }
 }

@@ -2,7 +2,7 @@
 
 use super::secured::{self, Security};
 use super::side::Side;
-use super::{Figure, Group, Plan, Run, Target, compaction, loads};
+use super::{Figure, Group, Plan, Run, Target, compaction, loads, produce};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ const MANY: &str = "3,000 topics from 100 connections";
 #[must_use]
 pub fn groups() -> Vec<Group> {
     vec![
-        Group { name: "loads", run: Run::Warm(loads::ONE) },
+        Group { name: "loads", run: Run::Warm(produce::ONE) },
+        Group { name: "long", run: Run::Warm(produce::ONE_LONG) },
         Group { name: "transactions", run: Run::Warm(loads::TRANSACTIONS) },
         Group { name: "tls", run: Run::Secured(Security::Tls, secured::TLS) },
         Group { name: "tls", run: Run::Secured(Security::None, secured::WITHOUT_RULES) },

@@ -52,7 +52,8 @@ pub const TLS: &[Load] = &[
         6,
         (0.0, 0.0, 0.0),
     )
-    .read_back(Aims { rate: Some(1.1), cpu: 0.4, p99: None }, READERS),
+    .aiming(Aims { rate: Some(1.1), cpu: 0.4, p99: None })
+    .read_back(READERS),
     load("new TLS connections, each with a request", "tls-full", "-m handshakes -c 32", 1, (3.0, 0.6, 1.0))
         .of_connections(),
     load(

@@ -17,6 +17,12 @@ use std::time::{Duration, Instant};
 /// Leaders are elected and replicas in sync by then.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Nodes count as idle when they use less than this share of a core for [`IDLE_WINDOW`].
+const IDLE_PERCENT_MAX: f64 = 10.0;
+const IDLE_WINDOW: Duration = Duration::from_secs(1);
+/// Nodes that never become idle are measured anyway.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Old segments go within a run, not after five minutes, and what is deleted within a second. Compaction
 /// looks for work more often, with the memory for keys that both have by default.
 const CONFIGS: [(&str, &str); 4] = [
@@ -86,7 +92,10 @@ impl Side {
             }
             (Kind::Chronik, _) => {
                 assert_eq!(security, Security::None, "three nodes are measured without security");
-                Nodes::Three(Box::new(Cluster::start_with("compare", Options::default().shards(&[1, 1, 1]))))
+                let configured =
+                    |options: Options, (name, value): &(&str, String)| options.kafka(name, value);
+                let options = configs.iter().fold(Options::default().shards(&[1, 1, 1]), configured);
+                Nodes::Three(Box::new(Cluster::start_with("compare", options)))
             }
             (Kind::Kafka, _) => {
                 configs.extend(tls.iter().flat_map(TlsListener::of_kafka));
@@ -201,6 +210,12 @@ impl Side {
         let before = self.cpu_seconds();
         std::thread::sleep(time);
         (self.cpu_seconds() - before) / time.as_secs_f64() * 100.0
+    }
+
+    /// Waits, for a limited time, until the nodes have finished their background work.
+    pub fn wait_until_idle(&mut self) {
+        let deadline = Instant::now() + IDLE_TIMEOUT;
+        while self.idle_percent(IDLE_WINDOW) > IDLE_PERCENT_MAX && Instant::now() < deadline {}
     }
 
     /// Resident memory of a node in MiB, the highest of all.

@@ -1,12 +1,13 @@
 //! Medians of both sides, their ratio, and whether it is what was aimed at. As Markdown, for the manual.
 
 use super::side::Kind;
-use super::{Figure, Target};
+use super::{Figure, Pairing, Target};
 
 /// All figures, in the order in which they first came.
 #[derive(Debug, Default)]
 pub struct Table {
     rows: Vec<Row>,
+    notes: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -14,6 +15,13 @@ struct Row {
     scenario: &'static str,
     measure: &'static str,
     unit: &'static str,
+    /// Indexed by [`Pairing`].
+    pairs: [Pair; 3],
+}
+
+/// The values of both sides in one pairing.
+#[derive(Debug, Default)]
+struct Pair {
     target: Option<Target>,
     chronik: Vec<f64>,
     kafka: Vec<f64>,
@@ -21,50 +29,78 @@ struct Row {
 
 impl Table {
     /// Adds a figure to its row.
-    pub fn add(&mut self, kind: Kind, figure: Figure) {
+    pub fn add(&mut self, pairing: Pairing, kind: Kind, figure: Figure) {
         let same = |row: &Row| row.scenario == figure.scenario && row.measure == figure.measure;
         let at = self.rows.iter().position(same).unwrap_or_else(|| {
             let (scenario, measure, unit) = (figure.scenario, figure.measure, figure.unit);
-            let (chronik, kafka) = (Vec::new(), Vec::new());
-            self.rows.push(Row { scenario, measure, unit, target: None, chronik, kafka });
+            self.rows.push(Row { scenario, measure, unit, pairs: Default::default() });
             self.rows.len() - 1
         });
-        let row = &mut self.rows[at];
-        row.target = row.target.or(figure.target);
+        let pair = &mut self.rows[at].pairs[pairing as usize];
+        pair.target = pair.target.or(figure.target);
         match kind {
-            Kind::Chronik => row.chronik.push(figure.value),
-            Kind::Kafka => row.kafka.push(figure.value),
+            Kind::Chronik => pair.chronik.push(figure.value),
+            Kind::Kafka => pair.kafka.push(figure.value),
         }
     }
 
-    /// The table in Markdown.
+    /// Adds a paragraph below the tables.
+    pub fn note(&mut self, text: String) {
+        self.notes.push(text);
+    }
+
+    /// Markdown: a table of the produce loads, a table of all other scenarios, and the notes.
     #[must_use]
     pub fn markdown(&self) -> String {
-        let mut text =
-            "| scenario | | chronik | Apache Kafka | ratio | target |\n|---|---|---|---|---|---|\n"
-                .to_string();
+        let tables = [self.section(&[Pairing::Durable, Pairing::Cached]), self.section(&[Pairing::Defaults])];
+        let notes = self.notes.iter().map(|note| format!("{note}\n"));
+        tables.into_iter().flatten().chain(notes).collect::<Vec<_>>().join("\n")
+    }
+
+    /// The table of the rows that have values in `pairings`, if there are any.
+    fn section(&self, pairings: &[Pairing]) -> Option<String> {
+        let has_values = |row: &&Row| pairings.iter().any(|pairing| !row.pairs[*pairing as usize].is_empty());
+        let rows: Vec<&Row> = self.rows.iter().filter(has_values).collect();
+        if rows.is_empty() {
+            return None;
+        }
+        let headings = pairings.iter().flat_map(|pairing| {
+            [pairing.column(Kind::Chronik), pairing.column(Kind::Kafka), "ratio", "target"]
+        });
+        let headings: Vec<&str> = headings.collect();
+        let mut text = format!(
+            "| scenario | | {} |\n|---|---|{}\n",
+            headings.join(" | "),
+            "---|".repeat(headings.len())
+        );
         let mut last = "";
-        for row in &self.rows {
+        for row in rows {
             let scenario = if row.scenario == last { "" } else { row.scenario };
             last = row.scenario;
-            let (chronik, kafka) = (median(&row.chronik), median(&row.kafka));
-            let comparable = chronik.zip(kafka).filter(|(_, theirs)| *theirs > 0.0);
-            let ratio = comparable.map(|(ours, theirs)| ours / theirs);
-            let cell = |value: Option<f64>| {
-                value.map_or("–".to_string(), |value| {
-                    format!("{} {}", number(value), row.unit).trim_end().to_string()
-                })
-            };
-            text.push_str(&format!(
-                "| {scenario} | {} | {} | {} | {} | {} |\n",
-                row.measure,
-                cell(chronik),
-                cell(kafka),
-                ratio.map_or("–".to_string(), |ratio| format!("{} ×", number(ratio))),
-                row.target.map_or(String::new(), |target| verdict(target, chronik, ratio))
-            ));
+            let cells: Vec<String> =
+                pairings.iter().flat_map(|pairing| row.pairs[*pairing as usize].cells(row.unit)).collect();
+            text.push_str(&format!("| {scenario} | {} | {} |\n", row.measure, cells.join(" | ")));
         }
-        text
+        Some(text)
+    }
+}
+
+impl Pair {
+    fn is_empty(&self) -> bool {
+        self.chronik.is_empty() && self.kafka.is_empty()
+    }
+
+    /// The two medians, their ratio and the verdict.
+    fn cells(&self, unit: &str) -> [String; 4] {
+        let (chronik, kafka) = (median(&self.chronik), median(&self.kafka));
+        let comparable = chronik.zip(kafka).filter(|(_, theirs)| *theirs > 0.0);
+        let ratio = comparable.map(|(ours, theirs)| ours / theirs);
+        let cell = |value: Option<f64>, unit: &str| {
+            value
+                .map_or("–".to_string(), |value| format!("{} {unit}", number(value)).trim_end().to_string())
+        };
+        let verdict = self.target.map_or(String::new(), |target| verdict(target, chronik, ratio));
+        [cell(chronik, unit), cell(kafka, unit), cell(ratio, "×"), verdict]
     }
 }
 
@@ -126,17 +162,40 @@ mod tests {
         let mut table = Table::default();
         let figure = |value| Figure::new("s", "m", "ms", value).aims(Target::AtMost(0.6));
         for value in [1.0, 9.0, 2.0] {
-            table.add(Kind::Chronik, figure(value));
+            table.add(Pairing::Defaults, Kind::Chronik, figure(value));
         }
         for value in [4.0, 6.0] {
-            table.add(Kind::Kafka, figure(value));
+            table.add(Pairing::Defaults, Kind::Kafka, figure(value));
         }
-        table.add(Kind::Chronik, Figure::new("s", "n", "msg/s", 1_234_567.0).aims(Target::AtLeast(2.0)));
+        table.add(
+            Pairing::Defaults,
+            Kind::Chronik,
+            Figure::new("s", "n", "msg/s", 1_234_567.0).aims(Target::AtLeast(2.0)),
+        );
         let text = table.markdown();
         let rows: Vec<&str> = text.lines().skip(2).collect();
         assert_eq!(rows[0], "| s | m | 2.00 ms | 5.00 ms | 0.400 × | ≤ 0.600 ×: met |");
         assert_eq!(rows[1], "|  | n | 1,234,567 msg/s | – | – | ≥ 2.00 × |");
         assert_eq!(verdict(Target::AtMostAbsolute(5.0), Some(6.0), None), "≤ 5.00: missed");
+    }
+
+    #[test]
+    fn produce_loads_have_four_columns_and_a_ratio_for_each_pair() {
+        let mut table = Table::default();
+        for (pairing, chronik, kafka, aim) in
+            [(Pairing::Durable, 6.0, 2.0, 3.0), (Pairing::Cached, 8.0, 8.0, 1.2)]
+        {
+            let figure = |value| Figure::new("A", "rate", "", value).aims(Target::AtLeast(aim));
+            table.add(pairing, Kind::Chronik, figure(chronik));
+            table.add(pairing, Kind::Kafka, figure(kafka));
+        }
+        table.note("A note.".to_string());
+        let expected = "| scenario | | chronik, durable | Kafka, `flush.messages=1` | ratio | target \
+            | chronik, `write.caching=true` | Kafka, defaults | ratio | target |\n\
+            |---|---|---|---|---|---|---|---|---|---|\n\
+            | A | rate | 6.00 | 2.00 | 3.00 × | ≥ 3.00 ×: met | 8.00 | 8.00 | 1.00 × | ≥ 1.20 ×: missed |\n\
+            \nA note.\n";
+        assert_eq!(table.markdown(), expected);
     }
 
     #[test]

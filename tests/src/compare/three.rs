@@ -21,7 +21,8 @@ const MANY: &str = "3,000 topics × 3 replicas from 100 connections";
 #[must_use]
 pub fn groups() -> Vec<Group> {
     vec![
-        Group { name: "loads", run: Run::Warm(loads::THREE) },
+        Group { name: "loads", run: Run::Warm(super::produce::THREE) },
+        Group { name: "long", run: Run::Warm(super::produce::THREE_LONG) },
         Group { name: "transactions", run: Run::Warm(loads::TRANSACTIONS) },
         Group { name: "large", run: Run::Fresh(large) },
         Group { name: "faults", run: Run::Fresh(faults) },

@@ -1,0 +1,136 @@
+//! The produce loads of one node and of three. Each is measured twice on each side: with a sync before every
+//! acknowledgement, and without. A load's topic is also its name for `--loads`.
+
+use super::loads::{Aims, Load, Reader, load};
+use std::time::Duration;
+
+/// Long enough for the kernel to write dirty pages back during the run: it does so after 30 s.
+const LONG: Duration = Duration::from_secs(60);
+
+const READERS: &[Reader] = &[
+    Reader { measures: ["out", "broker CPU a GB out"], arguments: "-c 2", rate: 1.1, cpu: 0.6 },
+    Reader {
+        measures: ["out, native client", "broker CPU a GB out, native client"],
+        arguments: "-c 2 --client native",
+        rate: 1.2,
+        cpu: 0.6,
+    },
+];
+
+const FEW_OUTSTANDING: &str = "--client native --clients 4 -c 200 -s 256";
+const MANY_OUTSTANDING: &str = "--client native -c 2000 -s 256";
+
+const A: Load = named("A", "A: 256 B, 200 outstanding on 4 native clients, 6 partitions", FEW_OUTSTANDING, 6)
+    .paired(durable(Some(3.0)), Aims { p99: Some(1.0), ..cached(1.2) });
+const B: Load =
+    named("B", "B: 256 B, 2,000 outstanding on one native client, 6 partitions", MANY_OUTSTANDING, 6)
+        .paired(durable(Some(1.6)), cached(1.1));
+const C: Load = named(
+    "C",
+    "C: 100 B, 20,000 outstanding on 2 native clients, 6 partitions",
+    "--client native --clients 2 -c 20000 -s 100",
+    6,
+)
+.paired(durable(Some(2.0)), cached(1.1));
+const D: Load = named(
+    "D",
+    "D: 1 KiB, 4,000 outstanding on 2 native clients, 6 partitions",
+    "--client native --clients 2 -c 4000 -s 1024",
+    6,
+)
+.paired(durable(Some(1.4)), cached(1.1));
+const E: Load = named(
+    "E",
+    "E: 256 B, 4,000 outstanding on one native client, 1,000 partitions, random keys",
+    "--client native -c 4000 -s 256 --key-pattern random",
+    1_000,
+)
+.paired(durable(Some(50.0)), cached(2.0));
+const F: Load = named(
+    "F",
+    "F: Kafka's Java perf producer with its defaults, 1 KiB, one partition",
+    "--record-size 1024",
+    1,
+)
+.by_java_producer()
+.paired(durable(Some(2.0)), Aims { p99: Some(1.0), ..cached(1.2) });
+const G: Load = named(
+    "G",
+    "G: three nodes, 256 B, 200 outstanding on 4 native clients, 6 partitions",
+    FEW_OUTSTANDING,
+    6,
+)
+.paired(durable(Some(3.0)), cached(1.5));
+const H: Load = named(
+    "H",
+    "H: three nodes, 256 B, 2,000 outstanding on one native client, 6 partitions",
+    MANY_OUTSTANDING,
+    6,
+)
+.paired(durable(Some(1.6)), cached(1.1));
+
+const LIBRDKAFKA_CACHED: Aims = Aims { rate: Some(2.0), cpu: 0.2, p99: Some(0.4) };
+
+/// On one node.
+pub const ONE: &[Load] = &[
+    A,
+    B,
+    C,
+    D,
+    E,
+    F,
+    named("one-256", "256 B, 128 outstanding on one librdkafka client", "-c 128 -s 256", 1)
+        .paired(durable(None), LIBRDKAFKA_CACHED),
+    named("one-1024", "1 KiB, 128 outstanding on one librdkafka client", "-c 128 -s 1024", 1)
+        .paired(durable(None), LIBRDKAFKA_CACHED),
+    named(
+        "paced",
+        "256 B, 20,000 a second from one librdkafka client",
+        "-c 128 -s 256 --rate-limit 20000",
+        1,
+    )
+    .paired(durable(None), Aims { rate: None, cpu: 0.5, p99: Some(0.5) }),
+    named(
+        "batches",
+        "1 KiB records, batches of 64 KiB, 6 partitions",
+        "-c 4000 -s 1024 --linger-ms 5 --batch-size 65536",
+        6,
+    )
+    .paired(durable(None), Aims { cpu: 0.3, ..cached(1.3) })
+    .read_back(READERS),
+];
+
+/// On one node, for 60 s.
+pub const ONE_LONG: &[Load] = &[
+    A.lasting(LONG, "A60", "A60: load A for 60 s"),
+    B.lasting(LONG, "B60", "B60: load B for 60 s"),
+    D.lasting(LONG, "D60", "D60: load D for 60 s"),
+];
+
+/// On three nodes, each with a replica of every partition.
+pub const THREE: &[Load] = &[G, H];
+
+/// On three nodes, for 60 s.
+pub const THREE_LONG: &[Load] =
+    &[G.lasting(LONG, "G60", "G60: load G for 60 s"), H.lasting(LONG, "H60", "H60: load H for 60 s")];
+
+/// Names of all produce loads.
+#[must_use]
+pub fn names() -> Vec<&'static str> {
+    [ONE, ONE_LONG, THREE, THREE_LONG].into_iter().flatten().map(Load::name).collect()
+}
+
+/// A load whose targets [`Load::paired`] sets.
+const fn named(name: &'static str, scenario: &'static str, arguments: &'static str, partitions: i32) -> Load {
+    load(scenario, name, arguments, partitions, (0.0, 0.0, 0.0))
+}
+
+/// Targets against Kafka with `flush.messages=1`.
+const fn durable(rate: Option<f64>) -> Aims {
+    Aims { rate, cpu: 0.4, p99: None }
+}
+
+/// Targets of write caching against Kafka's defaults.
+const fn cached(rate: f64) -> Aims {
+    Aims { rate: Some(rate), cpu: 0.5, p99: None }
+}

@@ -1,0 +1,91 @@
+//! Decides when a side is warm: its rate has stopped rising, or the limit of warm-up runs is reached.
+
+use super::Plan;
+use std::time::Duration;
+
+/// A side is warm after this many runs in a row of which none beats the earlier ones by more than
+/// [`BEST_GAIN_MAX`]. Two runs that happen to agree say little: a JVM gets faster in steps.
+const STEADY_RUNS: usize = 3;
+const BEST_GAIN_MAX: f64 = 0.05;
+
+/// Three JVMs that share a few cores with the client compile for minutes, and gain less in three runs than
+/// the runs vary. So the mean of this many runs must also be within [`MEAN_GAIN_MAX`] of the mean before.
+const CLUSTER_WINDOW_RUNS: usize = 6;
+const MEAN_GAIN_MAX: f64 = 0.02;
+/// Fixed, so that a window is a minute of load even with a short `--seconds`.
+const CLUSTER_RUN_TIME: Duration = Duration::from_secs(10);
+
+/// A machine that is never steady is still measured, with a note below the table.
+const RUNS_MAX: usize = 20;
+const CLUSTER_RUNS_MAX: usize = 48;
+
+/// The warm-up rule of one side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WarmUp {
+    /// One node, or nodes without a JVM.
+    Short,
+    /// Three nodes of Apache Kafka.
+    KafkaCluster,
+}
+
+impl WarmUp {
+    /// Duration of one warm-up run.
+    pub(super) fn run_time(self, plan: &Plan) -> Duration {
+        match self {
+            Self::Short => plan.load,
+            Self::KafkaCluster => CLUSTER_RUN_TIME,
+        }
+    }
+
+    /// Limit on the number of warm-up runs.
+    pub(super) fn runs_max(self) -> usize {
+        match self {
+            Self::Short => RUNS_MAX,
+            Self::KafkaCluster => CLUSTER_RUNS_MAX,
+        }
+    }
+
+    /// Whether the rates of the runs so far have stopped rising.
+    pub(super) fn is_warm(self, rates: &[f64]) -> bool {
+        best_is_steady(rates) && (self == Self::Short || mean_is_steady(rates))
+    }
+}
+
+fn best_is_steady(rates: &[f64]) -> bool {
+    let best = |rates: &[f64]| rates.iter().copied().fold(0.0, f64::max);
+    rates.len().checked_sub(STEADY_RUNS).is_some_and(|before| {
+        let (before, last) = rates.split_at(before);
+        !before.is_empty() && best(last) <= best(before) * (1.0 + BEST_GAIN_MAX)
+    })
+}
+
+fn mean_is_steady(rates: &[f64]) -> bool {
+    let mut sums = rates.rchunks_exact(CLUSTER_WINDOW_RUNS).map(|window| window.iter().sum::<f64>());
+    matches!((sums.next(), sums.next()), (Some(last), Some(before)) if last <= before * (1.0 + MEAN_GAIN_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_side_is_warm_once_it_gets_no_faster() {
+        let is_warm = |rates: &[f64]| WarmUp::Short.is_warm(rates);
+        assert!(!is_warm(&[]));
+        assert!(!is_warm(&[100.0, 100.0, 100.0]));
+        assert!(is_warm(&[100.0, 100.0, 104.0, 90.0]));
+        // Two that agree by chance, and then the compiler is done.
+        assert!(!is_warm(&[100.0, 100.0, 99.0, 150.0]));
+        assert!(is_warm(&[100.0, 150.0, 99.0, 140.0, 151.0]));
+    }
+
+    #[test]
+    fn a_kafka_cluster_is_not_warm_while_its_rate_rises_slowly() {
+        let mut rates: Vec<f64> = (100..120).map(f64::from).collect();
+        assert!(WarmUp::Short.is_warm(&rates));
+        assert!(!WarmUp::KafkaCluster.is_warm(&rates));
+        rates.extend([120.0; 9]);
+        assert!(WarmUp::KafkaCluster.is_warm(&rates));
+        assert!(!WarmUp::KafkaCluster.is_warm(&[100.0; 11]));
+    }
+}
