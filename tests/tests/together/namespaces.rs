@@ -167,9 +167,16 @@ fn leaders_stay_for_ten_minutes_with_80_ms_between_the_nodes() {
     let _machine = lock::alone();
     let network = Network::start("--shards 2 --election-timeout-ms 1500", 80);
     sleep(Duration::from_secs(15));
-    let changes = of_all("chronik_leadership_changes_total");
+    // The load creates the offsets topic, and the first leader of each partition counts as a change.
+    let elections = || {
+        let counts =
+            of_all("chronik_leadership_changes_total").into_iter().zip(of_all("chronik_partitions "));
+        counts.map(|(changes, partitions)| changes - partitions).collect::<Vec<_>>()
+    };
+    let before = elections();
+    assert_eq!(before.len(), 3);
     let status = network.load(2_000, 600).wait(Duration::from_secs(700));
     assert!(status.is_some_and(|status| status.success()), "the load ended with {status:?}");
     report(&std::fs::read_to_string(network.directory.path().join("load.log")).unwrap());
-    assert_eq!(of_all("chronik_leadership_changes_total"), changes);
+    assert_eq!(elections(), before);
 }
