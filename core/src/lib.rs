@@ -50,7 +50,7 @@
 //! - A partition is changed only by the shard that owns it; what several shards read is an immutable
 //!   snapshot.
 //! - Nothing is acknowledged before the WAL turn that holds it is durable and Raft has committed that very
-//!   entry.
+//!   entry; with `write.caching`, before every voter has cached it.
 //! - The high watermark never moves back; the log start moves only by a committed entry.
 //! - Metadata, FindCoordinator and their like are answered from the snapshot, without a question to another
 //!   shard or node.

@@ -92,6 +92,22 @@ fn fresh_seeds_of_incidents() {
     });
 }
 
+/// Write caching, with kills and power cuts just after early acknowledgements.
+#[test]
+fn fresh_seeds_of_outages() {
+    fresh(FRESH / 2, RunPlan::with_outages);
+}
+
+/// The runs above would prove nothing without early acknowledgements, or without a loss that the rule excuses.
+#[test]
+fn outages_lose_batches_that_were_acknowledged_early() {
+    let loses = |seed| {
+        let report = run(&RunPlan::with_outages(seed)).unwrap_or_else(|why| panic!("{why}"));
+        ["early acknowledgements", "excused losses"].iter().all(|name| report.counts.contains_key(name))
+    };
+    assert!((0..40).any(loses));
+}
+
 /// Seeds that had all pairs once, so that the suite is quick.
 const SEEDS_WITH_ALL_PAIRS: &[u64] = &[2_200_448, 2_200_991, 2_200_033, 2_200_678, 68];
 
@@ -312,6 +328,34 @@ fn planted_bugs_of_incidents_are_found() {
             ..plan(seed)
         });
     }
+}
+
+/// Bugs that lose or hide batches that were acknowledged early.
+#[cfg(debug_assertions)]
+#[test]
+fn planted_bugs_of_write_caching_are_found() {
+    use chronik_tests::sim::{Bug, Caching, Planted};
+    // With each the seed to begin with: one that found it once, so that the suite is quick.
+    let bugs = [
+        (Bug::EarlyByMajority, 0),
+        (Bug::CachedCountsAsMatched, 0),
+        (Bug::CachedInOldTerm, 0),
+        (Bug::EarlyAfterChange, 0),
+        (Bug::AcknowledgedBeforeCached, 0),
+        (Bug::CachedBehindGap, 0),
+        (Bug::CacheOverwritten, 0),
+        (Bug::StaleCacheReplayed, 0),
+        (Bug::TransactionAcknowledgedEarly, 0),
+        (Bug::LatestBehindAcknowledged, 0),
+        (Bug::CacheWindowUnbounded, 0),
+    ];
+    let find = |(bug, first): (Bug, u64)| {
+        // Only the model knows the latest offset that a client may expect.
+        let caching =
+            Some(if bug == Bug::LatestBehindAcknowledged { Caching::Lossless } else { Caching::Lossy });
+        find_planted(Planted::Within(bug), first, |seed| RunPlan { caching, ..RunPlan::with_outages(seed) });
+    };
+    std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
 /// Bugs by which somebody goes on by rights that are gone.

@@ -16,7 +16,7 @@
 //! 4. [`disk`]: blocking files behind a trait: the real ones, and simulated ones that tear, lose, flip and
 //!    fill.
 //! 5. [`frame`], [`shard_wal`], [`recovery`]: the WAL of a shard, its bytes, its segments, and reading it
-//!    back.
+//!    back. [`write_cache`]: copies of batches that outlive the process until their WAL write is durable.
 //! 6. [`tail`]: the newest entries of a group in memory. 7. [`partition`]: the files of a partition, and
 //!    [`placing`]: what goes straight into them.
 //! 8. [`identity`], [`lock`], [`reshard`]: the owner of the data directory, its lock, a change of the number
@@ -53,3 +53,4 @@ pub mod tail;
 #[cfg(test)]
 pub(crate) mod test_batch;
 pub mod types;
+pub mod write_cache;

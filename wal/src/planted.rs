@@ -77,6 +77,28 @@ pub enum Bug {
     LogStartNotShared,
     /// A node goes on although its data directory lacks entries that it has acknowledged.
     OutdatedDataIgnored,
+    /// A batch is acknowledged when a majority of the voters have cached it.
+    EarlyByMajority,
+    /// A follower's report of cached entries counts as its synced acknowledgement.
+    CachedCountsAsMatched,
+    /// A report of cached entries counts although it is of another term.
+    CachedInOldTerm,
+    /// Batches are acknowledged early before every voter has synced a membership change.
+    EarlyAfterChange,
+    /// A batch counts as cached before it is copied.
+    AcknowledgedBeforeCached,
+    /// A batch counts as cached although an earlier entry of its log is neither cached nor durable.
+    CachedBehindGap,
+    /// A cached batch is overwritten before its WAL write is durable.
+    CacheOverwritten,
+    /// A start writes cached batches over the entries that the log has.
+    StaleCacheReplayed,
+    /// A transactional batch is acknowledged before it is committed.
+    TransactionAcknowledgedEarly,
+    /// The latest offset leaves out batches that were acknowledged early.
+    LatestBehindAcknowledged,
+    /// Early acknowledgements go on while nothing is committed.
+    CacheWindowUnbounded,
 }
 
 #[cfg(debug_assertions)]

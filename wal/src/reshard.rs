@@ -19,9 +19,10 @@ use std::path::Path;
 use crate::disk::{Disk, create_dirs_durably};
 use crate::entry::{FlushPoint, GroupState, LogSink};
 use crate::identity::{Identity, IdentityError, shard_of};
-use crate::recovery::{EntryLocation, EntryReader, Recovered, RecoveredGroup, recover};
-use crate::shard_wal::{PARTITIONS, ShardWal, WalConfig, WalError, write_turn_blocking};
+use crate::recovery::{EntryLocation, EntryReader, Recovered, RecoveredGroup};
+use crate::shard_wal::{PARTITIONS, ShardWal, WalConfig, WalError};
 use crate::types::{RaftGroupId, ShardId};
+use crate::write_cache::recover_with_cache;
 
 /// Why the WALs cannot be spread anew. The old ones are untouched, or the new ones are in place.
 #[derive(Debug, thiserror::Error)]
@@ -173,7 +174,7 @@ fn write_all(
     }
     for shard in 0..identity.shards {
         let config = shard_config(template, &wal_root.join("wal"), identity, ShardId(shard));
-        let recovered = recover(disk, &config)?;
+        let recovered = recover_with_cache(disk, &config)?;
         if !recovered.damage.is_empty() && mended.is_none() {
             return Err(ReshardError::Damaged(ShardId(shard)));
         }
@@ -231,7 +232,7 @@ fn copy_group(
             _ => wal.put_entry(group, from.commit, &reader.read(group, location)?),
         }
         if wal.pending_bytes() > wal.turn_bytes_max() {
-            drain(disk, wal)?;
+            wal.write_pending(disk)?;
         }
     }
     Ok(())
@@ -240,23 +241,7 @@ fn copy_group(
 fn finish(disk: &dyn Disk, wal: &mut ShardWal, points: &[(RaftGroupId, FlushPoint)]) -> Result<(), WalError> {
     wal.put_checkpoint(points);
     wal.close();
-    drain(disk, wal)
-}
-
-/// Writes all waiting turns. The clock stands still: a full disk is an error here, since the start does not
-/// wait for space.
-fn drain(disk: &dyn Disk, wal: &mut ShardWal) -> Result<(), WalError> {
-    while wal.has_pending() {
-        while let Some(turn) = wal.start_turn() {
-            write_turn_blocking(disk, &turn)?;
-            wal.turn_done(turn.turn);
-        }
-        if let Some(job) = wal.next_job(0) {
-            job.run(disk).map_err(WalError::io("preparation of a segment", wal.directory()))?;
-            wal.job_done(Ok(()), 0)?;
-        }
-    }
-    Ok(())
+    wal.write_pending(disk)
 }
 
 #[cfg(test)]
@@ -264,6 +249,7 @@ mod tests {
     use super::*;
     use crate::disk::SimDisk;
     use crate::disk::sim::Survival;
+    use crate::recovery::recover;
     use crate::shard_wal::rig::{Model, Rig, found, small_config};
     use crate::types::NodeId;
 

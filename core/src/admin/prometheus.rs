@@ -322,6 +322,16 @@ fn traffic(families: &mut Families, view: &NodeView) {
         "Heartbeats in consumer and share groups that changed nothing and were answered at once.",
     );
     by_shard(families, view, |metrics| &metrics.heartbeats_at_rest);
+    families.counter(
+        "chronik_write_cache_acks_total",
+        "Batches of topics with write.caching that were acknowledged before they were synced and committed.",
+    );
+    by_shard(families, view, |metrics| &metrics.early_acks);
+    families.counter(
+        "chronik_write_cache_lost_replicas_total",
+        "Replicas on this node whose write cache was lost with the machine before this start.",
+    );
+    by_shard(families, view, |metrics| &metrics.cache_losses);
     families
         .counter("chronik_connections_refused_total", "Kafka connections closed because a limit was reached.")
         .set(vec![], view.acceptor.refused.load(Ordering::Relaxed));

@@ -1,4 +1,4 @@
-//! The configs of Kafka 4.3.1, read once from the tables beside this file.
+//! The configs of Kafka 4.3.1 and `write.caching`, read once from the tables beside this file.
 //!
 //! Those of brokers, topics and groups hold Kafka's documentation (name, type, default, valid
 //! values, importance, update mode or server default) and two columns of ours: what chronik does with the
@@ -152,8 +152,8 @@ mod tests {
 
     #[test]
     fn every_row_reads_and_every_default_passes_its_own_check() {
-        assert_eq!(topic_configs().len(), 33);
-        assert_eq!(broker_configs().len(), 343);
+        assert_eq!(topic_configs().len(), 34);
+        assert_eq!(broker_configs().len(), 344);
         for definition in topic_configs().iter().chain(broker_configs()) {
             let Some(default) = definition.default else { continue };
             if matches!(definition.support, Support::Node(_)) {

@@ -17,6 +17,9 @@ pub const MESSAGE_BYTES_MAX: i32 = 100 * 1024 * 1024;
 /// The same as long as a node of the cluster runs a chronik that takes no larger ones.
 pub const MESSAGE_BYTES_MAX_FIRST: i32 = 32 * 1024 * 1024;
 
+/// With `write.caching`, the longest time of acknowledgements that a power failure can lose.
+pub const WRITE_CACHING_MS_MAX: u64 = 100;
+
 /// What batches are stored with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
@@ -55,6 +58,12 @@ pub struct TopicConfig {
     pub max_message_bytes: u32,
     /// Replicas that must have a record on disk before acks=all is answered.
     pub min_insync_replicas: u32,
+    /// Batches may be acknowledged before they are synced; see [`TopicConfig::write_caching_ms`].
+    pub write_caching: bool,
+    /// With write caching, the age of an uncommitted acknowledgement at which further ones wait for the sync.
+    pub flush_ms: u64,
+    /// With write caching, the number of uncommitted records at which acknowledgements wait for the sync.
+    pub flush_messages: i64,
     /// Which time records carry.
     pub timestamp_type: TimestampType,
     /// How far a timestamp may lie behind the broker's clock.
@@ -90,6 +99,13 @@ impl TopicConfig {
         config.retention_bytes = None;
         config.file_delete_delay_ms = 0;
         config
+    }
+
+    /// For how long acknowledgements may run ahead of the commit; none where each waits for it.
+    #[must_use]
+    pub fn write_caching_ms(&self) -> Option<u64> {
+        let is_on = self.write_caching && self.flush_ms > 0 && self.flush_messages > 1;
+        is_on.then_some(self.flush_ms.min(WRITE_CACHING_MS_MAX))
     }
 
     /// The codec that batches are stored with, and the levels; none for the producer's own.
@@ -140,6 +156,10 @@ impl TopicConfig {
             segment_jitter_ms: unsigned("segment.jitter.ms"),
             max_message_bytes: small("max.message.bytes"),
             min_insync_replicas: small("min.insync.replicas"),
+            write_caching: text("write.caching") == "true",
+            // Kafka's broker config has no lower limit.
+            flush_ms: u64::try_from(number("flush.ms")).unwrap_or(0),
+            flush_messages: number("flush.messages"),
             timestamp_type: match text("message.timestamp.type").as_str() {
                 "LogAppendTime" => TimestampType::LogAppendTime,
                 _ => TimestampType::CreateTime,

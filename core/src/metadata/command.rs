@@ -319,6 +319,13 @@ pub const GROUPS: &str = "groups";
 /// The level of [`GROUPS`] once there may be one, or configs of one.
 pub const GROUPS_USED: i16 = 2;
 
+/// The feature of a cluster whose nodes all know `write.caching`: 1 allows it, and is taken back should an older
+/// node come.
+pub const WRITE_CACHING: &str = "write.caching";
+
+/// The level of [`WRITE_CACHING`] once the config has been set for a topic or a broker.
+pub const WRITE_CACHING_USED: i16 = 2;
+
 /// Kafka's feature: from level 2 on clients leave it to the leaders to add partitions to a transaction, and
 /// get a new epoch with each one (KIP-890).
 pub const TRANSACTION_VERSION: &str = "transaction.version";

@@ -111,6 +111,10 @@ pub struct ShardMetrics {
     pub connections_moved: Counter,
     /// Heartbeats of members of groups that were answered without a turn.
     pub heartbeats_at_rest: Counter,
+    /// Batches acknowledged before their commit.
+    pub early_acks: Counter,
+    /// Replicas with write caching whose machine had stopped before this start.
+    pub cache_losses: Counter,
     /// Write and fdatasync of a WAL turn.
     pub wal_sync: Latency,
     /// Bytes written to the WAL.
@@ -166,6 +170,8 @@ impl Default for ShardMetrics {
             connections_accepted: Counter::default(),
             connections_moved: Counter::default(),
             heartbeats_at_rest: Counter::default(),
+            early_acks: Counter::default(),
+            cache_losses: Counter::default(),
             wal_sync: Latency::default(),
             wal_bytes: Counter::default(),
             file_bytes: Counter::default(),

@@ -64,12 +64,15 @@ pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether the file system of `path` overwrites blocks in place, so that such a write never finds the disk full.
+pub(super) fn writes_in_place(path: &Path) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|system| overwrites(system.f_type) == Overwrites::InPlace)
+}
+
 /// Whether large batches may go straight to partitions' files here (core/docs/large-batches.md): blocks that
 /// are allocated are written in place, and past the page cache. `known` is a file in the directory.
 pub(super) fn takes_placed_batches(known: &Path) -> bool {
-    let is_in_place =
-        rustix::fs::statfs(known).is_ok_and(|system| overwrites(system.f_type) == Overwrites::InPlace);
-    is_in_place
+    writes_in_place(known)
         && rustix::fs::open(known, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).is_ok()
 }
 

@@ -68,6 +68,11 @@ impl MemoryBudget {
         (self.shard_bytes / 10).min(256 << 20) as usize
     }
 
+    /// Bytes of the write cache of one shard: whole MiB.
+    pub(super) fn write_cache_bytes(&self) -> usize {
+        ((self.shard_bytes / 32) >> 20 << 20) as usize
+    }
+
     /// Bytes of the unsent responses of one shard.
     pub(super) fn response_bytes(&self) -> usize {
         (self.shard_bytes / 12).min(128 << 20) as usize

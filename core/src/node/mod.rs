@@ -34,6 +34,7 @@ use chronik_net::peer::listener::serve_port;
 use chronik_net::rt::executor::{ShardsConfig, ShardsError, run_shards};
 use chronik_net::rt::mailbox::{Sender, Unbound, mailbox};
 use chronik_net::rt::signal;
+use chronik_wal::write_cache::remove_cache;
 
 use self::opening::{Doors, Notices};
 use self::shard_task::ShardTask;
@@ -86,6 +87,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         metrics,
     } = opened;
     let shard_count = shards.len();
+    let wal_directories: Vec<_> = shards.iter().map(|start| start.seed.wal.directory.clone()).collect();
     let published = Arc::new(ArcSwap::new(snapshot.clone()));
     let shards_left = || Arc::new(AtomicUsize::new(shard_count));
     let remaining = Remaining { leading: shards_left(), serving: shards_left(), running: shards_left() };
@@ -191,6 +193,12 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     drop(acceptor);
     mail.iter().for_each(stop_shard);
     running.join();
+    // The WALs hold everything now. A cache that stayed would be reported as lost after a reboot.
+    for directory in wal_directories {
+        if let Err(error) = remove_cache(&*disk, &directory) {
+            tracing::warn!(path = %directory.display(), %error, "cannot remove the write cache");
+        }
+    }
     debug_assert_eq!(remaining.serving.load(Ordering::Acquire), 0, "every shard drained its connections");
     // ORDER: the port for other nodes closes last: a refused connection tells them that this process is gone.
     drop(raft_acceptor);

@@ -126,6 +126,7 @@ impl ShardTask {
 
         let (network, peer_sockets) = network.unzip();
         let peers = Peers::start(router.clone(), network, notices, &first_snapshot);
+        peers.move_links_by(&senders);
         let takes_passwords = security.gates.values().any(|gate| gate.mechanisms.contains(&Mechanism::Plain));
         let password_thread = match takes_passwords || security.token_secret.is_some() {
             true => Some(PasswordThread::start(security.clone(), seed.shard.0).map_err(text)?),

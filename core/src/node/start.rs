@@ -273,7 +273,7 @@ fn setup(
         peers: config.peers.clone(),
         data_dir: config.data_dir.clone(),
         shards,
-        wal: wal_config(config, identity, shards),
+        wal: wal_config(config, identity, shards, memory),
         limits: memory.limit(ShardLimits {
             timing: config.timing,
             disk_reserve_bytes,
@@ -290,12 +290,15 @@ fn setup(
 }
 
 /// Where partitions' files cannot take them, large batches go through the WAL as all others do.
-fn wal_config(config: &ServerConfig, identity: &Identity, shards: u16) -> WalConfig {
+fn wal_config(config: &ServerConfig, identity: &Identity, shards: u16, memory: &MemoryBudget) -> WalConfig {
     let mut wal = WalConfig::new(&config.data_dir, identity.wal(ShardId(0)));
     disk_budget::fit_wal(&mut wal, disk_budget::size_bytes(identity.wal_root(&config.data_dir)), shards);
     if !copy_on_write::takes_placed_batches(&identity_path(&config.data_dir)) {
         wal.placed_bytes_min = usize::MAX;
     }
+    // A store to a mapped file that finds the disk full ends the process.
+    let is_in_place = copy_on_write::writes_in_place(identity.wal_root(&config.data_dir));
+    wal.cache_bytes = if is_in_place { wal.cache_bytes.min(memory.write_cache_bytes()) } else { 0 };
     wal
 }
 

@@ -16,6 +16,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use chronik_net::peer::listener::MovedLink;
 use chronik_net::rt::clock;
 use chronik_net::rt::event::{Event as Wake, LocalQueue};
 use chronik_net::rt::executor::{Task, sleep, spawn_task, yield_now};
@@ -76,6 +77,8 @@ pub enum Mail {
     Ask(Request, mpsc::Sender<Reply>),
     /// A node has dialled this one: it can be dialled now, at this address if it said so.
     Heard(NodeId, Option<Arc<str>>),
+    /// A connection of another node that this shard is to serve.
+    Link(Box<MovedLink>),
     /// Stop: no new connections, answer what is in flight, then write everything out.
     Stop,
 }
@@ -361,6 +364,7 @@ pub async fn take_mail(mut mailbox: Receiver<Mail>, router: Rc<Router>, peers: R
                     router.ask_then(router.shard(), request, Box::new(move |reply| drop(answer.send(reply))));
                 }
                 Mail::Heard(node, address) => peers.heard(node, address),
+                Mail::Link(link) => peers.take_in(*link),
                 Mail::Stop => {
                     router.receive(Inbound::Event(Event::Stop));
                     on_stop.notify();

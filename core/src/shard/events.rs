@@ -11,6 +11,7 @@ use chronik_wal::disk::Disk;
 use chronik_wal::partition::{FileDone, FileJob};
 use chronik_wal::shard_wal::{TurnWrite, WalJob};
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, TurnNumber};
+use chronik_wal::write_cache::{CacheFile, CacheJob};
 
 use super::clients::{OpenJob, Opened};
 use super::coordinators::MetadataWait;
@@ -104,6 +105,8 @@ pub enum Job {
     File(FileJob),
     /// On the WAL's segments.
     Wal(WalJob),
+    /// Creates the write cache.
+    Cache(CacheJob),
     /// On batches that have just come.
     Open(OpenJob),
     /// Measures the free space of a directory's file system.
@@ -117,6 +120,7 @@ impl Job {
         match self {
             Self::File(job) => JobDone::File(job.run(disk)),
             Self::Wal(job) => JobDone::Wal(job.run(disk)),
+            Self::Cache(job) => JobDone::Cache(job.run(disk)),
             Self::Open(job) => JobDone::Opened(job.run()),
             Self::FreeSpace(directory) => JobDone::FreeSpace(disk.free_space(&directory).ok()),
         }
@@ -130,6 +134,8 @@ pub enum JobDone {
     File(FileDone),
     /// Of the WAL.
     Wal(std::io::Result<()>),
+    /// The new write cache.
+    Cache(std::io::Result<CacheFile>),
     /// The batches, judged.
     Opened(Vec<Opened>),
     /// Free bytes, if the file system reports them.
@@ -260,6 +266,8 @@ pub(crate) enum Timer {
     /// A coordinator has had its time to let a producer into a transaction.
     Admission(RaftGroupId, i64),
     Fetch(u64),
+    /// A request has waited too long for the commit of batches that were acknowledged early.
+    Commit(Call),
     Delete(u64),
     Plan(u64),
     Forward(u64),

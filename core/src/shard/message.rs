@@ -73,6 +73,8 @@ pub enum PeerMessage {
         /// Below this offset each key has one record at most.
         up_to: KafkaOffset,
     },
+    /// Followers' reports to their leaders; the edge cuts them by owning shard of the receiver.
+    Cached(Vec<CacheReport>),
     /// The sender's disk is low on space; to every shard, and repeated while it lasts.
     DiskLow,
     /// A leader's committed log start, to a follower that lags and is low on disk space.
@@ -110,6 +112,19 @@ pub enum PeerMessage {
         /// The answer.
         body: Bytes,
     },
+}
+
+/// A follower holds its log up to an entry on disk or in its write cache (core/docs/safety.md, rule 33).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CacheReport {
+    /// The partition's Raft group.
+    pub group: RaftGroupId,
+    /// The follower.
+    pub peer: PeerId,
+    /// The index of the entry.
+    pub index: chronik_wal::types::RaftIndex,
+    /// The term of the entry, which is the follower's current term.
+    pub term: Term,
 }
 
 /// What the leader of a partition and the coordinator of a transaction say to each other. An answer may be

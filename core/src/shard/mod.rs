@@ -20,15 +20,16 @@
 //! 2. A part does not call another part. It returns what others have to do, or notes what they have to know
 //!    in the [`context`](context::ShardContext), which all share.
 //! 3. Only [`Shard`] calls parts: in this file, one event after the other; in `turn.rs`, in the order of a
-//!    turn; in `topics.rs`, where partitions come and go; in `stop.rs`.
+//!    turn; in `topics.rs`, where partitions come and go; in `caching.rs` and `stop.rs`.
 //!
 //! `partition/` is one replica above Raft and beside its files, `open/` the way from a crash to a running
 //! shard, `message.rs` what shards say to each other, `report.rs` what the admin endpoint is told.
 //!
 //! # Invariants
-//! Every change of a partition happens here, on its owner; nothing is answered as durable before the WAL turn
-//! that holds it is; every pending request has a deadline.
+//! Every change of a partition happens here, on its owner; no batch is acknowledged before the WAL write
+//! that holds it is durable, except on topics with `write.caching` (rule 33); every pending request has a deadline.
 
+mod caching;
 pub(crate) mod clients;
 mod context;
 pub(crate) mod controller;
@@ -59,6 +60,7 @@ use chronik_raft::eraftpb::Message;
 use chronik_wal::partition::FileCache;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
+use self::caching::Caching;
 use self::clients::{ClientRequests, MarkerAsker};
 use self::context::ShardContext;
 use self::controller::ControllerHost;
@@ -87,6 +89,7 @@ pub struct Shard {
     shares: ShareLeaders,
     watermarks: WatermarkQueries,
     creation: PartitionCreation,
+    caching: Caching,
     /// On shard 0: the metadata group.
     controller: Option<ControllerHost>,
     /// For member ids: another one at each start.
@@ -157,6 +160,12 @@ impl Shard {
     }
 
     fn request(&mut self, call: Call, request: Request) {
+        if let Some(request) = self.clients.until_committed(&mut self.context, call, request) {
+            self.serve_with_contact(call, request);
+        }
+    }
+
+    fn serve_with_contact(&mut self, call: Call, request: Request) {
         if let Some(request) = self.clients.until_contact(&mut self.context, call, request) {
             self.serve(call, request);
         }
@@ -293,6 +302,7 @@ impl Shard {
             PeerMessage::Compacted { group, peer, up_to } => {
                 self.storage.compacted_elsewhere(&mut self.context, from, group, peer, up_to);
             }
+            PeerMessage::Cached(reports) => self.cache_reported(from, &reports),
             PeerMessage::DiskLow => self.context.disk_low_reported(from),
             PeerMessage::LogStart { group, offset } => {
                 if let Some(offset) = self.context.log_start_reported(from, group, offset) {
@@ -347,6 +357,7 @@ impl Shard {
         let Some(owner) = self.context.jobs.remove(&id) else { return };
         match (owner, done) {
             (JobOwner::Wal, JobDone::Wal(done)) => self.wal_job_done(done),
+            (JobOwner::Wal, JobDone::Cache(file)) => self.cache_file_created(file),
             (JobOwner::Space, JobDone::FreeSpace(free_bytes)) => self.context.space_measured(free_bytes),
             (JobOwner::Opening, JobDone::Opened(batches)) => self.clients.opened(&mut self.context, batches),
             (JobOwner::Files(group), JobDone::File(done)) => {

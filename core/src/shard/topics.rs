@@ -182,6 +182,7 @@ impl Shard {
             Partition::new(name, partition.group, topic.config.clone(), files, &self.context.config);
         made.members = partition.replicas.to_vec();
         self.context.partitions.insert(partition.group, made);
+        self.configure_replica(partition.group);
         self.context.tell_unreachable(partition.group, &[]);
         self.add_coordinator(&topic.name, partition.group, number as i32);
     }
@@ -208,10 +209,22 @@ impl Shard {
         self.shares.partition_touched(group);
     }
 
+    /// Tells the WAL and Raft how a partition is configured.
+    pub(super) fn configure_replica(&mut self, group: RaftGroupId) {
+        let context = &mut self.context;
+        if let Some((partition, state)) = context.partitions.get(&group).zip(context.driver.state(group)) {
+            context.wal.set_cached(group, state.peer, partition.write_caching_ms().is_some());
+        }
+        // Only these followers serve their high watermark. For others it would double the messages.
+        let is_served = group == RaftGroupId::METADATA || context.config.rack_aware_replica_selector;
+        context.driver.set_announces_commits(group, is_served);
+    }
+
     fn configure(&mut self, topic: &TopicView) {
         for partition in &topic.partitions {
             if let Some(own) = self.context.partitions.get_mut(&partition.group) {
                 own.config = topic.config.clone();
+                self.configure_replica(partition.group);
                 self.replication.throttle_members(&mut self.context, partition.group);
             }
         }

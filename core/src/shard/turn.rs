@@ -16,6 +16,7 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex};
 
 use super::{Job, JobOwner, Now, Shard, Timer};
 use crate::shard::partition::apply::Applied;
+use crate::shard::partition::early_acks::EarlyAcks;
 use crate::shard::partition::{Waiter, Waiting, producer_limits};
 use crate::shard::storage::complete_snapshot;
 
@@ -66,6 +67,7 @@ impl Shard {
             self.context.memory.proposed_bytes = 0;
         }
         self.clients.settle_lagging(&mut self.context);
+        self.fill_cache();
         self.wake_touched();
         if self.context.works_on_files() {
             // Before the next append of the same partition, for which it would have to wait.
@@ -85,7 +87,10 @@ impl Shard {
         while let Some(job) = self.context.wal.next_job(now.mono_ms) {
             self.context.start_job(JobOwner::Wal, Job::Wal(job));
         }
-        if let Some(turn) = self.context.wal.start_turn() {
+        if self.write_delayed_until_ms().is_none()
+            && let Some(turn) = self.context.wal.start_turn()
+        {
+            self.write_started();
             self.context.metrics.wal_bytes.add(turn.padded_len as u64);
             self.context.metrics.file_bytes.add(turn.placed_len() as u64);
             self.storage.placed(turn.placed_len());
@@ -103,11 +108,19 @@ impl Shard {
         let recycling = self.storage.recycle_due_ms(&self.context);
         let compaction = self.storage.compaction_due_ms(&self.context);
         let log = [self.wal_idle_ms(), self.context.wal.next_piece_ms(), self.context.measurement_due_ms()];
-        [timer, raft, files, recycling, compaction, self.creation.due_ms(self.context.now.mono_ms)]
-            .into_iter()
-            .chain(log)
-            .flatten()
-            .min()
+        [
+            timer,
+            raft,
+            self.write_delayed_until_ms(),
+            files,
+            recycling,
+            compaction,
+            self.creation.due_ms(self.context.now.mono_ms),
+        ]
+        .into_iter()
+        .chain(log)
+        .flatten()
+        .min()
     }
 
     /// When the WAL may need its next closing mark; none while nothing was written since the last one.
@@ -128,6 +141,7 @@ impl Shard {
                     self.clients.admission_due(&mut self.context, group, producer_id);
                 }
                 Timer::Fetch(fetch) => self.clients.fetch_due(&mut self.context, fetch),
+                Timer::Commit(call) => self.clients.commit_timed_out(&mut self.context, call),
                 Timer::Delete(request) => self.clients.finish_delete(&mut self.context, request, true),
                 Timer::Plan(plan) => {
                     self.on_controller(|controller, context| controller.plan_timed_out(context, plan))
@@ -324,6 +338,7 @@ impl Shard {
                 }
                 partition.producers.abandon_in_flight();
                 partition.gaps.clear();
+                partition.early_acks = EarlyAcks::default();
                 partition.has_been_led |= matches!(leadership, Leadership::Follower { .. });
                 partition.trimming = false;
             }
@@ -410,10 +425,14 @@ impl Shard {
     }
 
     fn wake_touched(&mut self) {
-        for group in std::mem::take(&mut self.context.changed.touched) {
-            self.clients.wake_fetches(&mut self.context, group);
-            self.shares.partition_touched(group);
+        let touched = std::mem::take(&mut self.context.changed.touched);
+        if !touched.is_empty() {
+            self.clients.wake_fetches(&mut self.context, &touched);
+            for (call, request) in self.clients.take_committed(&mut self.context) {
+                self.serve_with_contact(call, request);
+            }
         }
+        touched.into_iter().for_each(|group| self.shares.partition_touched(group));
         self.shares.run(&mut self.context);
     }
 

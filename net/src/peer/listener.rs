@@ -1,7 +1,8 @@
 //! The listening side: binds the raft port, greets the nodes that dial, and hands their frames to the shard.
 //!
-//! Sockets come from an [`Acceptor`], shard by shard in turn; each connection then lives on the shard that
-//! got it. A frame's target may be any shard of the node: the [`FrameSink`] passes it on. While the sink has
+//! Sockets come from an [`Acceptor`], shard by shard in turn. After its first frame a connection moves to the shard
+//! with the number of the sender's, which owns the same Raft groups where both nodes have as many shards. A frame's
+//! target may still be any shard of the node: the [`FrameSink`] passes it on. While the sink has
 //! no room the connection is not read from, which the sending node feels as a full link.
 
 use std::cell::{Cell, RefCell};
@@ -30,7 +31,7 @@ use crate::rt::executor::{sleep, spawn, yield_now};
 use crate::rt::mailbox::{Receiver, Sender};
 use crate::rt::scratch::Scratch;
 use crate::rt::socket::Socket;
-use crate::rt::transport::{BYTES_PER_TURN, Transport};
+use crate::rt::transport::{BYTES_PER_TURN, TlsParcel, Transport};
 
 /// Connections on the raft port: sixteen nodes of 256 shards. A connection that does not greet in time gives
 /// its place back.
@@ -49,6 +50,14 @@ pub trait FrameSink: 'static {
     /// The frame, when there is no room: it is offered again, before any other of its connection.
     fn deliver(&self, from: &PeerInfo, frame: Frame) -> Result<(), Frame>;
 
+    /// Sends a connection to the shard that is to serve it, where [`IncomingLinks::take_in`] gets it.
+    ///
+    /// # Errors
+    /// The connection, when it is to stay here.
+    fn pass_on(&self, link: Box<MovedLink>) -> Result<(), Box<MovedLink>> {
+        Err(link)
+    }
+
     /// A node's link has come up.
     fn link_up(&self, from: &PeerInfo) {
         let _ = from;
@@ -57,6 +66,28 @@ pub trait FrameSink: 'static {
     /// A node's link has ended.
     fn link_down(&self, from: &PeerInfo, reason: &DownReason) {
         let _ = (from, reason);
+    }
+}
+
+/// A connection of another node that has sent its handshake and got no response yet. It may go to any thread.
+pub struct MovedLink {
+    accepted: Accepted,
+    security: TlsParcel,
+    receiver: FrameReceiver,
+    theirs: Greeting,
+}
+
+impl fmt::Debug for MovedLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MovedLink(from {})", self.accepted.peer)
+    }
+}
+
+impl MovedLink {
+    /// The sender's shard.
+    #[must_use]
+    pub fn source_shard(&self) -> u16 {
+        self.theirs.source_shard
     }
 }
 
@@ -167,13 +198,37 @@ impl<S: FrameSink> IncomingLinks<S> {
 
     /// Takes a socket in and serves it in a task of its own. Drops it when stopped.
     pub fn adopt(self: &Rc<Self>, accepted: Accepted) {
+        let links = self.clone();
+        self.serve_in_task(accepted.id, move |stop, room| async move {
+            let link = read_handshake(&links, accepted, &stop).await;
+            if let Some(Err(link)) = link.map(|link| links.sink.pass_on(link)) {
+                serve_link(&links, *link, &stop, &room).await;
+            }
+        });
+    }
+
+    /// Serves a connection that comes from another shard. Drops it when stopped.
+    pub fn take_in(self: &Rc<Self>, link: MovedLink) {
+        let links = self.clone();
+        let id = link.accepted.id;
+        self.serve_in_task(id, move |stop, room| async move { serve_link(&links, link, &stop, &room).await });
+    }
+
+    fn serve_in_task<F: Future<Output = ()> + 'static>(
+        self: &Rc<Self>,
+        id: u64,
+        serve: impl FnOnce(Rc<Event>, Rc<Event>) -> F,
+    ) {
         if self.stopped.get() {
             return;
         }
-        let events = (Rc::new(Event::new()), Rc::new(Event::new()));
-        let open = Open { stop: events.0.clone(), room: events.1.clone() };
-        self.open.borrow_mut().insert(accepted.id, open);
-        spawn(serve_one(self.clone(), accepted, events.0, events.1));
+        let open = Open { stop: Rc::new(Event::new()), room: Rc::new(Event::new()) };
+        let (links, serving) = (self.clone(), serve(open.stop.clone(), open.room.clone()));
+        self.open.borrow_mut().insert(id, open);
+        spawn(async move {
+            serving.await;
+            links.open.borrow_mut().remove(&id);
+        });
     }
 
     /// Whether any connection waits for the sink.
@@ -212,25 +267,48 @@ impl<S: FrameSink> IncomingLinks<S> {
     }
 }
 
-/// One connection, from its first byte to its end.
-async fn serve_one<S: FrameSink>(
-    links: Rc<IncomingLinks<S>>,
+async fn until_stopped<T>(stop: &Event) -> Result<T, DownReason> {
+    stop.wait().await;
+    Err(DownReason::Stopped)
+}
+
+/// Secures a connection and reads its handshake.
+async fn read_handshake<S: FrameSink>(
+    links: &IncomingLinks<S>,
     accepted: Accepted,
-    stop: Rc<Event>,
-    room: Rc<Event>,
-) {
-    let Accepted { id, socket, peer, permit, .. } = accepted;
+    stop: &Event,
+) -> Option<Box<MovedLink>> {
+    let Accepted { id, socket, peer, local, listener, permit } = accepted;
     let mut session = Session::new(Transport::plain(Socket::adopt(socket)), links.config);
     let mut receiver = FrameReceiver::default();
-    let greeting = within(links.config.handshake_ms, async {
+    let reading = within(links.config.handshake_ms, async {
         links.registry.security().accept(&mut session, &mut receiver, peer).await?;
-        greet(&links, &session, &mut receiver).await
+        let frame = receiver.next(&session, &links.scratch).await?;
+        if frame.kind != KIND_HELLO {
+            return Err(DownReason::Protocol("the first frame is no greeting"));
+        }
+        Greeting::from_frame(&frame).map_err(DownReason::RefusedByUs)
     });
-    let stopping = async {
-        stop.wait().await;
-        Err(DownReason::Stopped)
-    };
-    match or(greeting, stopping).await {
+    let read = or(reading, until_stopped(stop)).await;
+    match read.and_then(|theirs| Ok((theirs, session.socket.duplicate().map_err(|error| down(&error))?))) {
+        Ok((theirs, socket)) => {
+            let accepted = Accepted { id, socket, peer, local, listener, permit };
+            Some(Box::new(MovedLink { accepted, security: session.socket.take_security(), receiver, theirs }))
+        }
+        Err(reason) => {
+            links.count(|stats| stats.refused += 1);
+            turn_away(links, session, peer, reason);
+            None
+        }
+    }
+}
+
+/// One connection, from the response to its handshake to its end.
+async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, stop: &Event, room: &Event) {
+    let MovedLink { accepted: Accepted { socket, peer, permit, .. }, security, mut receiver, theirs } = link;
+    let session = Session::new(Transport::resume(Socket::adopt(socket), security), links.config);
+    let greeting = within(links.config.handshake_ms, greet(links, &session, &mut receiver, theirs));
+    match or(greeting, until_stopped(stop)).await {
         Ok((from, held)) => {
             tracing::debug!(node = from.node, shard = from.source_shard, %peer, "incoming link is up");
             let is_plain = usize::from(!session.socket.is_secured());
@@ -240,7 +318,7 @@ async fn serve_one<S: FrameSink>(
                 stop.wait().await;
                 DownReason::Stopped
             };
-            let receiving = receive(&links, &from, receiver, &session, &held, &room);
+            let receiving = receive(links, &from, receiver, &session, &held, room);
             let watching = or(keep_alive(&session), session.watch(&held.claim));
             let reason = or(stopping, or(receiving, watching)).await;
             if let DownReason::RefusedByPeer(refusal) = &reason
@@ -262,10 +340,9 @@ async fn serve_one<S: FrameSink>(
         }
         Err(reason) => {
             links.count(|stats| stats.refused += 1);
-            turn_away(&links, session, peer, reason);
+            turn_away(links, session, peer, reason);
         }
     }
-    links.open.borrow_mut().remove(&id);
     drop(permit);
 }
 
@@ -294,17 +371,13 @@ fn turn_away<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: Soc
     }
 }
 
-/// Waits for a greeting, decides, and answers it.
+/// Accepts or rejects a handshake, and responds.
 async fn greet<S: FrameSink>(
     links: &IncomingLinks<S>,
     session: &Session,
     receiver: &mut FrameReceiver,
+    theirs: Greeting,
 ) -> Result<(PeerInfo, Held), DownReason> {
-    let frame = receiver.next(session, &links.scratch).await?;
-    if frame.kind != KIND_HELLO {
-        return Err(DownReason::Protocol("the first frame is no greeting"));
-    }
-    let theirs = Greeting::from_frame(&frame).map_err(DownReason::RefusedByUs)?;
     let refused = |refusal: Refusal| {
         if links.registry.is_news(theirs.node, Direction::In, refusal.code, clock::monotonic_ms()) {
             tracing::error!(node = theirs.node, by = "this node", reason = %refusal, "link between nodes refused");

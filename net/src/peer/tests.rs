@@ -480,7 +480,7 @@ fn the_dialling_side_refuses_too_and_says_so() {
 fn another_version_is_refused_in_a_frame_that_any_version_reads() {
     let one = Node::start(&identity(1), config());
     let mut fake = Fake::dial(one.address);
-    let answer = fake.greet(Greeting { versions: (8, 9), ..greeting(2) });
+    let answer = fake.greet(Greeting { versions: (90, 91), ..greeting(2) });
     assert_eq!(answer.kind, KIND_REFUSAL);
     assert_eq!(Refusal::from_frame(&answer).code, RefusalCode::Version);
     assert!(fake.receive().is_none());

@@ -27,6 +27,7 @@
 //! configuration change in the log takes the hard state with it, because a replica that has forgotten that
 //! the change before was committed could vote by a configuration two changes old.
 
+mod cached;
 mod durable;
 mod elections;
 mod fetch;

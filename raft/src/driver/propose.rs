@@ -97,6 +97,14 @@ impl Driver {
         result
     }
 
+    /// Whether the leader sends an empty append for each new commit index, as it does by default. Otherwise
+    /// followers learn it with the next append or heartbeat; a membership change is always announced.
+    pub fn set_announces_commits(&mut self, group: RaftGroupId, announces: bool) {
+        if let Some(slot) = self.slot_of(group) {
+            self.at(slot).node.skip_bcast_commit(!announces);
+        }
+    }
+
     /// Asks the leader, which this replica is, to hand over to `to`. It takes no proposals until that has
     /// happened, or an election timeout has passed. Returns whether the transfer is under way.
     pub fn transfer_leader(&mut self, group: RaftGroupId, to: PeerId) -> bool {

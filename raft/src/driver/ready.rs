@@ -80,6 +80,7 @@ impl Driver {
         if group.is_sole_voter() {
             group.campaign();
         }
+        group.note_members_settled();
         let has_more = group.node.has_ready();
         self.tell_leadership(slot, out);
         if has_more {
@@ -388,6 +389,8 @@ fn apply_configuration(group: &mut Group, entry: &Entry) -> bool {
         }
     };
     group.storage_mut().set_configuration(configuration, index);
+    group.members_settled_at = None;
+    group.cached.clear();
     // raft-rs leaves a leader in office that is no voter any more, and stops the process when it next commits
     // something.
     if group.node.raft.state == StateRole::Leader && !group.node.raft.promotable() {

@@ -84,6 +84,10 @@ pub(crate) struct Group {
     pub paced: Vec<Paced>,
     /// As the leader: members that had no room for entries when they last answered an append.
     pub sated: Vec<PeerId>,
+    /// As the leader: how far each follower has reported its log to be cached.
+    pub cached: Vec<(PeerId, RaftIndex)>,
+    /// As the leader: a voter that has synced this entry goes by the present members after a restart.
+    pub members_settled_at: Option<RaftIndex>,
     /// The share of its tail in the driver's sums.
     pub counted: Counted,
     /// Whether it ticks.
@@ -146,6 +150,8 @@ impl Group {
             is_held: false,
             paced: Vec::new(),
             sated: Vec::new(),
+            cached: Vec::new(),
+            members_settled_at: None,
             counted: Counted::default(),
             rest: rest::Rest::AWAKE,
             rest_round: 0,
@@ -441,6 +447,8 @@ impl Group {
                 self.paced.clear();
                 self.sated.clear();
             }
+            self.cached.clear();
+            self.members_settled_at = None;
             self.role = role;
             self.draws += 1;
         }

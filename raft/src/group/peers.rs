@@ -35,6 +35,7 @@ impl Group {
         if self.node.raft.state != StateRole::Leader {
             return;
         }
+        self.cached.retain(|(peer, _)| *peer != lost.peer);
         if !self.unheard.contains(&lost.peer) {
             self.unheard.push(lost.peer);
         }

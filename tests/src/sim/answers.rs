@@ -30,7 +30,7 @@ impl World {
         stale: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
         match (asked, reply) {
-            (Asked::ProduceToLeader(items), Reply::Produce(outcomes)) => {
+            (Asked::ProduceUntracked(items, _), Reply::Produce(outcomes)) => {
                 items.iter().zip(&outcomes).try_for_each(|(item, outcome)| match outcome.error {
                     ErrorCode::None if outcome.base_offset.0 < 0 => {
                         Err(format!("acknowledged without an offset: {item:?}"))

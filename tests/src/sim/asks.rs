@@ -18,6 +18,7 @@ use chronik_wal::compress::Compression;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
 use rand::Rng;
 
+use super::caching::Caching;
 use super::clients::{Asked, InRequest, Target, Unacknowledged};
 use super::records::{Place, Sent, is_tombstone, key_of};
 use super::setup::{WALL_START_MS, node_number};
@@ -152,7 +153,8 @@ impl World {
         let groups = items.iter().map(|(group, _)| *group).collect();
         let items = items.into_iter().map(|(_, item)| item).collect();
         let asked = match acks {
-            Acks::Leader if self.plan.nodes > 1 => Asked::ProduceToLeader(items),
+            _ if self.plan.caching == Some(Caching::Lossy) => Asked::ProduceUntracked(items, acks),
+            Acks::Leader if self.plan.nodes > 1 => Asked::ProduceUntracked(items, acks),
             _ => Asked::Produce(items),
         };
         self.ask(to, groups, connection, asked, u64::from(timeout_ms), Request::Produce(slice));

@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use chronik_core::metadata::names::CONSUMER_OFFSETS;
 use chronik_core::metadata::snapshot::Snapshot;
-use chronik_core::shard::message::{EpochQuery, Reply, Request};
+use chronik_core::shard::message::{Acks, EpochQuery, Reply, Request};
 use chronik_wal::identity::shard_of;
 use chronik_wal::types::{RaftGroupId, ShardId};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::admin::AdminAsk;
+use super::caching::Caching;
 use super::consumers::ConsumerAsk;
 use super::groups::MemberAsk;
 use super::model::Bounds;
@@ -94,8 +95,9 @@ pub struct InRequest {
 pub enum Asked {
     /// Produce.
     Produce(Vec<InRequest>),
-    /// Produce onto the leader's disk alone: it may be lost again.
-    ProduceToLeader(Vec<InRequest>),
+    /// Produce that the model does not follow, because it may be lost again: with `acks=1`, or with power cuts
+    /// under write caching.
+    ProduceUntracked(Vec<InRequest>, Acks),
     /// Fetch of some partitions, from offsets, with what was known of them.
     Fetch(Vec<(Place, i64, Bounds)>),
     /// Fetch from a nearby node, leader or not, from an offset.
@@ -274,7 +276,9 @@ impl World {
             };
         }
         match self.rng.random_range(0..100) {
+            0..58 if self.plan.caching == Some(Caching::Lossy) => self.produce_burst(),
             0..45 => self.produce_idempotent(),
+            45..50 if self.plan.caching.is_some() => self.produce_burst(),
             45..58 => self.produce_plain(),
             58..75 => self.fetch_something(),
             75..80 => self.ask_offsets(),

@@ -267,6 +267,20 @@ impl World {
         }
     }
 
+    /// Ends the processes of most of these nodes in the same instant.
+    pub(super) fn strike(&mut self, nodes: &[usize]) -> Result<(), String> {
+        for &node in nodes {
+            let weather = &self.weather.nodes[node];
+            let is_busy =
+                !self.nodes[node].is_up() || weather.doom.is_some() || weather.stopping_us.is_some();
+            if self.phase == Phase::Work && !is_busy && self.rng.random_bool(0.75) {
+                self.count("killed");
+                self.down(node)?;
+            }
+        }
+        Ok(())
+    }
+
     /// The process has ended. The machine may have, too.
     pub(super) fn node_died(&mut self, node: usize, why: &str) -> Result<(), String> {
         // A node ends rather than go on in a directory that does not name its cluster, and is started again
@@ -345,6 +359,7 @@ impl World {
     }
 
     pub(super) fn forget_process(&mut self, node: usize, machine_off: bool) {
+        self.note_end(node, machine_off);
         self.nodes[node].die();
         self.watch.node_died(node);
         self.links_end(node, machine_off);
@@ -354,6 +369,7 @@ impl World {
     /// What becomes of the disk when the process has ended. True when the machine went with it.
     fn fall(&mut self, node: usize) -> bool {
         let kind = if self.plan.power_cuts { self.rng.random_range(0..5) } else { 0 };
+        let kind = if self.may_lose_power(node) { kind } else { 0 };
         match kind {
             _ if self.wipe(node) => {}
             0 => {

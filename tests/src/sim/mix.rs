@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
+use super::caching::Caching;
 use super::incidents::Incident;
 use super::setup::RunPlan;
 use super::world::Report;
 
 /// Each feature, and the count of a report that shows that it was used.
-const FEATURES: [(&str, &str); 14] = [
+const FEATURES: [(&str, &str); 15] = [
     ("transactions", "transactional writes"),
     ("compaction", "compactions of the last processes"),
     ("direct writes", "batches placed"),
@@ -27,6 +28,7 @@ const FEATURES: [(&str, &str); 14] = [
     ("ACLs", "rights changed"),
     ("producer limits", "refused at a limit"),
     ("producer snapshots", "producer snapshot files"),
+    ("write caching", "early acknowledgements"),
 ];
 
 /// Each fault, and the counts of a report of which one shows that it struck.
@@ -79,8 +81,18 @@ impl RunPlan {
             bit_rot: all.bit_rot && draw(0.8),
             balances: nodes > 1 && draw(0.5),
             watches_space: draw(0.6),
+            caching: draw(0.4).then_some(Caching::Lossless),
             ..all
         }
+    }
+
+    /// A mixed run with write caching in which any nodes may lose power: mostly of three nodes, sometimes of one.
+    #[must_use]
+    pub fn with_outages(seed: u64) -> Self {
+        let mixed = Self::mixed(seed, if seed % 5 == 4 { 1 } else { 3 });
+        // Group members and their records would only lengthen the run.
+        let plain = Self { groups: false, streams: false, migrates: false, rights: false, ..mixed };
+        Self { caching: Some(Caching::Lossy), power_cuts: true, operations: 400, ..plain }
     }
 
     /// A run of three nodes with features drawn from the seed, and this incident as its only fault.

@@ -19,6 +19,7 @@
 //!
 //! Each fresh seed draws its own features and faults (`mix`). Every replica's producer and transaction state is
 //! compared with the full history (`producers`), also where a topic is truncated and re-created (`churn`).
+//! With `write.caching`, every early acknowledgement is followed until it is committed or excused (`caching`).
 //!
 //! `tests/tests/simulation.rs` runs fresh seeds, one script crashed at every writing step, and planted bugs
 //! that must be found. A failure names its seed; `CHRONIK_SEED=n cargo test -p chronik-tests --test
@@ -29,6 +30,7 @@
 mod admin;
 mod answers;
 mod asks;
+mod caching;
 mod churn;
 mod clients;
 mod compacted;
@@ -59,6 +61,7 @@ mod streams;
 mod watch;
 mod world;
 
+pub use caching::Caching;
 pub use chronik_wal::planted::Bug;
 pub use incidents::Incident;
 pub use mix::Pairs;

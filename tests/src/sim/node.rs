@@ -24,6 +24,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 use uuid::Uuid;
 
+use super::caching::WINDOW_MS;
 use super::consumers::renew;
 use super::disk::NodeDisk;
 use super::door::Door;
@@ -117,6 +118,9 @@ pub struct Node {
     pub placed: u64,
     /// The longest delay of a device write or a job now, in microseconds.
     pub delay_us_max: u64,
+    /// No WAL write ends before this time.
+    pub stalled_until_us: u64,
+    caches: bool,
     wal: WalConfig,
     limits: ShardLimits,
     planted: Option<Planted>,
@@ -153,6 +157,8 @@ impl Node {
             starts: 0,
             placed: 0,
             delay_us_max: 400,
+            stalled_until_us: 0,
+            caches: plan.caching.is_some(),
             wal,
             limits,
             planted: plan.planted,
@@ -220,6 +226,16 @@ impl Node {
         let mut setup = DataSetup { recency, ..setup };
         setup.configs.extend(super::sharers::configs().filter(|_| self.has_groups));
         setup.configs.insert("auto.leader.rebalance.enable".to_owned(), self.balances.to_string());
+        if self.caches {
+            let configs = [
+                ("log.write.caching", "true".to_owned()),
+                ("log.flush.interval.ms", WINDOW_MS.to_string()),
+                // Bursts of batches make the logs longer that a throttled replica has to copy.
+                ("leader.replication.throttled.rate", "1000000".to_owned()),
+                ("follower.replication.throttled.rate", "800000".to_owned()),
+            ];
+            setup.configs.extend(configs.map(|(name, value)| (name.to_owned(), value)));
+        }
         let identity = fit_shards(&disk, &setup, identity).map_err(|error| text(&error))?;
         let own = registration(&identity, self.starts);
         let starts = open_shards(&disk, &setup, &identity, own).map_err(|error| text(&error))?;
@@ -286,6 +302,15 @@ impl Node {
                     }
                 }
             }
+            PeerMessage::Cached(reports) => {
+                for report in reports {
+                    let part = parts.entry(shard_of(report.group, shards).0);
+                    if let PeerMessage::Cached(list) = part.or_insert_with(|| PeerMessage::Cached(Vec::new()))
+                    {
+                        list.push(report);
+                    }
+                }
+            }
             PeerMessage::Leaders(_) | PeerMessage::Ask { .. } | PeerMessage::Answer { .. } => {
                 parts.insert(0, message);
             }
@@ -318,6 +343,9 @@ impl Node {
                 self.plan_turn(shard, at_us);
             }
             Step::Turn(shard, number) => self.turn(shard, number, rng, told),
+            Step::WriteTurn(..) if self.queue.now_us() < self.stalled_until_us => {
+                self.queue.at(self.stalled_until_us, step);
+            }
             Step::WriteTurn(shard, turn) => self.write_turn(shard, turn, rng, told),
             Step::RunJob(shard, id, job) => {
                 let disk = NodeDisk { inner: self.disk.clone(), planted: self.planted };
@@ -414,7 +442,7 @@ impl Node {
                 self.queue.after(delay_us / 2, Step::Arrive(shard, Event::TurnDurable(turn.turn)));
                 self.queue.after(delay_us, Step::WriteTurn(shard, turn));
             } else {
-                let delay_us = self.delay(rng);
+                let delay_us = self.delay(rng) + if self.caches { rng.random_range(0..3_000) } else { 0 };
                 self.queue.after(delay_us, Step::WriteTurn(shard, turn));
             }
         }

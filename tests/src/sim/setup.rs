@@ -17,6 +17,7 @@ use chronik_wal::types::{NodeId, ShardId};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+use super::caching::Caching;
 use super::incidents::Incident;
 
 /// The data directory on the simulated disk.
@@ -119,6 +120,8 @@ pub struct RunPlan {
     pub places: bool,
     /// Nodes keep a disk reserve, their WALs begin with short segments, and their starts have little memory.
     pub watches_space: bool,
+    /// All topics have `write.caching`, and WAL writes are slow enough for it to matter.
+    pub caching: Option<Caching>,
     /// The one incident of a run without other faults.
     pub incident: Option<Incident>,
     /// Users need rights, which come and go.
@@ -165,6 +168,7 @@ impl RunPlan {
             balances: false,
             places: false,
             watches_space: false,
+            caching: None,
             incident: None,
             rights: false,
             groups: false,

@@ -95,6 +95,12 @@ impl Watch {
             .unwrap_or(0)
     }
 
+    /// The term of the committed entry at an index, if it was seen.
+    #[must_use]
+    pub fn committed_term(&self, group: RaftGroupId, index: RaftIndex) -> Option<Term> {
+        self.histories.get(&group)?.entries.get(&index.0).map(|(term, _)| *term)
+    }
+
     /// The offset up to which a group is committed, as far as any replica knows.
     #[must_use]
     pub fn committed_offset(&self, group: RaftGroupId) -> i64 {

@@ -15,6 +15,7 @@ use chronik_wal::types::RaftGroupId;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
+use super::caching::Ledger;
 use super::clients::{Clients, Pending};
 use super::consumers::Consumers;
 use super::faults::Weather;
@@ -57,7 +58,7 @@ pub struct Report {
 }
 
 /// What counts as a fault.
-const FAULTS: [&str; 23] = [
+const FAULTS: [&str; 24] = [
     "at the last write of the start",
     "bit rot",
     "clean stop",
@@ -67,6 +68,7 @@ const FAULTS: [&str; 23] = [
     "cut off",
     "disk restored",
     "disk wiped",
+    "disks stalled",
     "full disk",
     "killed",
     "links broken",
@@ -117,6 +119,8 @@ pub enum Happening {
     Reply(u64, Reply, Vec<(RaftGroupId, u64)>),
     /// The weather changes.
     Weather,
+    /// Some of these nodes are killed or lose power at once.
+    Strike(Vec<usize>),
     /// A node is started.
     Start(usize),
     /// A process that stood still goes on.
@@ -139,6 +143,7 @@ pub struct World {
     pub(super) clients: Clients,
     pub(super) weather: Weather,
     pub(super) incident: Progress,
+    pub(super) ledger: Ledger,
     pub(super) movers: Movers,
     pub(super) readers: Readers,
     pub(super) rights: Rights,
@@ -189,6 +194,9 @@ impl World {
                 if plan.incident == Some(Incident::FullDisks) { RESERVE_BYTES } else { 256 << 10 };
             (wal.first_segment_bytes, wal.busy_bytes) = (32 << 10, 64 << rng.random_range(10..16));
         }
+        if plan.caching.is_some() {
+            wal.cache_bytes = 4096 << rng.random_range(1..5);
+        }
         let tail_bytes_max = limits.tail_bytes_max;
         let node = |number| {
             let disk = SimDisk::new(rng.next_u64());
@@ -201,6 +209,7 @@ impl World {
             clients: Clients::new(&mut rng, &plan),
             weather: Weather::new(&plan, &mut rng),
             incident: Progress::default(),
+            ledger: Ledger::default(),
             movers: Movers::default(),
             readers: Readers::default(),
             rights: Rights::default(),
@@ -242,6 +251,7 @@ impl World {
                 return Err(self.told_at(&why));
             }
         }
+        self.settle_promises(true).map_err(|why| self.told_at(&why))?;
         self.report.disk_steps += self.nodes.iter().map(|node| node.disk.steps()).sum::<u64>();
         let placed = self.nodes.iter().map(|node| node.placed).sum();
         if placed > 0 {
@@ -295,6 +305,7 @@ impl World {
             Some(Happening::Clients) => self.clients_step(),
             Some(Happening::Reply(id, reply, stale)) => self.answered(id, reply, &stale),
             Some(Happening::Weather) => self.weather_step(),
+            Some(Happening::Strike(nodes)) => self.strike(&nodes),
             Some(Happening::Start(node)) => self.start_node(node),
             Some(Happening::Resume(node)) => {
                 self.resume(node);
@@ -322,15 +333,23 @@ impl World {
         if let Some(host) = turned.and_then(|shard| self.nodes[node].hosts.get(shard)) {
             let disk = self.nodes[node].disks;
             self.watch.look(node, disk, &host.shard, self.queue.now_us())?;
+            self.settle_promises(false)?;
         }
         for item in told {
             match item {
-                Told::Reply(id, reply) => self.send_answer(node, id, reply),
-                Told::Peer(shard, out) => self.send_peer(node, shard, out),
+                Told::Reply(id, reply) => {
+                    self.note_early_ack(node, id, &reply)?;
+                    self.send_answer(node, id, reply);
+                }
+                Told::Peer(shard, out) => {
+                    self.repeat_old_reports(node, &out);
+                    self.send_peer(node, shard, out);
+                }
                 Told::Came(coming) => self.request_came(node, coming)?,
                 Told::Died(why) => return self.node_died(node, &why),
             }
         }
+        turned.into_iter().for_each(|shard| self.produce_after_changes(node, shard));
         // One slice may pass when nothing else is in memory, and what the broker itself writes asks for no
         // room.
         let slack = if self.plan.places { 192 << 10 } else { 64 << 10 };

@@ -1,6 +1,6 @@
 //! Three nodes of an older version become this one under load, node by node, and one goes back in between.
 //!
-//! `CHRONIK_TEST_OLDER` names the server of an older commit. If it lacks the consumer group protocol, as those before
+//! `CHRONIK_TEST_OLDER` names the server of a commit without `write.caching`. If it lacks the consumer group protocol, as those before
 //! 04d62b0 do, the protocol must stay unavailable until the last node is upgraded.
 
 use std::path::PathBuf;
@@ -10,11 +10,13 @@ use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::groups::{FROM_START, Sharer, begin_sharing, joining};
 use chronik_tests::process::eventually;
-use chronik_tests::topics::{alter_group, create_replicated};
+use chronik_tests::topics::{alter_group, create_replicated, create_replicated_code};
 use chronik_tests::workload::{self, Load};
 use chronik_tests::{lock, report};
 
 const UNSUPPORTED_VERSION: i16 = 35;
+const INVALID_CONFIG: i16 = 40;
+const CACHING: [(&str, &str); 1] = [("write.caching", "true")];
 const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 
 fn offers_consumer_groups(cluster: &Cluster) -> bool {
@@ -51,6 +53,8 @@ fn nothing_is_lost_and_what_is_new_waits_for_the_last_node() {
     for (step, (node, version)) in steps.into_iter().enumerate() {
         if step > 0 {
             assert_eq!(error_of_joining(&cluster, 1) == UNSUPPORTED_VERSION, must_wait, "step {step}");
+            let cached = create_replicated_code(&mut cluster.connect(1), "cached", 1, -1, &CACHING);
+            assert_eq!(cached, INVALID_CONFIG, "step {step}");
         }
         cluster.stop(node);
         cluster.spawn_version(node, version);
@@ -62,6 +66,9 @@ fn nothing_is_lost_and_what_is_new_waits_for_the_last_node() {
     }
     eventually("a consumer joins", FORM_TIMEOUT, || {
         (1..=3).any(|node| error_of_joining(&cluster, node) == 0)
+    });
+    eventually("write caching can be set", FORM_TIMEOUT, || {
+        create_replicated_code(&mut cluster.connect(1), "cached", 1, -1, &CACHING) == 0
     });
     let addresses = [1, 2, 3].map(|node| cluster.address(node));
     alter_group(&mut cluster.connect(1), "load", &[FROM_START]);

@@ -125,6 +125,11 @@ pub trait DiskFile: Send + Sync {
     /// in the mapping, and the part above the file's length must not be touched before they are.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>>;
 
+    /// Maps the first `len` bytes for writing. All of them must have been written before.
+    fn map_writable(&self, _len: usize) -> io::Result<Box<dyn WritableMapping>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Whether the file holds no byte.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
@@ -170,6 +175,15 @@ pub trait Mapping: Send + Sync {
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
+}
+
+/// A shared map of a file's first bytes. Its content outlives the process, but not a power failure.
+pub trait WritableMapping: Send + std::fmt::Debug {
+    /// Copies `bytes` to `position`, without a system call.
+    ///
+    /// # Panics
+    /// When they do not lie within the mapping.
+    fn write(&mut self, bytes: &[u8], position: usize);
 }
 
 /// Makes `path` and what is missing above it, durably: each new directory's parent is synced, top first.

@@ -26,13 +26,13 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use memmap2::{MmapOptions, MmapRaw};
+use memmap2::{MmapMut, MmapOptions, MmapRaw};
 use rustix::fs::{FallocateFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::aligned::BLOCK_BYTES;
 use super::direct;
-use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode};
+use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping};
 
 /// The most slices that one `pwritev` takes (`IOV_MAX` on Linux).
 const SLICES_PER_WRITE_MAX: usize = 1024;
@@ -247,6 +247,21 @@ impl DiskFile for OsFile {
 
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {
         Ok(Arc::new(OsMapping { map: MmapOptions::new().len(len).map_raw_read_only(&self.file)? }))
+    }
+
+    fn map_writable(&self, len: usize) -> io::Result<Box<dyn WritableMapping>> {
+        // SAFETY: the lock of the data directory keeps other processes from changing or cutting the file, and this
+        // one uses the mapping alone.
+        let map = unsafe { MmapOptions::new().len(len).map_mut(&self.file)? };
+        // The first stores need no page fault then. Kernels before 5.14 do not know this advice.
+        let _ = map.advise(memmap2::Advice::PopulateWrite);
+        Ok(Box::new(map))
+    }
+}
+
+impl WritableMapping for MmapMut {
+    fn write(&mut self, bytes: &[u8], position: usize) {
+        self[position..position + bytes.len()].copy_from_slice(bytes);
     }
 }
 

@@ -12,7 +12,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::sim::{SimDisk, State, Step, Survival};
-use super::{DiskFile, Mapping};
+use super::{DiskFile, Mapping, WritableMapping};
 
 /// What a disk writes as a whole or not at all.
 pub(super) const SECTOR: usize = 512;
@@ -262,6 +262,31 @@ impl DiskFile for SimFile {
         mapping.show(&content.data, 0);
         content.mappings.push(Arc::downgrade(&mapping));
         Ok(mapping)
+    }
+
+    fn map_writable(&self, len: usize) -> io::Result<Box<dyn WritableMapping>> {
+        self.check_writable()?;
+        self.disk.lock().step(&Step::Read)?;
+        Ok(Box::new(SimWritableMapping { inode: self.inode.clone(), len }))
+    }
+}
+
+/// Stores go to the file as unsynced writes. They take no step and never fail.
+struct SimWritableMapping {
+    inode: Arc<Inode>,
+    len: usize,
+}
+
+impl std::fmt::Debug for SimWritableMapping {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "a writable mapping of {} bytes", self.len)
+    }
+}
+
+impl WritableMapping for SimWritableMapping {
+    fn write(&mut self, bytes: &[u8], position: usize) {
+        assert!(position + bytes.len() <= self.len, "range within the mapping");
+        self.inode.lock().write(bytes, position);
     }
 }
 

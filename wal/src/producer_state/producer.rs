@@ -165,6 +165,12 @@ impl Producer {
     /// The batch that this one repeats: same epoch, same first and last sequence number.
     pub(super) fn find_duplicate(&self, info: &BatchInfo) -> Option<ProducerCheck> {
         let wanted = SequenceRange::of(info);
+        // With write caching many batches are in flight, and the next one in sequence repeats none of them.
+        let is_next =
+            self.newest_epoch() == info.producer_epoch && info.base_sequence == self.next_sequence();
+        if is_next && self.in_flight.len() > BATCHES_KEPT {
+            return None;
+        }
         // Newest first: a retry is nearly always of a recent one.
         let in_flight = self.in_flight.iter().rev();
         for flying in in_flight.take_while(|flying| flying.epoch == info.producer_epoch) {

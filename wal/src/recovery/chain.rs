@@ -37,6 +37,8 @@ struct Replay<'a> {
     builder: GroupBuilder,
     damage: DamagedGroups,
     live: Vec<LiveSegment>,
+    /// Losses that the segments in `live` do not show: how many of these precede each, and its number if it has one.
+    gaps: Vec<(usize, Option<WalSeq>)>,
     last: TurnNumber,
     /// The newest turn number in any sound turn header, torn turns too.
     newest_seen: TurnNumber,
@@ -52,6 +54,7 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
         builder: GroupBuilder::default(),
         damage: DamagedGroups::default(),
         live: Vec::new(),
+        gaps: Vec::new(),
         last: TurnNumber(0),
         newest_seen: TurnNumber(0),
         torn_tail: false,
@@ -72,15 +75,20 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
     replay.run(oldest_live, newest_claimed);
     let newest = replay.sound.keys().next_back().copied().max(newest_claimed).unwrap_or_default();
     let (groups, ledger) = replay.builder.finish(&mut replay.damage);
+    // No segment gets the number of a gap, so every later start finds it missing.
+    let unused = WalSeq(newest.max(oldest_live).0.saturating_add(1));
+    let is_taken = replay.gaps.iter().any(|(_, sequence)| sequence.is_none());
     Recovered {
         groups,
+        gaps: replay.gaps.iter().map(|(at, sequence)| (*at, sequence.unwrap_or(unused))).collect(),
         damage: replay.damage,
         last_turn: replay.last,
         torn_tail: replay.torn_tail,
+        has_lost_cache: false,
         live: replay.live,
         slots: Vec::new(),
         ledger,
-        next_sequence: WalSeq(newest.max(oldest_live).0.saturating_add(1)),
+        next_sequence: WalSeq(unused.0.saturating_add(is_taken.into())),
         next_turn: TurnNumber(replay.newest_seen.max(replay.last).0.saturating_add(1)),
     }
 }
@@ -105,8 +113,14 @@ impl Replay<'_> {
         }
         // A segment whose header is gone, newer than all that count: what it held is lost.
         if let Some(claimed) = newest_claimed.filter(|&claimed| claimed > newest) {
-            self.damage.damage_all(format!("the header of segment {claimed} is damaged"));
+            self.gap(format!("the header of segment {claimed} is damaged"));
         }
+    }
+
+    /// Something is lost after the segments replayed so far.
+    fn gap(&mut self, reason: String) {
+        self.damage.damage_all(reason);
+        self.gaps.push((self.live.len(), None));
     }
 
     /// The newest segment that a recovery opened and that counts, with its list of those before.
@@ -125,7 +139,7 @@ impl Replay<'_> {
             return Some(oldest_live);
         }
         let (&first, _) = self.sound.range(oldest_live..).next()?;
-        self.damage.damage_all(format!("segment {oldest_live}, the oldest that counts, is missing"));
+        self.gap(format!("segment {oldest_live}, the oldest that counts, is missing"));
         Some(first)
     }
 
@@ -134,7 +148,9 @@ impl Replay<'_> {
     fn accepted_segment(&mut self, accepted: &OpenedSegment) {
         let sequence = accepted.sequence;
         let Some(&sound) = self.sound.get(&sequence) else {
-            self.damage.damage_all(format!("segment {sequence} is missing"));
+            self.damage
+                .damage_all(format!("segment {sequence} is missing, or stands for a loss found earlier"));
+            self.gaps.push((self.live.len(), Some(sequence)));
             return;
         };
         let live = sound.live(sequence, accepted.end.min(sound.len));
@@ -163,11 +179,11 @@ impl Replay<'_> {
             if self.sound.contains_key(&next) {
                 return Some(next);
             }
-            self.damage.damage_all(format!("segment {sequence} has an end, but segment {next} is missing"));
+            self.gap(format!("segment {sequence} has an end, but segment {next} is missing"));
         }
         marks.into_iter().find(|(_, mark)| *mark > self.last).map(|(later, mark)| {
             let reason = format!("segment {sequence} lacks turns up to {mark}, which had been durable");
-            self.damage.damage_all(reason);
+            self.gap(reason);
             later
         })
     }
@@ -211,7 +227,11 @@ impl Replay<'_> {
                 Found::Unreadable(error) => {
                     let reason = format!("segment {} cannot be read at {position}: {error}", live.sequence);
                     self.damage.damage_all(reason);
-                    scan.later_turn(position + BLOCK as u64, self.last).ok().flatten()
+                    let later = scan.later_turn(position + BLOCK as u64, self.last).ok().flatten();
+                    if later.is_none() && !accepted {
+                        self.gaps.push((self.live.len() + 1, None));
+                    }
+                    later
                 }
             };
             match next {

@@ -19,7 +19,8 @@
 //! - Corruption of a turn whose frame headers verify is damage to the groups of the bad frames; any other
 //!   damages all groups of the shard, as does a missing segment, a damaged header of a segment that counts,
 //!   and an unreadable sector. A damaged header in a slot that holds no live segment is harmless.
-//! - Nothing is ever appended to a recovered segment: `ShardWal::open` starts a new one.
+//! - Nothing is ever appended to a recovered segment: `ShardWal::open` starts a new one. Its first frame also
+//!   lists a missing segment for each loss that the remaining ones do not show, so that later starts find it too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -152,7 +153,11 @@ pub struct Recovered {
     pub last_turn: TurnNumber,
     /// Bytes after it in the last segment that look like a torn turn; for the log.
     pub torn_tail: bool,
+    /// The machine stopped while the write cache was in use, so batches that were only there may be gone.
+    pub has_lost_cache: bool,
     pub(crate) live: Vec<LiveSegment>,
+    /// Numbers of missing segments, each with the count of live segments before it.
+    pub(crate) gaps: Vec<(usize, WalSeq)>,
     pub(crate) slots: Vec<Slot>,
     pub(crate) ledger: Ledger,
     pub(crate) next_sequence: WalSeq,
@@ -168,7 +173,9 @@ impl Recovered {
             damage: DamagedGroups::default(),
             last_turn: TurnNumber(0),
             torn_tail: false,
+            has_lost_cache: false,
             live: Vec::new(),
+            gaps: Vec::new(),
             slots: Vec::new(),
             ledger: Ledger::default(),
             next_sequence: WalSeq(1),

@@ -298,6 +298,33 @@ fn a_bad_opening_turn_is_corruption_once_the_log_went_on() {
     }
 }
 
+/// A start goes on from the segments that are left. Later starts must not take these for the whole log.
+#[test]
+fn a_lost_segment_or_end_of_one_is_found_by_every_later_start() {
+    let slots = several_segments(&mut Rig::fresh(18));
+    let start = |disk: &SimDisk| Rig::open(disk, small_config(), Model::new(), 1).unwrap();
+    for (number, is_header) in slots.iter().flat_map(|number| [(*number, true), (*number, false)]) {
+        let mut rig = Rig::fresh(18);
+        several_segments(&mut rig);
+        let live = recover(&rig.disk, &small_config()).unwrap().live;
+        let end = live.iter().find(|live| live.slot == number).unwrap().end;
+        if !is_header && Some(&number) == slots.last() {
+            // That is a torn tail.
+            continue;
+        }
+        rig.disk.flip_bit(&slot(number), if is_header { 17 } else { end - BLOCK as u64 + 20 }, 1);
+        for starts in 0..3 {
+            let damage = recover(&rig.disk, &small_config()).unwrap().damage;
+            assert!(damage.reason(B).is_some(), "slot {number}, header {is_header}, after {starts} starts");
+            rig = start(&rig.disk);
+        }
+        rig.remove(B);
+        rig.drain().unwrap();
+        let damage = recover(&start(&rig.disk).disk, &small_config()).unwrap().damage;
+        assert!(damage.reason(B).is_none() && damage.reason(A).is_some(), "{damage:?}");
+    }
+}
+
 #[test]
 fn a_missing_segment_damages_all_groups() {
     let slots = several_segments(&mut Rig::fresh(17));

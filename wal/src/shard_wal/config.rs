@@ -7,6 +7,7 @@ use crate::disk::lacks_descriptor;
 use crate::frame::{BLOCK, WalIdentity};
 use crate::identity::Identity;
 use crate::types::ShardId;
+use crate::write_cache::machine_boot_id;
 
 /// The longest payload of one frame: a record batch as large as a request (core/docs/safety.md, rule 24) and
 /// room to spare. What fits no common segment gets one that is as long as it must be.
@@ -48,6 +49,10 @@ pub struct WalConfig {
     pub idle_ms: u64,
     /// How long to wait before trying again to make a segment on a full disk.
     pub retry_ms: u64,
+    /// Length of the write cache in bytes; 0 for none, and then every acknowledgement waits for the sync.
+    pub cache_bytes: usize,
+    /// Names this boot of the machine. A write cache of another boot may have lost batches.
+    pub boot_id: [u8; 36],
 }
 
 /// The size from which batches are written directly to their partition's file, for a memory page size.
@@ -78,6 +83,8 @@ impl WalConfig {
             placed_bytes_min: placed_bytes_min(rustix::param::page_size()),
             idle_ms: 200,
             retry_ms: 1000,
+            cache_bytes: 8 << 20,
+            boot_id: machine_boot_id(),
         }
     }
 
@@ -106,6 +113,10 @@ impl WalConfig {
         }
         if self.wal_max_bytes < 4 * self.segment_bytes {
             return wrong("wal_max_bytes must hold at least four segments");
+        }
+        if self.cache_bytes != 0 && (self.cache_bytes < 2 * BLOCK || !self.cache_bytes.is_multiple_of(BLOCK))
+        {
+            return wrong("the write cache has two or more blocks of 4096 bytes");
         }
         if self.reserve_bytes * 2 > self.segment_bytes {
             return wrong("the reserve takes at most half a segment");

@@ -31,7 +31,9 @@ use crate::frame::{
 };
 use crate::placing::{PlacedWrite, Places};
 use crate::types::{RaftGroupId, RaftIndex, TurnNumber, WalSeq};
+use crate::write_cache::WriteCache;
 
+mod caching;
 mod config;
 mod demand;
 pub(crate) mod ledger;
@@ -90,6 +92,7 @@ pub struct ShardWal {
     demand: Demand,
     ledger: Ledger,
     places: Places,
+    cache: WriteCache,
     filling: Filling,
     sealed: VecDeque<SealedTurn>,
     sealed_bytes: usize,
@@ -383,12 +386,15 @@ impl ShardWal {
 
 impl LogSink for ShardWal {
     fn put_entry(&mut self, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry) {
+        // The entries after this one may not reach the disk, and a start may put cached ones in their place.
+        let commit = commit.min(entry.index);
         match self.place(group, entry) {
             Some(placing) => self.put_placed(group, commit, entry, placing),
             None => self.put_frame(entry_info(FrameKind::Entry, group, commit, entry), entry.data.clone()),
         }
         self.places.put_with(group, self.filling.turn);
         self.ledger.entry(self.filling.sequence, self.filling.turn, group, entry.index);
+        self.cache.entry_put(group, entry, self.filling.turn);
     }
 
     fn put_state(&mut self, group: RaftGroupId, state: &GroupState) {
@@ -396,6 +402,7 @@ impl LogSink for ShardWal {
         self.make_room(frame.len(), 0);
         self.push_frame(frame);
         self.ledger.state(self.filling.sequence, self.filling.turn, group, state);
+        self.cache.state_put(group, self.filling.turn);
     }
 
     fn put_removed(&mut self, group: RaftGroupId) {
@@ -404,6 +411,7 @@ impl LogSink for ShardWal {
         self.push_frame(frame);
         self.ledger.removed(self.filling.turn, group);
         self.places.remove(group);
+        self.cache.remove(group);
     }
 
     /// ORDER: recovery must not find one without the other. So room is made for both at once: by itself, a state
@@ -414,6 +422,7 @@ impl LogSink for ShardWal {
         self.push_frame(removed);
         self.ledger.removed(self.filling.turn, group);
         self.places.remove(group);
+        self.cache.restart(group);
         self.push_frame(new);
         self.ledger.state(self.filling.sequence, self.filling.turn, group, state);
     }

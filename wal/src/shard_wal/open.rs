@@ -19,6 +19,7 @@ use crate::placing::{PlacedFile, Places};
 use crate::planted::{Bug, is_planted};
 use crate::recovery::{LiveSegment, Recovered, Slot};
 use crate::types::{TurnNumber, WalSeq};
+use crate::write_cache::WriteCache;
 
 impl ShardWal {
     /// Starts a WAL after recovery, or a new one. Nothing is appended to recovered segments: a new one is
@@ -51,7 +52,7 @@ impl ShardWal {
         WalJob::whole(&config, segment, slot, oldest_live, has_places)
             .run(disk)
             .map_err(WalError::io("preparation of a segment", &path))?;
-        let first = opened_turn(&config, segment, &live, recovered.next_turn, recovered.last_turn);
+        let first = opened_turn(&config, segment, &live, recovered);
         write_turn(disk, &path, &first)?;
 
         let mut all: VecDeque<Segment> = live
@@ -66,6 +67,7 @@ impl ShardWal {
             demand: Demand::new(&config, segment.len),
             ledger: std::mem::take(&mut recovered.ledger),
             places: Places::default(),
+            cache: WriteCache::default(),
             filling: Filling {
                 turn: TurnNumber(first.turn.0 + 1),
                 sequence: segment.sequence,
@@ -88,6 +90,22 @@ impl ShardWal {
             checkpoint: None,
             config,
         })
+    }
+
+    /// Writes all waiting turns. The clock stands still: a full disk is an error here, since a start does not
+    /// wait for space.
+    pub(crate) fn write_pending(&mut self, disk: &dyn Disk) -> Result<(), WalError> {
+        while self.has_pending() {
+            while let Some(turn) = self.start_turn() {
+                write_turn_blocking(disk, &turn)?;
+                self.turn_done(turn.turn);
+            }
+            if let Some(job) = self.next_job(0) {
+                job.run(disk).map_err(WalError::io("preparation of a segment", self.directory()))?;
+                self.job_done(Ok(()), 0)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -124,11 +142,14 @@ fn opened_turn(
     config: &WalConfig,
     segment: Segment,
     live: &[LiveSegment],
-    turn: TurnNumber,
-    durable: TurnNumber,
+    recovered: &Recovered,
 ) -> TurnWrite {
-    let before: Vec<OpenedSegment> =
+    let (turn, durable) = (recovered.next_turn, recovered.last_turn);
+    let mut before: Vec<OpenedSegment> =
         live.iter().map(|live| OpenedSegment { sequence: live.sequence, end: live.end }).collect();
+    for (at, sequence) in recovered.gaps.iter().rev() {
+        before.insert(*at, OpenedSegment { sequence: *sequence, end: FIRST_TURN });
+    }
     let payload = encode_opened(&before);
     let info = FrameInfo::bare(FrameKind::Opened, frame_len(&payload));
     let body_len = FRAME_HEADER + payload.len();

@@ -202,6 +202,10 @@ fn plan_resource(
     }
     if matches!(scope, ConfigScope::Topic(_)) && is_internal(resource.name) {
         keep_internal_policy(resource.replace, &mut changes)?;
+        if changes.get("write.caching").is_some_and(|value| value.as_deref() == Some("true")) {
+            let message = "write.caching cannot be turned on for an internal topic";
+            return Err(RowError::new(ResponseError::InvalidConfig, message));
+        }
     }
     changes.retain(|name, value| current.get(name) != value.as_ref());
     let mut after = current.clone();

@@ -9,15 +9,18 @@ use chronik_net::codec::messages::update_features_request::{FeatureUpdateKey, Up
 use chronik_net::codec::messages::update_features_response::{
     UpdatableFeatureResult, UpdateFeaturesResponse,
 };
-use chronik_net::peer::handshake::{COMPACTION_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM};
+use chronik_net::peer::handshake::{
+    COMPACTION_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
+};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
-use super::{AdminResponse, Controller, Plan, PlanContext};
+use super::{AdminResponse, Controller, Plan, PlanContext, is_write_caching};
 use crate::coordinator::modern::Kind;
 use crate::metadata::command::{
     COMPACTION, COMPACTION_USED, Command, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, LARGE_BATCHES,
     SECURITY, SECURITY_USED, TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, TRANSACTIONS, TRANSACTIONS_USED,
+    WRITE_CACHING, WRITE_CACHING_USED,
 };
 use crate::metadata::names::{SHARE_STATE, TRANSACTION_STATE};
 
@@ -45,14 +48,18 @@ impl Controller {
         if version < GROUPS_FROM && self.speculative.feature_level(GROUPS) == 1 {
             commands.extend(self.allow_groups(0));
         }
+        if version < WRITE_CACHING_FROM && self.speculative.feature_level(WRITE_CACHING) == 1 {
+            commands.push(set(WRITE_CACHING, 0));
+        }
         self.finish(commands, (), Vec::new())
     }
 
-    /// Every broker runs this version or a newer one. `compacts_all`: topics without a policy of their own
-    /// are compacted.
-    pub fn plan_features(&mut self, compacts_all: bool) -> Plan<()> {
+    /// Every broker speaks this version of the protocol between nodes or a newer one, and at least
+    /// [`GROUPS_FROM`]. `compacts_all`: topics without a policy of their own are compacted.
+    pub fn plan_features(&mut self, version: u16, compacts_all: bool) -> Plan<()> {
+        let caching = i16::from(version >= WRITE_CACHING_FROM);
         let compaction = if compacts_all { COMPACTION_USED } else { 1 };
-        let levels = [(LARGE_BATCHES, 1), (COMPACTION, compaction), (SECURITY, 1)];
+        let levels = [(LARGE_BATCHES, 1), (COMPACTION, compaction), (SECURITY, 1), (WRITE_CACHING, caching)];
         let missing =
             levels.into_iter().filter(|(name, level)| self.speculative.feature_level(name) < *level);
         let mut commands: Vec<Command> = missing.map(|(name, level)| set(name, level)).collect();
@@ -182,7 +189,17 @@ pub(super) fn marks_of_use(controller: &Controller, commands: &[Command]) -> Vec
         Command::CreateTopic { name, .. } => name == SHARE_STATE,
         other => matches!(other, Command::ChangeConfigs { scope: ConfigScope::Group(_), .. }),
     };
+    let sets_caching = |command: &Command| match command {
+        Command::CreateTopic { configs, .. } => configs.keys().any(|name| is_write_caching(name)),
+        Command::ChangeConfigs { changes, .. } => {
+            changes.iter().any(|(name, value)| is_write_caching(name) && value.is_some())
+        }
+        _ => false,
+    };
     let mut marks = Vec::new();
+    if level(WRITE_CACHING) < WRITE_CACHING_USED && commands.iter().any(sets_caching) {
+        marks.push(set(WRITE_CACHING, WRITE_CACHING_USED));
+    }
     if level(GROUPS) < GROUPS_USED && commands.iter().any(is_of_groups) {
         marks.push(set(GROUPS, GROUPS_USED));
     }

@@ -239,8 +239,15 @@ fn compacts(command: &Command) -> bool {
     }
 }
 
+fn is_write_caching(config: &str) -> bool {
+    matches!(config, "write.caching" | "log.write.caching")
+}
+
 /// Why a config is refused that some node of the cluster does not understand yet.
 fn refused_yet(state: &MetadataState, name: &str, value: &str) -> Option<String> {
+    if is_write_caching(name) && state.feature_level(super::command::WRITE_CACHING) == 0 {
+        return Some(format!("{name} can be set once every node of the cluster has been upgraded and is up"));
+    }
     let is_policy = matches!(name, "cleanup.policy" | "log.cleanup.policy");
     if is_policy && is_compacting(value) && !state.compacts() {
         return Some(format!(

@@ -150,7 +150,7 @@ fn topics_are_made_with_defaults_configs_and_ids() {
     assert_eq!((row.error_code, row.num_partitions, row.replication_factor), (0, 4, 2));
     assert_eq!(row.topic_id, world.state.topic("a").unwrap().id);
     let configs = row.configs.as_ref().unwrap();
-    assert_eq!(configs.len(), 33);
+    assert_eq!(configs.len(), 34);
     let config = |key: &str| configs.iter().find(|config| &*config.name == key).unwrap();
     assert_eq!(
         (config("retention.ms").value.as_deref(), config("retention.ms").config_source),
@@ -636,7 +636,7 @@ fn levels_change_as_administrators_ask() {
     let (code, why) = update(&mut world, NAME, 2, 1, false);
     assert!(code == 95 && why.contains("once every node of the cluster has been upgraded"), "{why}");
     let newer = |world: &mut World| {
-        let plan = world.plan(|controller, _| controller.plan_features(false));
+        let plan = world.plan(|controller, _| controller.plan_features(u16::MAX, false));
         world.commit(plan);
     };
     newer(&mut world);

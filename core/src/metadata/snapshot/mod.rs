@@ -170,6 +170,8 @@ pub struct Snapshot {
     pub has_groups: bool,
     /// What these obey.
     pub groups: Arc<GroupRules>,
+    /// `write.caching` has been set: nodes that do not know it are rejected.
+    pub has_write_caching: bool,
     /// Who the clients are, and what they may do.
     pub security: Arc<SecurityState>,
     /// What clients are told of features.

@@ -33,6 +33,7 @@ use chronik_wal::recovery::{EntryReader, Recovered, RecoveredGroup, recover};
 use chronik_wal::reshard::{Mended, ReshardError, finish_switch, mend};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
+use chronik_wal::write_cache::{cache_path, recover_with_cache};
 
 use self::prefix::Prefix;
 pub use self::report::{Damage, Report};
@@ -126,6 +127,9 @@ pub(crate) fn repair_with(
     accept_loss: bool,
 ) -> Result<Report, RepairError> {
     let identity = finish_switch(disk, data_dir, identity)?;
+    if accept_loss {
+        restore_write_caches(disk, data_dir, &identity, template)?;
+    }
     let mut repair = Repair::read(disk, data_dir, &identity, template)?;
     let state = repair.metadata(&identity)?;
     repair.partitions(&identity, &state)?;
@@ -133,6 +137,23 @@ pub(crate) fn repair_with(
         repair.carry_out(data_dir, identity, template)?;
     }
     Ok(repair.report)
+}
+
+/// Moves the batches of the write caches into the WALs, as a start would, before these are rewritten.
+fn restore_write_caches(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    identity: &Identity,
+    template: &WalConfig,
+) -> Result<(), WalError> {
+    for number in 0..identity.shards {
+        let config = template.of_shard(data_dir, identity, ShardId(number));
+        let path = cache_path(&config.directory);
+        if disk.exists(&path).map_err(WalError::io("look-up", &path))? {
+            recover_with_cache(disk, &config)?;
+        }
+    }
+    Ok(())
 }
 
 /// A repair at work.

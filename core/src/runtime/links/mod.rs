@@ -26,14 +26,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
 use chronik_net::acceptor::Accepted;
-use chronik_net::peer::handshake::{COMPACTION_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM};
+use chronik_net::peer::handshake::{
+    COMPACTION_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
+};
+use chronik_net::peer::listener::MovedLink;
 use chronik_net::peer::security::{LinkSecurity, LinkTls};
 use chronik_net::peer::{
     ClusterId, DownReason, Frame, FrameSink, Identity, IncomingLinks, Link, LinkEvent, NotSentReason,
     PeerConfig, PeerInfo, RefusalCode, Registry,
 };
 use chronik_net::rt::clock;
-use chronik_net::rt::mailbox::Receiver;
+use chronik_net::rt::mailbox::{Full, Receiver, Sender};
 use chronik_net::rt::seldom::Seldom;
 use chronik_wal::types::{NodeId, PeerId, ShardId};
 use uuid::Uuid;
@@ -42,6 +45,7 @@ use self::members::Addresses;
 use crate::config::endpoint::Endpoint;
 use crate::config::timing::RaftTiming;
 use crate::metadata::snapshot::Snapshot;
+use crate::runtime::pump::Mail;
 use crate::runtime::router::{Inbound, Router};
 use crate::shard::Event;
 use crate::shard::message::{Message, PeerMessage, PeerOut};
@@ -158,6 +162,8 @@ pub struct Peers {
     notices: mpsc::Sender<Notice>,
     outgoing: RefCell<BTreeMap<NodeId, Outgoing>>,
     incoming: RefCell<Option<Rc<IncomingLinks<Sink>>>>,
+    /// The mailboxes of all shards, by which incoming connections move.
+    mailboxes: RefCell<Vec<Sender<Mail>>>,
     addresses: RefCell<Addresses>,
     /// The times at which links that were up went down, by node.
     went_ms: RefCell<BTreeMap<NodeId, u64>>,
@@ -183,6 +189,7 @@ impl Peers {
             notices,
             outgoing: RefCell::default(),
             incoming: RefCell::default(),
+            mailboxes: RefCell::default(),
             addresses: RefCell::default(),
             went_ms: RefCell::default(),
             adopted: RefCell::default(),
@@ -202,6 +209,18 @@ impl Peers {
         let incoming = self.incoming.borrow().clone();
         if let Some(incoming) = incoming {
             incoming.serve(sockets).await;
+        }
+    }
+
+    /// From now on incoming connections move to the shard that their frames are for.
+    pub fn move_links_by(&self, mailboxes: &[Sender<Mail>]) {
+        *self.mailboxes.borrow_mut() = mailboxes.to_vec();
+    }
+
+    /// Serves a connection that another shard has accepted.
+    pub fn take_in(&self, link: MovedLink) {
+        if let Some(incoming) = &*self.incoming.borrow() {
+            incoming.take_in(link);
         }
     }
 
@@ -258,6 +277,7 @@ impl Peers {
                 && before.has_transactions == snapshot.has_transactions
                 && before.has_security == snapshot.has_security
                 && before.has_groups == snapshot.has_groups
+                && before.has_write_caching == snapshot.has_write_caching
         });
         let same_cluster = before.as_ref().is_some_and(|before| before.cluster_id == snapshot.cluster_id);
         if same_nodes && same_cluster {
@@ -272,7 +292,9 @@ impl Peers {
             let _ = self.notices.send(Notice::Cluster(id.clone()));
         }
         let Some(network) = &self.network else { return };
-        if snapshot.has_groups {
+        if snapshot.has_write_caching {
+            network.registry.refuse_below(WRITE_CACHING_FROM);
+        } else if snapshot.has_groups {
             network.registry.refuse_below(GROUPS_FROM);
         } else if snapshot.has_security {
             network.registry.refuse_below(SECURITY_FROM);
@@ -449,6 +471,19 @@ struct Sink {
 }
 
 impl FrameSink for Sink {
+    fn pass_on(&self, link: Box<MovedLink>) -> Result<(), Box<MovedLink>> {
+        let Some(peers) = self.peers.upgrade() else { return Err(link) };
+        let mailboxes = peers.mailboxes.borrow();
+        let target = usize::from(link.source_shard()).checked_rem(mailboxes.len());
+        let Some(target) = target.filter(|target| *target != usize::from(peers.shard.0)) else {
+            return Err(link);
+        };
+        match mailboxes[target].try_send(Mail::Link(link)) {
+            Err(Full(Mail::Link(link))) => Err(link),
+            _ => Ok(()),
+        }
+    }
+
     fn deliver(&self, from: &PeerInfo, frame: Frame) -> Result<(), Frame> {
         let Some(peers) = self.peers.upgrade() else { return Ok(()) };
         let target = ShardId(frame.target_shard);

@@ -6,7 +6,7 @@
 //! acks=all:   proposed ─▶ applied, that is on a quorum's disks ─▶ on `min.insync.replicas` disks ─▶ answered
 //! ```
 //! acks=1 too wants a word of the quorum within the last election timeout: a leader cut off acknowledges
-//! nothing.
+//! nothing. With `write.caching` a producer may be acknowledged sooner (`early_acks.rs`).
 //!
 //! A waiter is keyed by (index, term) all the way, and fails with the leadership (core/docs/safety.md, rules
 //! 12 and 14).

@@ -11,6 +11,8 @@
 
 mod acks;
 mod admissions;
+mod commit_waits;
+mod early_acks;
 mod fetch;
 mod markers;
 mod offsets;
@@ -30,6 +32,7 @@ pub(crate) use self::offsets::special;
 pub use self::opening::{OpenJob, Opened};
 
 use self::admissions::Admissions;
+use self::commit_waits::CommitWaits;
 use self::fetch::PendingFetch;
 use self::markers::Markers;
 use self::offsets::{PendingDelete, PendingOffsets};
@@ -39,6 +42,7 @@ use self::quorum_check::Contacts;
 use self::waiting_batches::{DoubtedBatches, HeldBatches};
 use super::context::ShardContext;
 use super::message::Call;
+use super::partition::Waiter;
 
 /// The requests of clients that a shard has under way.
 #[derive(Default)]
@@ -66,6 +70,9 @@ pub(super) struct ClientRequests {
     deletes: BTreeMap<u64, PendingDelete>,
     /// Questions that wait until a quorum is heard.
     contacts: Contacts,
+    commit_waits: CommitWaits,
+    /// Empty between steps; keeps its memory for the next early acknowledgements.
+    early_due: Vec<Waiter>,
 }
 
 /// Requests under way, by kind.
@@ -87,6 +94,7 @@ impl ClientRequests {
             + self.offset_requests.len()
             + self.deletes.len()
             + self.contacts.count()
+            + self.commit_waits.count()
     }
 
     /// Whether so many wait that no more are taken.

@@ -2,10 +2,10 @@
 //! leads the metadata group, the members of that group.
 
 use super::ControllerHost;
-use chronik_net::peer::handshake::GROUPS_FROM;
+use chronik_net::peer::handshake::{GROUPS_FROM, VERSION_MAX};
 use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+use chronik_wal::types::{PeerId, RaftGroupId};
 
 use super::ControllerReply;
 use super::proposals::PlanAsker;
@@ -70,25 +70,20 @@ impl ControllerHost {
     fn allow_features(&mut self, context: &mut ShardContext) {
         let Some(controller) = &mut self.controller else { return };
         let (up, older) = (&context.nodes_up, &context.older_nodes);
-        // Later versions have added nothing to what is stored.
-        let lacking = |node: &NodeId| older.get(node).filter(|version| **version < GROUPS_FROM);
-        let is_newer =
-            |node: &NodeId| *node == context.node || (up.contains(node) && lacking(node).is_none());
         let brokers = controller.planned().brokers();
-        let all_newer = !brokers.is_empty() && brokers.keys().all(is_newer);
-        let oldest = brokers.keys().filter_map(lacking).min();
-        if !(all_newer || oldest.is_some()) || !self.unproposed.is_empty() {
+        if brokers.is_empty() || !self.unproposed.is_empty() {
             return;
         }
+        let are_all_up = brokers.keys().all(|node| *node == context.node || up.contains(node));
+        let oldest =
+            brokers.keys().filter_map(|node| older.get(node)).min().map_or(VERSION_MAX, |version| *version);
         let policy = self.builder.current().layers.effective("log.cleanup.policy").unwrap_or_default();
-        let compacts_all = is_compacting(&policy);
-        let plan = match oldest {
-            None => controller.plan_features(compacts_all),
-            Some(version) => controller.plan_fewer_features(*version),
-        };
-        let plan = plan.map(|()| ControllerReply::Done);
+        let mut plan = controller.plan_fewer_features(oldest);
+        if are_all_up && plan.commands.is_empty() && oldest >= GROUPS_FROM {
+            plan = controller.plan_features(oldest, is_compacting(&policy));
+        }
         if !plan.commands.is_empty() {
-            self.carry_plan(context, PlanAsker::Controller, plan, u32::MAX);
+            self.carry_plan(context, PlanAsker::Controller, plan.map(|()| ControllerReply::Done), u32::MAX);
         }
     }
 

@@ -19,9 +19,10 @@ use chronik_wal::disk::Disk;
 use chronik_wal::entry::{FlushPoint, GroupState, LogEntry, LogSink, LogStart};
 use chronik_wal::frame::WalIdentity;
 use chronik_wal::partition::{FileCache, FileLimits, FileStore, PartitionIdentity, PartitionLog};
-use chronik_wal::recovery::{EntryFrame, Recovered, recover};
+use chronik_wal::recovery::{EntryFrame, Recovered};
 use chronik_wal::shard_wal::{PARTITIONS, ShardWal, WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, ShardId};
+use chronik_wal::write_cache::recover_with_cache;
 
 use super::clients::ClientRequests;
 use super::context::{Changed, ShardContext};
@@ -103,13 +104,13 @@ impl ShardSeed {
     }
 }
 
-/// Reads a shard's WAL.
+/// Reads a shard's WAL, after adding the batches of its write cache.
 ///
 /// # Errors
 /// When the disk fails or the WAL is another node's; damage is noted in what is returned.
 pub fn recover_wal(disk: &dyn Disk, seed: &ShardSeed) -> Result<Recovered, OpenError> {
     debug_assert_eq!(seed.identity().shard, seed.shard);
-    Ok(recover(disk, &seed.wal)?)
+    Ok(recover_with_cache(disk, &seed.wal)?)
 }
 
 /// What only shard 0 is given.
@@ -166,6 +167,9 @@ impl Shard {
             tracing::info!(group = group.0, "a group of a deleted topic is removed");
             shard.context.wal.put_removed(*group);
         }
+        if recovered.has_lost_cache {
+            shard.warn_of_lost_cache();
+        }
         shard.context.set_timer(0, Timer::Periodic);
         shard.context.set_timer(0, Timer::Balance);
         Ok(shard)
@@ -221,6 +225,7 @@ impl Shard {
             shares: Default::default(),
             watermarks: Default::default(),
             creation: PartitionCreation::default(),
+            caching: Default::default(),
             controller: None,
             start_seed: seed.seed,
             closings: 0,
@@ -409,6 +414,7 @@ impl Shard {
             .add_group(init)
             .map_err(|error| OpenError::Group { group, why: error.to_string() })?;
         self.context.partitions.insert(group, partition);
+        self.configure_replica(group);
         self.context.tell_unreachable(group, &[]);
         self.storage.delete_leftovers(&mut self.context, group);
         Ok(())

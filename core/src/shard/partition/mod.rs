@@ -9,10 +9,11 @@
 //!
 //! Invariants: the high watermark is the end of the applied log and never moves back; the log start moves
 //! only when a committed entry says so; a batch is acknowledged only when the very entry (index, term) it
-//! became is applied.
+//! became is applied, or when every voter has cached that entry (core/docs/safety.md, rule 33).
 
 pub mod append;
 pub mod apply;
+pub mod early_acks;
 pub mod in_sync;
 mod producers;
 pub mod read;
@@ -30,6 +31,7 @@ use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
 use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term};
 use uuid::Uuid;
 
+use self::early_acks::EarlyAcks;
 use self::in_sync::InSync;
 pub(super) use self::producers::{encode_start_state, replay_files};
 use self::sequence_gaps::Gaps;
@@ -148,6 +150,8 @@ pub struct Partition {
     pub local_waiters: VecDeque<Waiter>,
     /// Requests whose entry is applied and that wait for more disks than the quorum's, by index.
     pub lagging_waiters: VecDeque<Waiter>,
+    /// Batches that were acknowledged before their commit, where this replica leads.
+    pub early_acks: EarlyAcks,
     /// The replicas in sync, where this one leads.
     pub in_sync: InSync,
     /// Fetches (by their number on the shard) that wait for the high watermark to move.
@@ -201,6 +205,7 @@ impl Partition {
             waiters: VecDeque::new(),
             local_waiters: VecDeque::new(),
             lagging_waiters: VecDeque::new(),
+            early_acks: EarlyAcks::default(),
             in_sync: InSync::default(),
             fetch_waiters: BTreeSet::new(),
             unwritten_bytes: 0,
@@ -247,6 +252,13 @@ impl Partition {
     #[must_use]
     pub fn is_compacted(&self) -> bool {
         is_compacted(&self.config, &self.name.topic)
+    }
+
+    /// For how long acknowledgements may run ahead of the commit; none where each waits for it, as those of
+    /// internal topics do.
+    #[must_use]
+    pub fn write_caching_ms(&self) -> Option<u64> {
+        self.config.write_caching_ms().filter(|_| !is_internal(&self.name.topic))
     }
 
     /// Goes on from a snapshot: the log is empty and begins at `start`.

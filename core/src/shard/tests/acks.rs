@@ -184,3 +184,21 @@ fn a_group_at_rest_is_in_sync_while_the_link_is_up_and_not_looked_at() {
         assert_eq!(cluster.in_sync(leader, group).len(), 2);
     }
 }
+
+#[test]
+fn a_commit_alone_is_no_message_and_followers_learn_it_by_the_next_heartbeat() {
+    let (mut cluster, group, leader) = Cluster::led();
+    let sent = std::rc::Rc::new(std::cell::Cell::new(0));
+    let counted = sent.clone();
+    cluster.lose = Some(Box::new(move |_, _, message| {
+        counted.set(
+            counted.get()
+                + usize::from(matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)),
+        );
+        false
+    }));
+    (0..10).for_each(|_| drop(cluster.produce(leader, group, value(), Acks::All)));
+    assert_eq!(sent.get(), 10 * 4, "an append to each follower, and its response");
+    cluster.advance(60);
+    assert_eq!([1, 2, 3].map(|node| cluster.high_watermark(node, group)), [10; 3]);
+}

@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::disk::SimDisk;
+use chronik_wal::disk::sim::Survival;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use super::{Rig, Setup, TOPIC, WALL_MS, creation_of, fetch_of, offsets_in, slice};
@@ -155,10 +156,19 @@ impl Cluster {
 
     /// A killed node starts again on what its disk kept.
     pub(crate) fn restart(&mut self, node: i32) {
+        self.start_again(node, Survival::SyncedOnly);
+    }
+
+    /// A killed node starts again on a machine that has kept running.
+    pub(crate) fn restart_process(&mut self, node: i32) {
+        self.start_again(node, Survival::All);
+    }
+
+    fn start_again(&mut self, node: i32, survival: Survival) {
         assert!(self.down.remove(&NodeId(node)), "it was killed");
         let place = node as usize - 1;
         let killed = self.nodes.remove(place);
-        self.nodes.insert(place, killed.crash_at(self.now));
+        self.nodes.insert(place, killed.crash_at(self.now, survival));
         self.links_up(NodeId(node));
     }
 

@@ -343,3 +343,16 @@ fn shards_count_together() {
     rig.settle();
     assert_eq!(offsets_in(&outcomes(rig.take(one))[0].records), [0]);
 }
+
+#[test]
+fn a_waiting_fetch_gets_all_partitions_of_a_commit() {
+    let mut rig = Rig::new();
+    rig.topic(TOPIC, 3, &[]);
+    let groups = [2, 0, 1].map(|partition| rig.group(TOPIC, partition));
+    let call = rig.ask(Request::Fetch(fetch_of(&groups.map(|group| (group, 0)), 500)));
+    rig.settle();
+    let batches = groups.map(|group| (group, records_of(&[b"value"], WALL_MS)));
+    rig.answer(Request::Produce(slice(batches.into(), Acks::All)));
+    let Some(Reply::Fetch(outcomes)) = rig.take(call) else { panic!("the fetch has its response") };
+    assert!(outcomes.iter().all(|outcome| offsets_in(&outcome.records) == [0]), "{outcomes:?}");
+}

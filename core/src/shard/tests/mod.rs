@@ -2,6 +2,7 @@
 //! test says.
 
 mod acks;
+mod caching;
 mod cluster;
 mod cluster_rig;
 mod compaction;

@@ -138,12 +138,12 @@ impl Rig {
     /// The machine loses power; the node starts again on what the disk kept.
     pub(crate) fn crash(self) -> Self {
         let now = self.now;
-        self.crash_at(now)
+        self.crash_at(now, Survival::SyncedOnly)
     }
 
     /// As [`Rig::crash`], with the start at another time.
-    pub(crate) fn crash_at(self, now: Now) -> Self {
-        let disk = Arc::new(self.disk.crash(Survival::SyncedOnly));
+    pub(crate) fn crash_at(self, now: Now, survival: Survival) -> Self {
+        let disk = Arc::new(self.disk.crash(survival));
         Self::start(disk, self.setup, now, self.starts + 1)
     }
 
@@ -439,6 +439,7 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
     let mut wal = WalConfig::new(&data_dir(), identity);
     wal.segment_bytes = 1 << 20;
     wal.first_segment_bytes = 256 << 10;
+    wal.cache_bytes = 256 << 10;
     wal.reserve_bytes = 128 << 10;
     wal.turn_bytes_max = 256 << 10;
     wal.wal_max_bytes = setup.wal_max_bytes;

@@ -113,3 +113,26 @@ fn a_node_of_the_version_before_groups_holds_up_these_and_nothing_else() {
     cluster.restart(older);
     assert_eq!(use_groups(&mut cluster), (true, [1; 3], 2));
 }
+
+#[test]
+fn write_caching_is_refused_while_a_member_does_not_know_it() {
+    const INVALID_CONFIG: i16 = 40;
+    let mut cluster = Cluster::start(&Setup::default());
+    cluster.advance(1_000);
+    let leader = cluster.leader(RaftGroupId::METADATA);
+    let older = leader % 3 + 1;
+    for version in [chronik_net::peer::handshake::GROUPS_FROM, chronik_net::peer::handshake::DISK_SPACE_FROM]
+    {
+        cluster[leader].handle(Event::OlderNode(NodeId(older), version));
+        cluster.advance(1_000);
+        assert_eq!(try_topic(&mut cluster, "cached", &[("write.caching", "true")]), INVALID_CONFIG);
+    }
+    cluster.kill(older, true);
+    cluster.advance(1_000);
+    assert_eq!(try_topic(&mut cluster, "cached", &[("write.caching", "true")]), INVALID_CONFIG);
+    cluster.restart(older);
+    cluster.advance(1_000);
+    assert!(!cluster[leader].shard.context.snapshot.has_write_caching);
+    assert_eq!(try_topic(&mut cluster, "cached", &[("write.caching", "true")]), 0);
+    assert!(cluster[leader].shard.context.snapshot.has_write_caching, "older nodes are rejected from now on");
+}

@@ -30,7 +30,7 @@ use crate::rt::executor::SHARDS_MAX;
 pub const VERSION_MIN: u16 = 1;
 /// Newest protocol between nodes that this build speaks. Version 2 has longer frames, in pieces
 /// ([`PIECES_FROM`]).
-pub const VERSION_MAX: u16 = DISK_SPACE_FROM;
+pub const VERSION_MAX: u16 = WRITE_CACHING_FROM;
 /// Nodes of this version read the logs of compacted topics.
 pub const COMPACTION_FROM: u16 = 3;
 /// Nodes of this version read the logs of transactions.
@@ -41,6 +41,8 @@ pub const SECURITY_FROM: u16 = 5;
 pub const GROUPS_FROM: u16 = 6;
 /// Nodes of this version report low disk space to each other.
 pub const DISK_SPACE_FROM: u16 = 7;
+/// Nodes of this version know `write.caching` and report their write caches.
+pub const WRITE_CACHING_FROM: u16 = 8;
 /// Longest cluster id; Kafka's have 22 characters.
 pub const CLUSTER_ID_BYTES_MAX: usize = 32;
 /// Longest `host:port`: a host name has 253 characters at most.

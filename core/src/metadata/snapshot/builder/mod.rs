@@ -21,7 +21,8 @@ use crate::config::topic::{MESSAGE_BYTES_MAX_FIRST, TopicConfig};
 use crate::coordinator::modern::Kind;
 use crate::metadata::chunk_map::ChunkMap;
 use crate::metadata::command::{
-    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, Replica, TRANSACTION_VERSION,
+    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, Replica, TRANSACTION_VERSION, WRITE_CACHING,
+    WRITE_CACHING_USED,
 };
 use crate::metadata::groups::GroupRules;
 use crate::metadata::state::{Change, MetadataState, Partition, Topic};
@@ -67,6 +68,7 @@ impl SnapshotBuilder {
             has_transactions: false,
             has_security: false,
             has_groups: false,
+            has_write_caching: false,
             groups: Arc::default(),
             security: Arc::default(),
             features: FinalizedFeatures::default(),
@@ -287,6 +289,7 @@ impl SnapshotBuilder {
         self.working.has_transactions = state.has_used_transactions();
         self.working.has_security = state.has_used_security();
         self.working.has_groups = state.feature_level(GROUPS) >= GROUPS_USED;
+        self.working.has_write_caching = state.feature_level(WRITE_CACHING) >= WRITE_CACHING_USED;
         self.working.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
         self.working.features = FinalizedFeatures {
             transaction_version: state.feature_level(TRANSACTION_VERSION),

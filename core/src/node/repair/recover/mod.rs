@@ -79,6 +79,7 @@ pub(crate) fn survey_with<'a>(
     template: WalConfig,
 ) -> Result<Recovery<'a>, RepairError> {
     let identity = finish_switch(disk, data_dir, identity)?;
+    super::restore_write_caches(disk, data_dir, &identity, &template)?;
     let repair = Repair::read(disk, data_dir, &identity, &template)?;
     let Some((prefix, state)) = repair.metadata_prefix(&identity)? else {
         return Err(RepairError::NoData(data_dir.to_owned()));

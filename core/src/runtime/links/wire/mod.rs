@@ -12,6 +12,7 @@
 //! kind 8  Share       the same; one part: version i16 0, then a `ShareMessage` in Kafka's flexible encoding
 //! kind 9  DiskLow     no part; one frame for each shard
 //! kind 10 LogStart    group = the group; one part: offset i64
+//! kind 11 Cached      one part, a report each: group, peer, index, term: u64 each; of the target shard only
 //! ```
 //!
 //! Invariant: nothing from the network is trusted: a frame that does not have exactly this form is
@@ -24,10 +25,10 @@ use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::frames::{self, Encoded, FrameFault};
 use chronik_wal::batch;
 use chronik_wal::identity::shard_of;
-use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, ShardId, Term};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 use uuid::Uuid;
 
-use crate::shard::message::{LeaderEvent, PeerMessage};
+use crate::shard::message::{CacheReport, LeaderEvent, PeerMessage};
 
 mod transactions;
 
@@ -41,6 +42,7 @@ const KIND_TRANSACTION: u8 = 7;
 const KIND_SHARE: u8 = 8;
 const KIND_DISK_LOW: u8 = 9;
 const KIND_LOG_START: u8 = 10;
+const KIND_CACHED: u8 = 11;
 
 /// For a shorter batch, computing the checksum again costs no more than using the one that it has.
 const SUMMED_BYTES_MIN: usize = 8 << 10;
@@ -59,6 +61,12 @@ const LEADER_BYTES: usize = 16 + 4 + 8 + 4 + 2;
 
 /// A replica and an offset.
 const COMPACTED_BYTES: usize = 16;
+
+/// A report of cached entries.
+const CACHED_BYTES: usize = 32;
+
+/// Reports in one frame; 128 KiB.
+const CACHED_PER_FRAME_MAX: usize = 4_096;
 
 /// The body of a frame is none of its kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -95,6 +103,12 @@ pub fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame
             body.put_i64_le(up_to.0);
             let target = shard_of(group, shard_count).0;
             take(Frame { parts: vec![body.freeze()], ..Frame::new(KIND_COMPACTED, target, group.0) });
+        }
+        PeerMessage::Cached(reports) => {
+            let by_group = reports.into_iter().map(|report| (report.group, report)).collect();
+            for (target, reports) in by_shard(by_group, shard_count) {
+                reports.chunks(CACHED_PER_FRAME_MAX).for_each(|reports| take(encode_cached(target, reports)));
+            }
         }
         PeerMessage::DiskLow => (0..shard_count).for_each(|shard| take(Frame::new(KIND_DISK_LOW, shard, 0))),
         PeerMessage::LogStart { group, offset } => {
@@ -145,6 +159,7 @@ pub fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
                 up_to: KafkaOffset(body.get_i64_le()),
             })
         }
+        KIND_CACHED => decode_cached(&sole_part(frame)?).map(PeerMessage::Cached),
         KIND_DISK_LOW if frame.parts.is_empty() => Ok(PeerMessage::DiskLow),
         KIND_DISK_LOW => Err(Malformed::Other("a report of low disk space with a body")),
         KIND_LOG_START => {
@@ -194,7 +209,7 @@ fn sole_part(frame: Frame) -> Result<Bytes, Malformed> {
     Ok(part)
 }
 
-/// Heartbeats by the shard that owns their group, each list in the order of the whole.
+/// Heartbeats or reports by the shard that owns their group, each list in the order of the whole.
 fn by_shard<T>(list: Vec<(RaftGroupId, T)>, shard_count: u16) -> Vec<(ShardId, Vec<(RaftGroupId, T)>)> {
     if shard_count == 1 {
         return vec![(ShardId(0), list)];
@@ -205,6 +220,27 @@ fn by_shard<T>(list: Vec<(RaftGroupId, T)>, shard_count: u16) -> Vec<(ShardId, V
     }
     let shards = (0..shard_count).map(ShardId).zip(shards);
     shards.filter(|(_, list)| !list.is_empty()).collect()
+}
+
+fn encode_cached(target: ShardId, reports: &[(RaftGroupId, CacheReport)]) -> Frame {
+    let mut body = BytesMut::with_capacity(reports.len() * CACHED_BYTES);
+    for (_, CacheReport { group, peer, index, term }) in reports {
+        [group.0, peer.0, index.0, term.0].into_iter().for_each(|field| body.put_u64_le(field));
+    }
+    Frame { parts: vec![body.freeze()], ..Frame::new(KIND_CACHED, target.0, 0) }
+}
+
+fn decode_cached(body: &[u8]) -> Result<Vec<CacheReport>, Malformed> {
+    if !body.len().is_multiple_of(CACHED_BYTES) || body.len() > CACHED_PER_FRAME_MAX * CACHED_BYTES {
+        return Err(Malformed::Other("not a list of cache reports"));
+    }
+    let report = |mut row: &[u8]| CacheReport {
+        group: RaftGroupId(row.get_u64_le()),
+        peer: PeerId(row.get_u64_le()),
+        index: RaftIndex(row.get_u64_le()),
+        term: Term(row.get_u64_le()),
+    };
+    Ok(body.chunks_exact(CACHED_BYTES).map(report).collect())
 }
 
 fn encode_leaders(events: &[LeaderEvent]) -> Frame {

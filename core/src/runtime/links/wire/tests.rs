@@ -157,3 +157,17 @@ fn low_disk_space_reaches_every_shard_and_a_log_start_its_owner() {
         Ok(PeerMessage::LogStart { group: RaftGroupId(5), offset: KafkaOffset(77) })
     ));
 }
+
+#[test]
+fn cache_reports_go_to_the_owners_of_their_groups() {
+    let report = |group| CacheReport {
+        group: RaftGroupId(group),
+        peer: PeerId(2),
+        index: RaftIndex(3),
+        term: Term(4),
+    };
+    let sent = frames(PeerMessage::Cached([1, 2, 4].map(report).into()), 3);
+    assert_eq!(sent.iter().map(|frame| frame.target_shard).collect::<Vec<_>>(), [1, 2]);
+    assert!(matches!(decode(sent[0].clone()), Ok(PeerMessage::Cached(got)) if got == [1, 4].map(report)));
+    assert!(decode(Frame { parts: vec![sent[0].parts[0].slice(1..)], ..sent[0].clone() }).is_err());
+}

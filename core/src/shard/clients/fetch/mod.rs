@@ -8,7 +8,7 @@
 mod found;
 mod skipping;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -353,7 +353,7 @@ impl ClientRequests {
             let group =
                 self.fetches.get(&fetch).and_then(|pending| pending.slice.items.get(place)).map(|i| i.group);
             if let Some(group) = group {
-                self.read_again(context, fetch, group);
+                self.read_again(context, fetch, &[group]);
             }
         }
     }
@@ -435,31 +435,53 @@ impl ClientRequests {
         fetches: BTreeSet<u64>,
     ) {
         for fetch in fetches {
-            self.read_again(context, fetch, group);
+            self.read_again(context, fetch, &[group]);
             self.decide_fetch(context, fetch);
         }
     }
 
     pub(crate) fn fetch_now(&mut self, context: &mut ShardContext, call: Call) {
-        if let Some(number) = self.fetch_calls.get(&call) {
-            self.fetch_due(context, *number);
+        match self.fetch_calls.get(&call) {
+            Some(number) => self.fetch_due(context, *number),
+            None => self.commit_waits.hurry(call),
         }
     }
 
-    /// The high watermark, the log start or the leader of a partition changed: read it again for the fetches
-    /// that wait.
-    pub(crate) fn wake_fetches(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let Some(partition) = context.partitions.get(&group) else { return };
-        for fetch in partition.fetch_waiters.clone() {
-            self.read_again(context, fetch, group);
+    /// The high watermark, the log start or the leader of these partitions changed: reads them again for the
+    /// fetches that wait. A fetch is decided after all of them, so that one response has all of a commit.
+    pub(crate) fn wake_fetches(&mut self, context: &mut ShardContext, groups: &BTreeSet<RaftGroupId>) {
+        let mut woken: BTreeMap<u64, Vec<RaftGroupId>> = BTreeMap::new();
+        for (group, partition) in groups.iter().filter_map(|group| context.partitions.get_key_value(group)) {
+            partition.fetch_waiters.iter().for_each(|fetch| woken.entry(*fetch).or_default().push(*group));
+        }
+        for (fetch, groups) in woken {
+            self.read_again(context, fetch, &groups);
             self.decide_fetch(context, fetch);
         }
     }
 
-    pub(crate) fn read_again(&mut self, context: &mut ShardContext, fetch: u64, group: RaftGroupId) {
+    /// Reads the items of these groups again, in the order of the request. `groups` is sorted.
+    fn read_again(&mut self, context: &mut ShardContext, fetch: u64, groups: &[RaftGroupId]) {
         let Some(pending) = self.fetches.get(&fetch) else { return };
-        let Some(place) = pending.slice.items.iter().position(|item| item.group == group) else { return };
-        let others: usize = pending.bytes() - pending.outcomes[place].bytes();
+        let items = pending.slice.items.iter().enumerate();
+        let places = items.filter(|(_, item)| groups.binary_search(&item.group).is_ok());
+        let places: Vec<usize> = places.map(|(place, _)| place).collect();
+        let mut bytes = pending.bytes();
+        for place in places {
+            bytes = self.read_item_again(context, fetch, place, bytes);
+        }
+    }
+
+    /// Reads one item again. Takes and returns the bytes that the whole fetch holds or is reading.
+    fn read_item_again(
+        &mut self,
+        context: &mut ShardContext,
+        fetch: u64,
+        place: usize,
+        bytes: usize,
+    ) -> usize {
+        let Some(pending) = self.fetches.get(&fetch) else { return bytes };
+        let others = bytes - pending.outcomes[place].bytes();
         let mut item = pending.slice.items[place];
         let max_bytes =
             (pending.slice.max_bytes as usize).saturating_sub(others).min(item.max_bytes as usize);
@@ -472,17 +494,20 @@ impl ClientRequests {
         }
         match source {
             Source::Done(outcome) | Source::Memory(outcome) => {
+                let bytes = others + outcome.bytes();
                 if let Some(pending) = self.fetches.get_mut(&fetch) {
                     pending.outcomes[place] = outcome;
                 }
                 self.count_found(context, fetch, place, None);
+                bytes
             }
             Source::Files { outcome, from, below } => {
                 if let Some(pending) = self.fetches.get_mut(&fetch) {
                     pending.outcomes[place] = outcome;
                 }
                 let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
-                self.start_read(context, fetch, place, group, from, below, max_bytes, others == 0);
+                self.start_read(context, fetch, place, item.group, from, below, max_bytes, others == 0);
+                others + max_bytes
             }
         }
     }

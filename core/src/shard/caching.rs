@@ -1,0 +1,133 @@
+//! Write caching on one shard (core/docs/safety.md, rule 33): creates the cache file, fills the cache, reports it to
+//! leaders, and spaces out the WAL writes that no producer waits for. Part of the [`Shard`].
+//!
+//! Invariant: a batch is in the cache before its report or its acknowledgement is put into the outputs.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use chronik_net::peer::handshake::WRITE_CACHING_FROM;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{NodeId, RaftGroupId};
+use chronik_wal::write_cache::CacheFile;
+
+use super::message::{CacheReport, PeerMessage};
+use super::{Job, JobOwner, Shard};
+
+/// WAL writes of cached batches alone start this far apart. Each costs as much CPU as a hundred small records.
+const WRITE_EVERY_MS: u64 = 1;
+
+/// After a failure, the creation of the cache file is tried again after this time.
+const RETRY_MS: u64 = 10_000;
+
+/// Partitions that the warning after a power failure names, on each shard.
+const NAMED_MAX: usize = 100;
+
+/// The shard's state of write caching.
+#[derive(Debug, Default)]
+pub(super) struct Caching {
+    /// The cache file is not created before this time (monotonic ms).
+    create_from_ms: u64,
+    /// When the last WAL write began.
+    written_at_ms: u64,
+    /// Groups of which this or another node has cached more in this step.
+    advanced: Vec<RaftGroupId>,
+}
+
+impl Shard {
+    /// Caches the batches of this step. Leaders acknowledge them, followers report them.
+    pub(super) fn fill_cache(&mut self) {
+        self.create_cache_file();
+        let mut advanced = std::mem::take(&mut self.caching.advanced);
+        self.context.wal.fill_cache(&mut advanced);
+        advanced.sort_unstable();
+        advanced.dedup();
+        let mut reports: BTreeMap<NodeId, Vec<CacheReport>> = BTreeMap::new();
+        for group in advanced.drain(..) {
+            match self.report_of(group) {
+                Some((node, report)) => reports.entry(node).or_default().push(report),
+                None => self.clients.acknowledge_early(&mut self.context, group),
+            }
+        }
+        self.caching.advanced = advanced;
+        for (node, reports) in reports {
+            self.context.tell(node, PeerMessage::Cached(reports));
+        }
+    }
+
+    /// A follower's report on the group, and the leader's node.
+    fn report_of(&self, group: RaftGroupId) -> Option<(NodeId, CacheReport)> {
+        let context = &self.context;
+        let Leadership::Follower { leader, term } = context.driver.leadership(group)? else { return None };
+        let node = context
+            .reachable(group, leader)
+            .filter(|node| !context.is_older_than(*node, WRITE_CACHING_FROM))?;
+        let (peer, index) = (context.driver.state(group)?.peer, context.wal.cached_to(group, term)?);
+        Some((node, CacheReport { group, peer, index, term }))
+    }
+
+    /// Takes in the reports of followers on another node.
+    pub(super) fn cache_reported(&mut self, from: NodeId, reports: &[CacheReport]) {
+        for &CacheReport { group, peer, index, term } in reports {
+            if matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
+                && self.context.reachable(group, peer) == Some(from)
+            {
+                self.context.driver.note_cached(peer, group, index, term);
+                self.caching.advanced.push(group);
+            }
+        }
+    }
+
+    fn create_cache_file(&mut self) {
+        let context = &mut self.context;
+        if context.now.mono_ms < self.caching.create_from_ms || context.space.is_low() || !context.serves() {
+            return;
+        }
+        if let Some(job) = context.wal.cache_job((self.start_seed >> 32) as u32) {
+            self.caching.create_from_ms = u64::MAX;
+            context.start_job(JobOwner::Wal, Job::Cache(job));
+        }
+    }
+
+    pub(super) fn cache_file_created(&mut self, file: io::Result<CacheFile>) {
+        match file {
+            Ok(file) => self.context.wal.set_cache_file(file),
+            Err(error) => {
+                tracing::warn!(
+                    shard = self.context.id.0,
+                    %error,
+                    "cannot create the write cache; topics with write.caching=true are acknowledged after the sync \
+                     until a retry succeeds"
+                );
+                self.caching.create_from_ms = self.context.now.mono_ms + RETRY_MS;
+            }
+        }
+    }
+
+    /// When the next WAL write may start, if it is delayed.
+    pub(super) fn write_delayed_until_ms(&self) -> Option<u64> {
+        let (wal, until_ms) = (&self.context.wal, self.caching.written_at_ms + WRITE_EVERY_MS);
+        (self.context.now.mono_ms < until_ms && wal.in_flight().is_none() && wal.can_wait())
+            .then_some(until_ms)
+    }
+
+    /// A WAL write starts now.
+    pub(super) fn write_started(&mut self) {
+        self.caching.written_at_ms = self.context.now.mono_ms;
+    }
+
+    /// The start has found that the machine stopped with the cache in use: names the partitions that may lack records.
+    pub(super) fn warn_of_lost_cache(&self) {
+        let cached =
+            self.context.partitions.values().filter(|partition| partition.write_caching_ms().is_some());
+        self.context.metrics.cache_losses.add(cached.clone().count() as u64);
+        for partition in cached.take(NAMED_MAX) {
+            tracing::warn!(
+                topic = &*partition.name.topic,
+                partition = partition.name.index,
+                end_offset = self.context.driver.log_end_offset(partition.group).unwrap_or_default().0,
+                "acknowledged records from this offset on are lost if a majority of the replicas lost power too"
+            );
+        }
+    }
+}

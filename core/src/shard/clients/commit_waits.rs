@@ -1,0 +1,126 @@
+//! Holds back requests for the end of a log until it includes the batches that were acknowledged early before they
+//! arrived (core/docs/safety.md, rule 33). Runs on the shard of the partition's leader.
+//!
+//! Invariant: a request waits for one commit, never for a later one, and fails with a retriable error when that
+//! takes too long.
+
+use std::collections::BTreeMap;
+
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{RaftGroupId, RaftIndex};
+
+use crate::shard::Timer;
+use crate::shard::clients::ClientRequests;
+use crate::shard::context::ShardContext;
+use crate::shard::message::{Call, Reply, Request};
+
+/// A commit takes milliseconds. After this time a disk has stalled, and the client is to retry.
+const WAIT_MS_MAX: u64 = 1_000;
+
+#[derive(Debug)]
+struct Held {
+    request: Request,
+    since_ms: u64,
+    /// The entries that must be applied first.
+    missing: Vec<(RaftGroupId, RaftIndex)>,
+}
+
+/// The requests that wait.
+#[derive(Debug, Default)]
+pub(super) struct CommitWaits {
+    /// This shard has acknowledged a batch early since its start.
+    pub(super) is_needed: bool,
+    held: BTreeMap<Call, Held>,
+}
+
+impl CommitWaits {
+    pub(super) fn count(&self) -> usize {
+        self.held.len()
+    }
+
+    /// A fetch is to return what there is as soon as it is served.
+    pub(super) fn hurry(&mut self, call: Call) {
+        if let Some(Request::Fetch(slice) | Request::FetchFrom { slice, .. }) =
+            self.held.get_mut(&call).map(|held| &mut held.request)
+        {
+            slice.max_wait_ms = 0;
+        }
+    }
+}
+
+impl ClientRequests {
+    /// Keeps a request until its response would include all acknowledged batches; returns it if that is so now.
+    pub(crate) fn until_committed(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        request: Request,
+    ) -> Option<Request> {
+        if !self.commit_waits.is_needed || is_planted(Bug::LatestBehindAcknowledged) {
+            return Some(request);
+        }
+        let missing = uncommitted_for(context, &request);
+        if missing.is_empty() {
+            return Some(request);
+        }
+        if self.is_full(context) {
+            context.reply(call, Reply::Unavailable);
+            return None;
+        }
+        let since_ms = context.now.mono_ms;
+        context.set_timer(since_ms + WAIT_MS_MAX, Timer::Commit(call));
+        self.commit_waits.held.insert(call, Held { request, since_ms, missing });
+        None
+    }
+
+    /// Takes the requests whose entries are applied, or whose partitions are no longer led here.
+    pub(crate) fn take_committed(&mut self, context: &mut ShardContext) -> Vec<(Call, Request)> {
+        let is_met = |(group, index): &mut (RaftGroupId, RaftIndex)| {
+            let partition = context.partitions.get(group);
+            partition.is_none_or(|partition| partition.applied >= partition.early_acks.promised().min(*index))
+        };
+        let mut calls = Vec::new();
+        for (call, held) in &mut self.commit_waits.held {
+            while held.missing.pop_if(is_met).is_some() {}
+            calls.extend(held.missing.is_empty().then_some(*call));
+        }
+        let mut due = Vec::new();
+        for call in calls {
+            let Some(Held { mut request, since_ms, .. }) = self.commit_waits.held.remove(&call) else {
+                continue;
+            };
+            context.timers.remove(&(since_ms + WAIT_MS_MAX, Timer::Commit(call)));
+            if let Request::Fetch(slice) | Request::FetchFrom { slice, .. } = &mut request {
+                let waited_ms = u32::try_from(context.now.mono_ms - since_ms).unwrap_or(u32::MAX);
+                slice.max_wait_ms = slice.max_wait_ms.saturating_sub(waited_ms);
+            }
+            due.push((call, request));
+        }
+        due
+    }
+
+    pub(crate) fn commit_timed_out(&mut self, context: &mut ShardContext, call: Call) {
+        if self.commit_waits.held.remove(&call).is_some() {
+            context.reply(call, Reply::Unavailable);
+        }
+    }
+}
+
+/// The acknowledged entries that the response to a request must include, and that are not applied.
+fn uncommitted_for(context: &ShardContext, request: &Request) -> Vec<(RaftGroupId, RaftIndex)> {
+    let of = |group: RaftGroupId| {
+        let partition = context.partitions.get(&group)?;
+        let promised = partition.early_acks.promised();
+        (promised > partition.applied).then_some((group, promised))
+    };
+    match request {
+        Request::ListOffsets(queries) => queries.iter().filter_map(|query| of(query.group)).collect(),
+        Request::DeleteRecords { items, .. } => items.iter().filter_map(|item| of(item.group)).collect(),
+        Request::Producers(groups) => groups.iter().copied().filter_map(of).collect(),
+        // Some clients read until the high watermark of a response.
+        Request::Fetch(slice) | Request::FetchFrom { slice, .. } => {
+            slice.items.iter().filter_map(|item| of(item.group)).collect()
+        }
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,45 @@
+//! The batches that a partition's leader has acknowledged and not yet committed (core/docs/safety.md, rule 33).
+//! Pure; part of a [`super::Partition`], and reset when its leadership ends.
+
+use std::collections::VecDeque;
+
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::RaftIndex;
+
+/// Early acknowledgements of one leader.
+#[derive(Debug, Default)]
+pub struct EarlyAcks {
+    /// The newest index acknowledged in each millisecond (monotonic) of the window, oldest first.
+    uncommitted: VecDeque<(RaftIndex, u64)>,
+    /// The newest index acknowledged with `acks=all`.
+    promised: RaftIndex,
+}
+
+impl EarlyAcks {
+    /// Whether every early acknowledgement that is not applied yet is younger than `window_ms`.
+    pub(crate) fn is_within(&mut self, window_ms: u64, applied: RaftIndex, now_ms: u64) -> bool {
+        while self.uncommitted.front().is_some_and(|(index, _)| *index <= applied) {
+            self.uncommitted.pop_front();
+        }
+        self.uncommitted.front().is_none_or(|(_, at_ms)| now_ms < at_ms + window_ms)
+            || is_planted(Bug::CacheWindowUnbounded)
+    }
+
+    /// Batches up to `index` are acknowledged now.
+    pub(crate) fn note(&mut self, index: RaftIndex, now_ms: u64) {
+        match self.uncommitted.back_mut() {
+            Some((newest, at_ms)) if *at_ms == now_ms => *newest = index.max(*newest),
+            _ => self.uncommitted.push_back((index, now_ms)),
+        }
+    }
+
+    /// A batch with `acks=all` is acknowledged: the latest offset must include it from now on.
+    pub(crate) fn promise(&mut self, index: RaftIndex) {
+        self.promised = self.promised.max(index);
+    }
+
+    /// The index that must be applied before the end of the log is reported.
+    pub(crate) fn promised(&self) -> RaftIndex {
+        self.promised
+    }
+}

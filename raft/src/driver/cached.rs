@@ -1,0 +1,85 @@
+//! A leader's knowledge of its voters' write caches (core/docs/safety.md, rule 33). Part of the [`Driver`].
+//!
+//! Invariant: a report of cached entries is no promise to Raft. It never moves a follower's `matched` or the commit
+//! index; it only lets the leader send further appends.
+
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
+use raft::ProgressState;
+
+use super::Driver;
+use crate::group::Group;
+use crate::leadership::Leadership;
+
+impl Driver {
+    /// A follower reports that its log up to the entry `(index, term)` outlives its process. Ignored unless this
+    /// replica leads in that term.
+    pub fn note_cached(&mut self, from: PeerId, group: RaftGroupId, index: RaftIndex, term: Term) {
+        let Some(slot) = self.slot_of(group) else { return };
+        let group = self.at(slot);
+        let Leadership::Leader { term: own_term } = group.leadership() else { return };
+        let is_own_entry = term == own_term && index <= group.last_index();
+        if from == group.peer || !(is_own_entry || is_planted(Bug::CachedInOldTerm)) {
+            return;
+        }
+        let may_send = !group.is_paced(from) && !group.sated.contains(&from);
+        let Some(progress) = group.node.raft.mut_prs().get_mut(from.0) else { return };
+        // Synced responses alone would free the window of appends too slowly.
+        let is_replicating = progress.state == ProgressState::Replicate;
+        let was_full = is_replicating && progress.ins.full();
+        if is_replicating {
+            progress.ins.free_to(index.0);
+        }
+        let is_freed = was_full && !progress.ins.full();
+        if is_planted(Bug::CachedCountsAsMatched) {
+            progress.maybe_update(index.0);
+        }
+        match group.cached.iter_mut().find(|(peer, _)| *peer == from) {
+            Some((_, known)) => *known = index.max(*known),
+            None => group.cached.push((from, index)),
+        }
+        if is_freed && may_send {
+            group.flush_proposals();
+            group.node.raft.send_append(from.0);
+            self.mark_dirty(slot);
+        }
+    }
+
+    /// The index up to which every voter holds the log on disk or in its write cache, this replica holding it up
+    /// to `own`. None where this replica does not lead, or while a voter could go by other members after a restart.
+    #[must_use]
+    pub fn held_by_all(&self, group: RaftGroupId, own: RaftIndex) -> Option<RaftIndex> {
+        let group = self.group(group)?;
+        let (raft, configuration) = (&group.node.raft, &group.storage().configuration);
+        let mut settled_at = group.members_settled_at?;
+        if is_planted(Bug::EarlyAfterChange) {
+            settled_at = RaftIndex(0);
+        } else if raft.has_pending_conf() || !configuration.voters_outgoing.is_empty() {
+            return None;
+        }
+        let held_by = |voter: &u64| {
+            let matched = RaftIndex(raft.prs().get(*voter)?.matched);
+            let reported = group.cached.iter().find(|(peer, _)| peer.0 == *voter).map(|(_, index)| *index);
+            let cached = if *voter == group.peer.0 { own } else { reported.unwrap_or_default() };
+            (matched >= settled_at).then_some(matched.max(cached))
+        };
+        let held = configuration.voters.iter().map(held_by);
+        if is_planted(Bug::EarlyByMajority) {
+            let mut held: Vec<_> = held.collect();
+            held.sort_unstable();
+            return held[(held.len() - 1) / 2];
+        }
+        // `None` is the least of all.
+        held.min()?
+    }
+}
+
+impl Group {
+    /// After an election or a membership change: notes the next index. Its entry reaches each voter together with
+    /// the commit index of all membership changes so far, and is stored with it.
+    pub(super) fn note_members_settled(&mut self) {
+        if self.members_settled_at.is_none() && matches!(self.leadership(), Leadership::Leader { .. }) {
+            self.members_settled_at = Some(self.last_index().next());
+        }
+    }
+}

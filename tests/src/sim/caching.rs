@@ -1,0 +1,297 @@
+//! Write caching: follows every early acknowledgement until its index is committed, and strikes just after some
+//! (core/docs/safety.md, rule 33). Part of the [`World`].
+//!
+//! An acknowledged batch may be missing only if a majority of its voters lost power before they had synced it.
+//! Runs of [`Caching::Lossless`] turn such a power cut into a kill, so that every other check applies unchanged.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core::shard::Shard;
+use chronik_core::shard::message::{Acks, CacheReport, PeerMessage, PeerOut, Reply};
+use chronik_net::codec::ErrorCode;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
+use rand::Rng;
+
+use super::clients::{Asked, InRequest, Target};
+use super::records::Place;
+use super::setup::{node_id, node_number};
+use super::world::{Happening, Phase, World};
+
+/// The `flush.ms` of all topics in a run.
+pub(super) const WINDOW_MS: u64 = 40;
+
+/// Faults that follow an early acknowledgement, in one run.
+const STRIKES_MAX: u32 = 6;
+
+/// How a run uses `write.caching`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caching {
+    /// No majority loses power with unsynced batches. All clients take part.
+    Lossless,
+    /// Any nodes lose power. Producers outside transactions are followed here alone, not by the model.
+    Lossy,
+}
+
+/// A batch that was acknowledged before its commit.
+#[derive(Clone, Debug)]
+struct Promise {
+    group: RaftGroupId,
+    index: RaftIndex,
+    term: Term,
+    /// The nodes of the voters.
+    voters: Vec<usize>,
+    /// The index of the entry that made them the voters.
+    changed_at: RaftIndex,
+    asked_us: u64,
+    acknowledged_us: u64,
+}
+
+/// The entries of a replica that only its memory has.
+#[derive(Clone, Copy, Debug)]
+struct Unsynced {
+    group: RaftGroupId,
+    synced: RaftIndex,
+    last: RaftIndex,
+    is_sole_voter: bool,
+}
+
+/// The early acknowledgements and the power cuts of a run.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    promises: Vec<Promise>,
+    /// For each node that is down, the entries that its last process left in its write caches.
+    left: BTreeMap<usize, Vec<Unsynced>>,
+    /// The entries that power cuts have taken: node, time, entries.
+    outages: Vec<(usize, u64, Unsynced)>,
+    /// When each node last ended.
+    ended_us: BTreeMap<usize, u64>,
+    strikes: u32,
+    /// Each follower's report with the highest index, by node and group.
+    old_reports: BTreeMap<(usize, RaftGroupId), CacheReport>,
+    /// The index of each group's newest membership change.
+    changed_at: BTreeMap<RaftGroupId, RaftIndex>,
+}
+
+impl World {
+    /// Several batches for one partition at once, so that they are in flight together.
+    pub(super) fn produce_burst(&mut self) {
+        if let Some((place, target)) = self.some_place() {
+            self.produce_burst_to(place, target);
+        }
+    }
+
+    fn produce_burst_to(&mut self, place: Place, target: Target) {
+        for _ in 0..self.rng.random_range(1..6) {
+            let item = InRequest { sent: self.new_batch(place, None), producer: None, again: None };
+            self.produce(7, target, vec![(target.group, item)]);
+        }
+    }
+
+    /// Looks at a response as it leaves its node.
+    pub(super) fn note_early_ack(&mut self, node: usize, id: u64, reply: &Reply) -> Result<(), String> {
+        let (Some(pending), Reply::Produce(outcomes)) = (self.pending.get(&id), reply) else { return Ok(()) };
+        // A response for several partitions may have waited for another one.
+        let ([group], [outcome]) = (&pending.groups[..], &outcomes[..]) else { return Ok(()) };
+        let is_waited_for = !matches!(pending.asked, Asked::ProduceUntracked(_, Acks::Leader));
+        let early = (outcome.error == ErrorCode::None && is_waited_for)
+            .then(|| self.promise_of(node, *group, outcome.base_offset, pending.asked_us));
+        let Some(promise) = early.flatten() else { return Ok(()) };
+        if self.plan.caching.is_none() || matches!(pending.asked, Asked::Mover(_)) {
+            return Err(format!("acknowledged before its commit: {promise:?}, {:?}", pending.asked));
+        }
+        self.count("early acknowledgements");
+        self.check_promise(&promise)?;
+        self.plan_strike(&promise);
+        self.ledger.promises.push(promise);
+        Ok(())
+    }
+
+    fn shard_with(&self, node: usize, group: RaftGroupId) -> Option<&Shard> {
+        self.nodes[node].hosts.iter().map(|host| &host.shard).find(|shard| shard.driver().contains(group))
+    }
+
+    /// The promise for the batch at an offset; none if its leader has applied it, or acknowledges its own sync.
+    fn promise_of(
+        &self,
+        node: usize,
+        group: RaftGroupId,
+        offset: KafkaOffset,
+        asked_us: u64,
+    ) -> Option<Promise> {
+        let shard = self.shard_with(node, group)?;
+        let partition =
+            shard.partitions().get(&group).filter(|partition| partition.high_watermark <= offset)?;
+        let (driver, tail) = (shard.driver(), shard.driver().tail(group)?);
+        let entry = tail.entry(tail.position_before(offset)?.index.next())?;
+        let node_of = |peer: &u64| partition.members.iter().find(|member| member.peer.0 == *peer);
+        let voters = driver.configuration(group)?.voters.iter().filter_map(node_of);
+        let voters: Vec<usize> = voters.map(|member| node_number(member.node)).collect();
+        let is_synced_alone = voters == [node] && driver.persisted(group)? >= entry.index;
+        let (index, term, acknowledged_us) = (entry.index, entry.term, self.now_us());
+        let changed_at = driver.state(group)?.configuration_index;
+        (!is_synced_alone).then_some(Promise {
+            group,
+            index,
+            term,
+            voters,
+            changed_at,
+            asked_us,
+            acknowledged_us,
+        })
+    }
+
+    /// Every voter has had the entry and has synced one after the membership change, and no older promise is overdue.
+    fn check_promise(&self, promise: &Promise) -> Result<(), String> {
+        let Promise { group, index, term, .. } = *promise;
+        let lacks = |node: &&usize| {
+            let Some(driver) = self.shard_with(**node, group).map(Shard::driver) else { return false };
+            self.ledger.ended_us.get(node).is_none_or(|ended_us| *ended_us < promise.asked_us)
+                && driver.leadership(group).is_some_and(|leadership| leadership.term() <= term)
+                && (driver.last_index(group) < Some(index)
+                    || driver.persisted(group) <= Some(promise.changed_at))
+        };
+        if let Some(node) = promise.voters.iter().find(lacks) {
+            return Err(format!(
+                "acknowledged early although node {node} lacks it or its members: {promise:?}"
+            ));
+        }
+        // Nodes count whole milliseconds.
+        let is_overdue = |older: &&Promise| {
+            (older.group, older.term) == (group, term)
+                && older.index.0 > self.watch.committed(group)
+                && older.acknowledged_us + (WINDOW_MS + 1) * 1_000 < promise.acknowledged_us
+        };
+        match self.ledger.promises.iter().find(is_overdue) {
+            Some(older) => {
+                Err(format!("{promise:?} is acknowledged early although {older:?} is not committed"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Settles the promises whose index is committed. With `is_final`, nothing more will be committed.
+    pub(super) fn settle_promises(&mut self, is_final: bool) -> Result<(), String> {
+        let is_decided =
+            |promise: &mut Promise| is_final || self.watch.committed(promise.group) >= promise.index.0;
+        let decided: Vec<Promise> = self.ledger.promises.extract_if(.., is_decided).collect();
+        for promise in decided {
+            let is_deleted = (0..self.plan.nodes).all(|node| self.shard_with(node, promise.group).is_none());
+            let is_committed = self.watch.committed(promise.group) >= promise.index.0;
+            let term = self.watch.committed_term(promise.group, promise.index);
+            if if is_committed { term.is_none_or(|term| term == promise.term) } else { is_deleted } {
+                continue;
+            }
+            let took_it = |(node, at_us, lost): &&(usize, u64, Unsynced)| {
+                promise.voters.contains(node)
+                    && *at_us >= promise.asked_us
+                    && lost.group == promise.group
+                    && (lost.synced.next()..=lost.last).contains(&promise.index)
+            };
+            let lost_by: BTreeSet<usize> =
+                self.ledger.outages.iter().filter(took_it).map(|outage| outage.0).collect();
+            if lost_by.len() * 2 <= promise.voters.len() {
+                return Err(format!(
+                    "{promise:?} is lost, though only {lost_by:?} lost power before their sync"
+                ));
+            }
+            self.count("excused losses");
+        }
+        Ok(())
+    }
+
+    /// The entries that a power cut of the node would take now.
+    fn unsynced(&self, node: usize) -> Vec<Unsynced> {
+        if !self.nodes[node].is_up() {
+            return self.ledger.left.get(&node).cloned().unwrap_or_default();
+        }
+        let mut all = Vec::new();
+        for shard in self.nodes[node].hosts.iter().map(|host| &host.shard) {
+            let cached =
+                shard.partitions().values().filter(|partition| partition.write_caching_ms().is_some());
+            all.extend(cached.filter_map(|partition| {
+                let (driver, group) = (shard.driver(), partition.group);
+                let (synced, last) = (driver.persisted(group)?, driver.last_index(group)?);
+                let is_sole_voter = driver.configuration(group)?.voters.len() == 1;
+                (synced < last).then_some(Unsynced { group, synced, last, is_sole_voter })
+            }));
+        }
+        all
+    }
+
+    /// Whether the node may lose power now.
+    pub(super) fn may_lose_power(&self, node: usize) -> bool {
+        let is_harmless = |own: &Unsynced| {
+            let overlaps = |(other, _, lost): &(usize, u64, Unsynced)| {
+                *other != node && lost.group == own.group && self.watch.committed(own.group) < lost.last.0
+            };
+            !own.is_sole_voter && !self.ledger.outages.iter().any(overlaps)
+        };
+        self.plan.caching != Some(Caching::Lossless) || self.unsynced(node).iter().all(is_harmless)
+    }
+
+    /// The node's process ends, and with `machine_off` its write caches are gone.
+    pub(super) fn note_end(&mut self, node: usize, machine_off: bool) {
+        let (mut unsynced, now_us) = (self.unsynced(node), self.now_us());
+        if machine_off {
+            self.ledger.outages.extend(unsynced.drain(..).map(|lost| (node, now_us, lost)));
+        }
+        self.ledger.left.insert(node, unsynced);
+        self.ledger.ended_us.insert(node, now_us);
+    }
+
+    /// Plans a fault for the moments in which the batch is not synced; more often after a membership change.
+    fn plan_strike(&mut self, promise: &Promise) {
+        let is_after_change = promise.changed_at.0 > 0 && promise.index.0 <= promise.changed_at.0 + 6;
+        let may_strike =
+            self.phase == Phase::Work && self.plan.crashes > 0 && self.ledger.strikes < STRIKES_MAX;
+        if !may_strike || !self.rng.random_bool(if is_after_change { 0.3 } else { 0.02 }) {
+            return;
+        }
+        self.ledger.strikes += 1;
+        let mut after_us = self.rng.random_range(0..800);
+        if self.rng.random_bool(0.4) {
+            self.count("disks stalled");
+            let stall_us = self.rng.random_range(10_000..400_000);
+            let until_us = self.now_us() + stall_us;
+            promise.voters.iter().for_each(|node| self.nodes[*node].stalled_until_us = until_us);
+            after_us = self.rng.random_range(0..stall_us * 2);
+        }
+        self.queue.after(after_us, Happening::Strike(promise.voters.clone()));
+    }
+
+    /// A report of an older term with a higher index is delivered again with each new one. No link does that.
+    pub(super) fn repeat_old_reports(&mut self, from: usize, out: &PeerOut) {
+        let PeerMessage::Cached(reports) = &out.message else { return };
+        for report in reports {
+            let old = self.ledger.old_reports.entry((from, report.group)).or_insert(*report);
+            if old.index <= report.index {
+                *old = *report;
+            } else if old.term < report.term {
+                let message = PeerMessage::Cached(vec![*old]);
+                self.nodes[node_number(out.node)].peer_says(from * 64, node_id(from), message, &mut self.rng);
+            }
+        }
+    }
+
+    /// Produces to the partitions whose leader on this node has just applied a membership change.
+    pub(super) fn produce_after_changes(&mut self, node: usize, shard: usize) {
+        if self.plan.caching.is_none() || self.phase != Phase::Work {
+            return;
+        }
+        let Some(shard) = self.nodes[node].hosts.get(shard).map(|host| &host.shard) else { return };
+        let mut changed = Vec::new();
+        for (group, partition) in shard.partitions() {
+            let place = (partition.name.topic_id, partition.name.index);
+            let index =
+                shard.driver().state(*group).map(|state| state.configuration_index).unwrap_or_default();
+            if matches!(shard.driver().leadership(*group), Some(Leadership::Leader { .. }))
+                && self.ledger.changed_at.insert(*group, index).is_some_and(|known| known < index)
+                && self.model.partition(place).is_some()
+            {
+                changed.extend(self.target(node, *group).map(|target| (place, target)));
+            }
+        }
+        changed.into_iter().for_each(|(place, target)| self.produce_burst_to(place, target));
+    }
+}

@@ -1,0 +1,211 @@
+//! The file of a write cache: its format, its creation on a helper thread, and its records. Little-endian.
+//!
+//! ```text
+//! file     | header block, 4 KiB | ring of records |
+//! header   | magic [8] | CRC-32C of the rest u32 | version u32 | seed u32 | boot id [36] |
+//! record   | WAL frame header, with the peer id in place of the commit index | record batch | padding to a multiple of 8 bytes |
+//! ```
+//! Invariants: the header and all blocks are durable before the first record, so a store never needs disk space.
+//! Records are never synced. Their checksums start from the file's random seed, so that the content of a batch
+//! cannot pass for a record.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use zerocopy::little_endian::U32;
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
+use crate::disk::{Disk, OpenMode, WritableMapping, sync_parent};
+use crate::entry::{EntryKind, LogEntry};
+use crate::frame::{BLOCK, FRAME_HEADER, FrameHeader, FrameInfo, FrameKind};
+use crate::shard_wal::WalConfig;
+use crate::types::{PeerId, RaftGroupId, RaftIndex};
+
+const MAGIC: [u8; 8] = *b"chronWCA";
+
+/// The newest format that this program knows. A newer one is refused (core/docs/safety.md, rule 25).
+const VERSION: u32 = 1;
+
+/// Records begin at multiples of this.
+const ALIGNMENT: usize = 8;
+
+/// A new file is filled in writes of this length.
+const FILL_BYTES: usize = 256 << 10;
+
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[repr(C)]
+struct Header {
+    magic: [u8; 8],
+    crc: U32,
+    version: U32,
+    seed: U32,
+    boot_id: [u8; 36],
+}
+
+impl Header {
+    fn checksum(&self) -> u32 {
+        crc32c::crc32c(&self.as_bytes()[12..])
+    }
+}
+
+/// The write cache in a shard's WAL directory.
+#[must_use]
+pub fn cache_path(directory: &Path) -> PathBuf {
+    directory.join("write-cache")
+}
+
+/// The kernel's id of this boot of the machine; zeros where it cannot be read.
+#[must_use]
+pub fn machine_boot_id() -> [u8; 36] {
+    let text = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    text.first_chunk().copied().unwrap_or([0; 36])
+}
+
+/// Removes the write cache of a WAL directory, durably. The WAL must hold all of its batches durably.
+///
+/// # Errors
+/// Of the disk.
+pub fn remove_cache(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+    let path = cache_path(directory);
+    match disk.remove_file(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_parent(disk, &path)),
+    }
+}
+
+/// Creates a write cache. Blocks.
+#[derive(Debug)]
+pub struct CacheJob {
+    path: PathBuf,
+    len: usize,
+    seed: u32,
+    boot_id: [u8; 36],
+}
+
+impl CacheJob {
+    pub(crate) fn new(config: &WalConfig, seed: u32) -> Self {
+        Self { path: cache_path(&config.directory), len: config.cache_bytes, seed, boot_id: config.boot_id }
+    }
+
+    /// Creates and maps the file.
+    ///
+    /// # Errors
+    /// Of the disk. Nothing depends on the file yet, so the job may be run again.
+    pub fn run(self, disk: &dyn Disk) -> io::Result<CacheFile> {
+        self.create(disk).inspect_err(|_| _ = disk.remove_file(&self.path))
+    }
+
+    fn create(&self, disk: &dyn Disk) -> io::Result<CacheFile> {
+        let file = disk.open(&self.path, OpenMode::ReadWrite)?;
+        let zeros = vec![0; FILL_BYTES.min(self.len)];
+        for at in (0..self.len).step_by(FILL_BYTES) {
+            file.write_all_at(&zeros[..zeros.len().min(self.len - at)], at as u64)?;
+        }
+        let (version, seed) = (VERSION.into(), self.seed.into());
+        let mut header = Header { magic: MAGIC, crc: 0.into(), version, seed, boot_id: self.boot_id };
+        header.crc = header.checksum().into();
+        file.write_all_at(header.as_bytes(), 0)?;
+        // ORDER: a start after a power failure finds the header, and by it that cached batches may be lost.
+        file.fdatasync()?;
+        sync_parent(disk, &self.path)?;
+        let mapping = file.map_writable(self.len)?;
+        Ok(CacheFile { mapping, ring_len: (self.len - BLOCK) as u64, seed: self.seed })
+    }
+}
+
+/// A write cache that is mapped for writing.
+#[derive(Debug)]
+pub struct CacheFile {
+    mapping: Box<dyn WritableMapping>,
+    ring_len: u64,
+    seed: u32,
+}
+
+impl CacheFile {
+    pub(super) fn ring_len(&self) -> u64 {
+        self.ring_len
+    }
+
+    pub(super) fn write(&mut self, position: u64, Record { group, peer, entry }: &Record) {
+        let info = FrameInfo {
+            kind: FrameKind::Entry,
+            entry_kind: EntryKind::Batch,
+            group: *group,
+            term: entry.term,
+            index: entry.index,
+            base_offset: entry.base_offset,
+            commit: RaftIndex(peer.0),
+            len: u32::try_from(entry.data.len()).expect("a batch that fits the ring"),
+        };
+        let at = BLOCK + usize::try_from(position).expect("a position in the mapping");
+        self.mapping.write(FrameHeader::new(self.seed, &info, &entry.data).as_bytes(), at);
+        self.mapping.write(&entry.data, at + FRAME_HEADER);
+    }
+}
+
+/// A cached batch, and the replica whose log it belongs to.
+#[derive(Clone, Debug)]
+pub(super) struct Record {
+    pub(super) group: RaftGroupId,
+    pub(super) peer: PeerId,
+    pub(super) entry: LogEntry,
+}
+
+/// Bytes that a batch takes in the ring.
+pub(super) fn record_len(entry: &LogEntry) -> u64 {
+    (FRAME_HEADER + entry.data.len()).next_multiple_of(ALIGNMENT) as u64
+}
+
+/// The content of a write cache, as a start finds it.
+#[derive(Debug, Default)]
+pub(super) struct Content {
+    /// Every record that verifies, those of durable WAL writes included.
+    pub(super) records: Vec<Record>,
+    /// The machine has restarted since the file was in use, or its header is corrupt.
+    pub(super) may_be_incomplete: bool,
+}
+
+/// Reads the bytes of a write cache.
+///
+/// # Errors
+/// When a newer program has written them.
+pub(super) fn read(bytes: &Bytes, boot_id: &[u8; 36]) -> io::Result<Content> {
+    let header = Header::read_from_prefix(bytes).ok().map(|(header, _)| header);
+    let Some(header) = header.filter(|header| header.magic == MAGIC && header.crc == header.checksum())
+    else {
+        // A file whose creation was cut short has only zeros.
+        return Ok(Content { records: Vec::new(), may_be_incomplete: bytes.iter().any(|byte| *byte != 0) });
+    };
+    if header.version.get() > VERSION {
+        let text = format!(
+            "it has format {}, this program knows up to {VERSION}; start a newer one",
+            header.version
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+    }
+    let mut records = Vec::new();
+    let mut at = BLOCK;
+    while at + FRAME_HEADER <= bytes.len() {
+        match record_at(bytes, at, header.seed.get()) {
+            Some(record) => {
+                at += (FRAME_HEADER + record.entry.data.len()).next_multiple_of(ALIGNMENT);
+                records.push(record);
+            }
+            None => at += ALIGNMENT,
+        }
+    }
+    Ok(Content { records, may_be_incomplete: header.boot_id != *boot_id })
+}
+
+fn record_at(bytes: &Bytes, at: usize, seed: u32) -> Option<Record> {
+    let (header, info) = FrameHeader::read(&bytes[at..]).filter(|(_, info)| info.holds_batch())?;
+    let payload = bytes[at + FRAME_HEADER..].get(..info.len as usize)?;
+    let FrameInfo { group, index, term, entry_kind: kind, base_offset, .. } = info;
+    let entry = || LogEntry { index, term, kind, base_offset, data: bytes.slice_ref(payload) };
+    header.verifies(seed, &info, payload).then(|| Record {
+        group,
+        peer: PeerId(info.commit.0),
+        entry: entry(),
+    })
+}

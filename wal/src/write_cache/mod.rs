@@ -1,0 +1,161 @@
+//! The write cache of a shard: copies of batches whose WAL write is not durable yet, in memory that outlives the
+//! process (core/docs/safety.md, rule 33). Part of the shard's WAL, on the shard's thread; makes no system call.
+//!
+//! ```text
+//! put_entry ─▶ queued ─(copy)─▶ in the ring ─(its WAL write is durable)─▶ its space is free
+//! ```
+//! Invariants:
+//! - A batch is copied only if it extends its log within one term and every earlier frame of its Raft group is
+//!   durable or copied. So a start only ever appends ([`replay`]).
+//! - A copy is not overwritten before its WAL write is durable. Batches wait in order for free space.
+
+mod file;
+mod replay;
+
+use std::collections::{BTreeMap, VecDeque};
+
+pub use file::{CacheFile, CacheJob, cache_path, machine_boot_id, remove_cache};
+pub use replay::recover_with_cache;
+
+use self::file::Record;
+use crate::entry::{EntryKind, LogEntry};
+use crate::planted::{Bug, is_planted};
+use crate::types::{PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+
+/// A Raft group whose batches are cached.
+#[derive(Debug, Default)]
+struct CachedGroup {
+    /// The replica on this node.
+    peer: PeerId,
+    /// The entry that was put last.
+    last: Option<(RaftIndex, Term)>,
+    /// The newest WAL write with a frame of the group that is not cached.
+    uncached_in: TurnNumber,
+    /// The entry that was copied last.
+    copied: Option<(RaftIndex, Term)>,
+}
+
+/// A batch that is not copied yet.
+#[derive(Debug)]
+struct Queued {
+    record: Record,
+    /// The WAL write that it is in.
+    turn: TurnNumber,
+    /// The WAL write that must be durable before the copy counts.
+    after: TurnNumber,
+}
+
+/// The write cache of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct WriteCache {
+    file: Option<CacheFile>,
+    groups: BTreeMap<RaftGroupId, CachedGroup>,
+    queue: VecDeque<Queued>,
+    /// Ring positions count on across wraps. This one is behind the newest copy.
+    head: u64,
+    /// The position of the first copy of each WAL write that is not durable.
+    in_use: VecDeque<(TurnNumber, u64)>,
+    /// The newest WAL write with queued or copied batches, and their number.
+    newest: (TurnNumber, usize),
+    /// The copy that [`Bug::AcknowledgedBeforeCached`] puts off.
+    late: Option<(u64, Record)>,
+}
+
+impl WriteCache {
+    pub(crate) fn add(&mut self, group: RaftGroupId, peer: PeerId) {
+        self.groups.entry(group).or_insert(CachedGroup { peer, ..CachedGroup::default() });
+    }
+
+    pub(crate) fn remove(&mut self, group: RaftGroupId) {
+        if self.groups.remove(&group).is_some() {
+            self.queue.retain(|queued| queued.record.group != group);
+        }
+    }
+
+    /// A snapshot has replaced the group's log.
+    pub(crate) fn restart(&mut self, group: RaftGroupId) {
+        if let Some(peer) = self.groups.get(&group).map(|own| own.peer) {
+            self.remove(group);
+            self.add(group, peer);
+        }
+    }
+
+    pub(crate) fn needs_file(&self) -> bool {
+        self.file.is_none() && !self.groups.is_empty()
+    }
+
+    pub(crate) fn set_file(&mut self, file: CacheFile) {
+        assert!(self.file.replace(file).is_none(), "a shard creates one cache file");
+    }
+
+    /// A state of the group is in this WAL write.
+    pub(crate) fn state_put(&mut self, group: RaftGroupId, turn: TurnNumber) {
+        if let Some(own) = self.groups.get_mut(&group) {
+            own.uncached_in = turn;
+        }
+    }
+
+    /// An entry of the group is in this WAL write.
+    pub(crate) fn entry_put(&mut self, group: RaftGroupId, entry: &LogEntry, turn: TurnNumber) {
+        let Some(own) = self.groups.get_mut(&group) else { return };
+        let last = own.last.replace((entry.index, entry.term));
+        let extends = last.is_some_and(|(index, term)| index.next() == entry.index && term == entry.term);
+        let fits = self.file.as_ref().is_some_and(|file| file::record_len(entry) <= file.ring_len() / 2);
+        if !extends || !fits || entry.kind != EntryKind::Batch {
+            own.uncached_in = turn;
+            return;
+        }
+        let after = if is_planted(Bug::CachedBehindGap) { TurnNumber(0) } else { own.uncached_in };
+        let record = Record { group, peer: own.peer, entry: entry.clone() };
+        self.queue.push_back(Queued { record, turn, after });
+        self.newest = (turn, if self.newest.0 == turn { self.newest.1 + 1 } else { 1 });
+    }
+
+    /// Copies the queued batches that can be copied, and names their groups. WAL writes up to `durable` are.
+    pub(crate) fn copy(&mut self, durable: TurnNumber, advanced: &mut impl Extend<RaftGroupId>) {
+        let Some(file) = &mut self.file else { return };
+        self.in_use.drain(..self.in_use.partition_point(|(turn, _)| *turn <= durable));
+        self.queue.drain(..self.queue.partition_point(|queued| queued.turn <= durable));
+        let ring_len = file.ring_len();
+        while let Some(queued) = self.queue.front().filter(|queued| queued.after <= durable) {
+            let Record { group, entry, .. } = &queued.record;
+            let len = file::record_len(entry);
+            // A copy is contiguous.
+            let wraps = self.head % ring_len + len > ring_len;
+            let start = if wraps { self.head.next_multiple_of(ring_len) } else { self.head };
+            let oldest = self.in_use.front().map_or(start, |(_, position)| *position);
+            if start + len - oldest > ring_len && !is_planted(Bug::CacheOverwritten) {
+                return;
+            }
+            if is_planted(Bug::AcknowledgedBeforeCached) {
+                let late = self.late.replace((start, queued.record.clone()));
+                late.into_iter().for_each(|(start, record)| file.write(start % ring_len, &record));
+            } else {
+                file.write(start % ring_len, &queued.record);
+            }
+            self.head = start + len;
+            if self.in_use.back().is_none_or(|(turn, _)| *turn != queued.turn) {
+                self.in_use.push_back((queued.turn, start));
+            }
+            if let Some(own) = self.groups.get_mut(group) {
+                own.copied = Some((entry.index, entry.term));
+                advanced.extend([*group]);
+            }
+            self.queue.pop_front();
+        }
+    }
+
+    /// The index up to which the group's log outlives the process, if the entry there is of this term.
+    pub(crate) fn cached_to(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
+        let (index, own_term) = self.groups.get(&group)?.copied?;
+        (own_term == term).then_some(index)
+    }
+
+    /// Whether all `frames` of this WAL write are copied.
+    pub(crate) fn holds_all(&self, turn: TurnNumber, frames: usize) -> bool {
+        self.newest == (turn, frames) && self.queue.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,89 @@
+//! Moves the batches that a killed process left in its write cache into the WAL. Blocks; at a start only.
+//!
+//! A batch is appended only if it follows the last entry of the same intact replica, and both are of the replica's
+//! current term. To Raft that is a delayed append of the current leader, however old the cache is. The cache is
+//! removed once these batches are durable, so a crash at any step loses nothing.
+
+use std::collections::BTreeMap;
+
+use super::file::{self, Record, cache_path, remove_cache};
+use crate::disk::{Disk, read_file};
+use crate::entry::{LogEntry, LogSink, LogStart};
+use crate::planted::{Bug, is_planted};
+use crate::recovery::{Recovered, RecoveredGroup, recover};
+use crate::shard_wal::{ShardWal, WalConfig, WalError};
+use crate::types::{PeerId, RaftGroupId, RaftIndex, Term};
+
+/// No write cache is longer.
+const FILE_BYTES_MAX: usize = 1 << 30;
+
+type Records = BTreeMap<(RaftGroupId, PeerId, Term, RaftIndex), LogEntry>;
+
+/// As [`recover`], after the batches of the write cache have been appended to the WAL. Writes, if there is a cache.
+///
+/// # Errors
+/// As [`recover`], and when the cache cannot be read or the WAL cannot be written. The cache stays then.
+pub fn recover_with_cache(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalError> {
+    let mut recovered = recover(disk, config)?;
+    let path = cache_path(&config.directory);
+    if !disk.exists(&path).map_err(WalError::io("look-up", &path))? {
+        return Ok(recovered);
+    }
+    let content = read_file(disk, &path, FILE_BYTES_MAX)
+        .and_then(|bytes| file::read(&bytes.into(), &config.boot_id))
+        .map_err(WalError::io("reading", &path))?;
+    let keyed = |Record { group, peer, entry }| ((group, peer, entry.term, entry.index), entry);
+    let missing = missing_entries(&recovered, content.records.into_iter().map(keyed).collect());
+    if !missing.is_empty() {
+        tracing::info!(shard = config.identity.shard.0, batches = missing.len(), "restoring the write cache");
+        // The shard recycles segments once it runs.
+        let unbounded = WalConfig { wal_max_bytes: u64::MAX / 4, ..config.clone() };
+        let mut wal = ShardWal::open(disk, unbounded, &mut recovered)?;
+        for (group, entry) in &missing {
+            wal.put_entry(*group, recovered.groups[group].commit, entry);
+        }
+        wal.close();
+        wal.write_pending(disk)?;
+        recovered = recover(disk, config)?;
+    }
+    if content.may_be_incomplete {
+        tracing::warn!(
+            shard = config.identity.shard.0,
+            "the machine stopped while the write cache was in use; the newest records of topics with \
+             write.caching=true may be missing on this node"
+        );
+    }
+    remove_cache(disk, &config.directory).map_err(WalError::io("removal", &path))?;
+    recovered.has_lost_cache = content.may_be_incomplete;
+    Ok(recovered)
+}
+
+/// The cached batches that continue the recovered logs, in order.
+fn missing_entries(recovered: &Recovered, mut records: Records) -> Vec<(RaftGroupId, LogEntry)> {
+    let mut missing = Vec::new();
+    for (group, found) in &recovered.groups {
+        let Some(state) = found.state.as_ref().filter(|_| recovered.damage.reason(*group).is_none()) else {
+            continue;
+        };
+        let (mut index, mut term) = last_entry(found, state.log_start);
+        if is_planted(Bug::StaleCacheReplayed) {
+            let own = records.keys().find(|key| key.0 == *group && key.3 <= index);
+            (index, term) = own.map_or((index, term), |key| (RaftIndex(key.3.0 - 1), key.2));
+        } else if term != state.hard.term {
+            // The batches before a newer term are durable, and no batch of an older term is reported after it.
+            continue;
+        }
+        while let Some(entry) = records.remove(&(*group, state.peer, term, index.next())) {
+            index = entry.index;
+            missing.push((*group, entry));
+        }
+    }
+    missing
+}
+
+/// The last entry of a log: in the WAL, in the partition's files, or just before the log start.
+fn last_entry(group: &RecoveredGroup, start: LogStart) -> (RaftIndex, Term) {
+    let flushed = group.flushed.filter(|point| point.index > start.index);
+    let before = flushed.map_or((start.index, start.term), |point| (point.index, point.term));
+    group.entries.last().map_or(before, |entry| (entry.index, entry.term))
+}
