@@ -1,0 +1,36 @@
+//! Replication between nodes with as many shards stays on the shard that owns the partition.
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::records::batch;
+use chronik_tests::topics::create_replicated;
+use chronik_tests::{http, lock, report};
+
+const PARTITIONS: i32 = 8;
+const BATCHES: i32 = 100;
+
+#[test]
+fn a_replicated_batch_needs_no_message_between_shards() {
+    let _machine = lock::beside_others();
+    let mut cluster =
+        Cluster::start_with("peer-shards", Options::default().shards(&[8, 8, 8]).fixed_leaders());
+    create_replicated(&mut cluster.connect(1), "spread", PARTITIONS, &[]);
+    cluster.wait_in_sync("spread", FORM_TIMEOUT);
+    let leaders: Vec<i32> = (0..PARTITIONS).map(|partition| cluster.leader("spread", partition)).collect();
+    let mut connections: Vec<_> = leaders.iter().map(|leader| cluster.connect(*leader)).collect();
+    let mut messages_after_producing = || {
+        for (partition, connection) in (0..).zip(&mut connections) {
+            for _ in 0..BATCHES {
+                let answer = connection.produce("spread", partition, batch(&[b"value"])).expect("a response");
+                assert_eq!(answer.error, ErrorCode::None);
+            }
+        }
+        (1..=3).map(|id| http::metric(&cluster.admin_address(id), "chronik_shard_mail_total")).sum::<f64>()
+    };
+    // The first round moves each client connection to its partition's shard.
+    let before = messages_after_producing();
+    let per_batch = (messages_after_producing() - before) / f64::from(PARTITIONS * BATCHES);
+    report(&format!("{per_batch:.3} messages between shards for each replicated batch"));
+    // Two appends and two responses would each cross once.
+    assert!(per_batch < 0.5, "{per_batch:.3}");
+}

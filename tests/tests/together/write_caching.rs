@@ -1,0 +1,115 @@
+//! `write.caching` on the real disk: `kill -9` of one node and of all loses no acknowledged record.
+
+use std::time::Duration;
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::broker::{self, Broker};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::process::eventually;
+use chronik_tests::records::{batch, read_all};
+use chronik_tests::topics::{create, create_replicated};
+use chronik_tests::workload::{self, Load};
+use chronik_tests::{http, lock, paths, report, stored};
+
+/// The first version with a write cache.
+const COMMIT: &str = "37fc59d";
+const TOPIC: &str = "cached";
+const ON: [(&str, &str); 1] = [("write.caching", "true")];
+const EARLY_ACKS: &str = "chronik_write_cache_acks_total";
+/// Records in the stored directory.
+const STORED_COUNT: i64 = 23;
+const RESTORED: &str = "restoring the write cache";
+
+/// A kill finds a batch only in the cache within this many tries.
+const KILLS_MAX: usize = 60;
+
+#[test]
+fn kills_of_one_node_and_of_all_under_load_lose_nothing() {
+    let _machine = lock::beside_others();
+    let mut cluster = Cluster::start_with("write-caching", Options::default().every_runtime());
+    create_replicated(&mut cluster.connect(1), TOPIC, 3, &ON);
+    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, 3));
+    load.wait_group_settled(FORM_TIMEOUT);
+    for killed in [&[2][..], &[1, 2, 3], &[1, 2, 3]] {
+        let early_acks =
+            || (1..=3).map(|id| http::metric(&cluster.admin_address(id), EARLY_ACKS)).sum::<f64>();
+        let before = early_acks();
+        eventually("batches are acknowledged early", FORM_TIMEOUT, || early_acks() > before + 10.0);
+        // All stop within the same moment.
+        killed.iter().for_each(|id| cluster.pause(*id));
+        killed.iter().for_each(|id| cluster.kill(*id));
+        killed.iter().for_each(|id| cluster.spawn(*id));
+        cluster.wait_healthy(FORM_TIMEOUT);
+        load.wait_progress("after a kill", 300, FORM_TIMEOUT);
+    }
+    let addresses = [1, 2, 3].map(|id| cluster.address(id));
+    report(&format!("{:?}", load.finish(&addresses).assert_clean(900)));
+}
+
+/// Produces numbered records from `next` on, until some are acknowledged early.
+fn produce_early(broker: &Broker, next: &mut i64) {
+    let mut connection = broker.connect();
+    connection.ensure_topic(TOPIC);
+    let mut produce = |next: &mut i64| {
+        let answer = connection.produce(TOPIC, 0, batch(&[&next.to_be_bytes()])).expect("a response");
+        assert_eq!(
+            (answer.error, answer.base_offset),
+            (ErrorCode::None, *next),
+            "every earlier record is there"
+        );
+        *next += 1;
+    };
+    eventually("a batch is acknowledged early", FORM_TIMEOUT, || {
+        produce(next);
+        http::metric(&broker.admin_address(), EARLY_ACKS) > 0.0
+    });
+    (0..20).for_each(|_| produce(next));
+}
+
+fn numbers(broker: &Broker) -> Vec<i64> {
+    let records = read_all(&mut broker.connect(), TOPIC, 0).expect("the partition can be read");
+    records.iter().map(|record| i64::from_be_bytes(record.value[..].try_into().expect("a number"))).collect()
+}
+
+#[test]
+fn one_node_keeps_its_cache_through_kills_and_removes_it_at_a_clean_stop() {
+    let _machine = lock::beside_others();
+    let mut broker = Broker::start_with("write-caching-one", broker::Options::default().shards(1));
+    create(&mut broker.connect(), TOPIC, 1, &ON);
+    let mut next = 0;
+    for shards in [1, 2, 1, 1] {
+        produce_early(&broker, &mut next);
+        broker.kill();
+        broker.restart_with_shards(shards);
+    }
+    assert_eq!(numbers(&broker), (0..next).collect::<Vec<_>>());
+    let cache = broker.data_dir().join("wal/0/write-cache");
+    eventually("the cache is created", Duration::from_secs(10), || cache.exists());
+    broker.stop_cleanly();
+    assert!(!cache.exists());
+}
+
+#[test]
+fn a_stored_directory_with_batches_only_in_its_write_cache_opens_whole() {
+    let _machine = lock::beside_others();
+    let directory = paths::scratch("stored-cache");
+    let broker = stored::open(COMMIT, directory.path());
+    assert!(broker.log().contains(RESTORED));
+    assert_eq!(numbers(&broker), (0..STORED_COUNT).collect::<Vec<_>>());
+}
+
+#[test]
+#[ignore = "writes the archive"]
+fn writes_a_directory_with_batches_only_in_its_write_cache() {
+    for _ in 0..KILLS_MAX {
+        let (broker, mut next) = (Broker::start_with("stored-cache", stored::options()), 0);
+        create(&mut broker.connect(), TOPIC, 1, &ON);
+        produce_early(&broker, &mut next);
+        stored::keep(COMMIT, broker);
+        let directory = paths::scratch("stored-cache");
+        if stored::open(COMMIT, directory.path()).log().contains(RESTORED) {
+            return report(&format!("{next} records"));
+        }
+    }
+    panic!("every kill came after the WAL write");
+}
