@@ -465,7 +465,7 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     let own = |value: &str| Some(value.to_owned());
     let synonym = |name: &str, source: i8| (name.to_owned(), source);
     let topic = describe(&world, 2, "a", None).unwrap();
-    assert_eq!(topic.len(), 33);
+    assert_eq!(topic.len(), 34);
     let synonyms =
         vec![synonym("retention.ms", 1), synonym("log.retention.ms", 3), synonym("log.retention.hours", 5)];
     assert_eq!(shown(&topic, "retention.ms"), (own("5"), 1, 5, false, synonyms));
@@ -474,7 +474,7 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     assert_eq!(shown(&topic, "unclean.leader.election.enable").0, own("false"), "Raft never does it");
     assert!(topic.iter().find(|config| &*config.name == "retention.ms").unwrap().documentation.is_some());
     let broker = describe(&world, 4, "1", None).unwrap();
-    assert_eq!(broker.len(), 343);
+    assert_eq!(broker.len(), 344);
     assert_eq!(
         shown(&broker, "num.partitions"),
         (own("4"), 4, 3, true, vec![synonym("num.partitions", 4), synonym("num.partitions", 5)])

@@ -9,6 +9,7 @@ use chronik_wal::disk::{Disk, OsDisk};
 use chronik_wal::partition::dump_log;
 use chronik_wal::records::Detail;
 use chronik_wal::recovery::{dump_segment, is_segment};
+use chronik_wal::write_cache::{cache_path, dump_cache};
 
 /// Prints to standard output. A reader that has seen enough and closed it, as `head` does, is no failure.
 ///
@@ -46,6 +47,9 @@ fn dump(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut Output<impl Writ
 }
 
 fn one(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> Result<(), String> {
+    if path.parent().is_some_and(|directory| cache_path(directory) == path) {
+        return dump_cache(disk, path, detail, out).map_err(|error| format!("{}: {error}", path.display()));
+    }
     match is_segment(disk, path) {
         true => dump_segment(disk, path, detail, out).map_err(|error| error.to_string()),
         false => dump_log(disk, path, detail, out).map_err(|error| error.to_string()),

@@ -1,13 +1,17 @@
 //! `write.caching` on the real disk: `kill -9` of one node and of all loses no acknowledged record.
 
+use std::process::Command;
 use std::time::Duration;
 
 use chronik_net::codec::ErrorCode;
-use chronik_tests::broker::{self, Broker};
+use chronik_tests::broker::{self, Broker, server_binary};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::documents::{Page, words};
 use chronik_tests::process::eventually;
+use chronik_tests::program::{java_class, run};
 use chronik_tests::records::{batch, read_all};
-use chronik_tests::topics::{create, create_replicated};
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::topics::{alter, create, create_replicated};
 use chronik_tests::workload::{self, Load};
 use chronik_tests::{http, lock, paths, report, stored};
 
@@ -90,9 +94,35 @@ fn one_node_keeps_its_cache_through_kills_and_removes_it_at_a_clean_stop() {
 }
 
 #[test]
+fn the_commands_of_the_manual_turn_it_on() {
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let _machine = lock::beside_others();
+    let broker = Broker::start("write-caching-manual");
+    let lines = Page::at("core/docs/durability.md").commands().concat();
+    let [created, altered] = &lines[..] else { panic!("the page shows two commands: {lines:?}") };
+    let arguments = |line: &str| words(&line.replace("127.0.0.1:9092", &broker.address())).split_off(1);
+    let is_on = || {
+        let describe = ["topic", "describe", "clicks", "-b", &broker.address()].map(str::to_owned);
+        let described = run("topic describe", Command::new(server_binary()).args(describe));
+        described.lines().any(|line| line.contains("write.caching") && line.contains("true"))
+    };
+    run(created, Command::new(server_binary()).args(arguments(created)).args(["-b", &broker.address()]));
+    assert!(is_on());
+    alter(&mut broker.connect(), "clicks", &[("write.caching", "false")]);
+    assert!(!is_on());
+    run(altered, java_class("kafka.admin.ConfigCommand").args(arguments(altered)));
+    assert!(is_on());
+}
+
+#[test]
 fn a_stored_directory_with_batches_only_in_its_write_cache_opens_whole() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("stored-cache");
+    let cache = stored::unpack(COMMIT, directory.path()).join("wal/0/write-cache");
+    let dumped = run("log dump", Command::new(server_binary()).args(["log", "dump"]).arg(cache));
+    assert!(dumped.contains(&format!(" offset {}, ", STORED_COUNT - 1)), "{dumped}");
     let broker = stored::open(COMMIT, directory.path());
     assert!(broker.log().contains(RESTORED));
     assert_eq!(numbers(&broker), (0..STORED_COUNT).collect::<Vec<_>>());

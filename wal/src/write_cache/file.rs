@@ -16,7 +16,7 @@ use bytes::Bytes;
 use zerocopy::little_endian::U32;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use crate::disk::{Disk, OpenMode, WritableMapping, sync_parent};
+use crate::disk::{Disk, OpenMode, WritableMapping, read_file, sync_parent};
 use crate::entry::{EntryKind, LogEntry};
 use crate::frame::{BLOCK, FRAME_HEADER, FrameHeader, FrameInfo, FrameKind};
 use crate::shard_wal::WalConfig;
@@ -29,6 +29,9 @@ const VERSION: u32 = 1;
 
 /// Records begin at multiples of this.
 const ALIGNMENT: usize = 8;
+
+/// No write cache is longer.
+const FILE_BYTES_MAX: usize = 1 << 30;
 
 /// A new file is filled in writes of this length.
 const FILL_BYTES: usize = 256 << 10;
@@ -166,11 +169,12 @@ pub(super) struct Content {
     pub(super) may_be_incomplete: bool,
 }
 
-/// Reads the bytes of a write cache.
+/// Reads a write cache.
 ///
 /// # Errors
-/// When a newer program has written them.
-pub(super) fn read(bytes: &Bytes, boot_id: &[u8; 36]) -> io::Result<Content> {
+/// Of the disk, and when a newer program has written it.
+pub(super) fn read(disk: &dyn Disk, path: &Path, boot_id: &[u8; 36]) -> io::Result<Content> {
+    let bytes = &Bytes::from(read_file(disk, path, FILE_BYTES_MAX)?);
     let header = Header::read_from_prefix(bytes).ok().map(|(header, _)| header);
     let Some(header) = header.filter(|header| header.magic == MAGIC && header.crc == header.checksum())
     else {

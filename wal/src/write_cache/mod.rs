@@ -9,11 +9,13 @@
 //!   durable or copied. So a start only ever appends ([`replay`]).
 //! - A copy is not overwritten before its WAL write is durable. Batches wait in order for free space.
 
+mod dump;
 mod file;
 mod replay;
 
 use std::collections::{BTreeMap, VecDeque};
 
+pub use dump::dump_cache;
 pub use file::{CacheFile, CacheJob, cache_path, machine_boot_id, remove_cache};
 pub use replay::recover_with_cache;
 

@@ -7,15 +7,12 @@
 use std::collections::BTreeMap;
 
 use super::file::{self, Record, cache_path, remove_cache};
-use crate::disk::{Disk, read_file};
+use crate::disk::Disk;
 use crate::entry::{LogEntry, LogSink, LogStart};
 use crate::planted::{Bug, is_planted};
 use crate::recovery::{Recovered, RecoveredGroup, recover};
 use crate::shard_wal::{ShardWal, WalConfig, WalError};
 use crate::types::{PeerId, RaftGroupId, RaftIndex, Term};
-
-/// No write cache is longer.
-const FILE_BYTES_MAX: usize = 1 << 30;
 
 type Records = BTreeMap<(RaftGroupId, PeerId, Term, RaftIndex), LogEntry>;
 
@@ -29,9 +26,7 @@ pub fn recover_with_cache(disk: &dyn Disk, config: &WalConfig) -> Result<Recover
     if !disk.exists(&path).map_err(WalError::io("look-up", &path))? {
         return Ok(recovered);
     }
-    let content = read_file(disk, &path, FILE_BYTES_MAX)
-        .and_then(|bytes| file::read(&bytes.into(), &config.boot_id))
-        .map_err(WalError::io("reading", &path))?;
+    let content = file::read(disk, &path, &config.boot_id).map_err(WalError::io("reading", &path))?;
     let keyed = |Record { group, peer, entry }| ((group, peer, entry.term, entry.index), entry);
     let missing = missing_entries(&recovered, content.records.into_iter().map(keyed).collect());
     if !missing.is_empty() {

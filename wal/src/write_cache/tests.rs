@@ -123,7 +123,9 @@ fn a_full_ring_delays_batches_until_a_wal_write_frees_space() {
 
 #[test]
 fn a_batch_waits_for_the_frames_of_its_group_that_are_not_cached() {
-    let barriers: [fn(&mut Rig) -> (u64, u64); 3] = [
+    /// Puts a frame that is not cached; returns the index and term of the next entry.
+    type Barrier = fn(&mut Rig) -> (u64, u64);
+    let barriers: [Barrier; 3] = [
         |rig| (rig.state(PEER, 1), (2, 1)).1,
         |rig| (rig.put(2, 1, 7_000), (3, 1)).1,
         // A new leader replaces the first entry.
