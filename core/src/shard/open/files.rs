@@ -1,7 +1,7 @@
 //! A group's files and its entries in the WAL, opened and read at a start. Blocking, through [`Disk`] alone.
 
 use chronik_wal::disk::Disk;
-use chronik_wal::entry::{FlushPoint, GroupState, LogEntry, LogStart};
+use chronik_wal::entry::{EntryKind, FlushPoint, GroupState, LogEntry, LogStart};
 use chronik_wal::partition::{
     FileDone, FileJob, FileLimits, FileStore, FilesError, Opened, PartitionIdentity, PartitionLog, RollPolicy,
 };
@@ -42,7 +42,7 @@ impl OpenedGroup {
             let is_sole = is_sole_voter(&self.state);
             let committed =
                 self.entries.partition_point(|entry| is_sole || entry.index <= self.state.hard.commit);
-            append_all(disk, &mut self.files, &self.entries[..committed], policy)?;
+            append_all(disk, &mut self.files, reflected(&self.entries[..committed], &self.state), policy)?;
             let written = self.files.written().index;
             self.entries.retain(|entry| entry.index > written);
             self.placed.retain(|placed| placed.index > written);
@@ -117,7 +117,9 @@ pub(super) fn open_group(
         entries.push(entry);
         let committed = sole || location.index <= recovered.commit;
         if committed && bytes > FLUSH_BYTES && *budget < bytes {
-            append_all(disk, &mut files, &entries, policy).map_err(|error| fail(error.to_string()))?;
+            // An image stands for the metadata log's start, whether or not its entry is applied again.
+            let done = if group == RaftGroupId::METADATA { &entries } else { reflected(&entries, &state) };
+            append_all(disk, &mut files, done, policy).map_err(|error| fail(error.to_string()))?;
             entries.retain(|entry| entry.index > files.written().index);
             bytes = 0;
         }
@@ -133,6 +135,15 @@ pub(super) fn open_group(
 /// With one voter an entry on the disk is committed.
 pub(super) fn is_sole_voter(state: &GroupState) -> bool {
     chronik_raft::voters(&state.configuration).is_some_and(|voters| voters == [state.peer])
+}
+
+/// The entries before the first log start that the state lacks. Entries in the files are not applied again, so
+/// that one must stay in memory (core/docs/safety.md, rule 13).
+fn reflected<'a>(entries: &'a [LogEntry], state: &GroupState) -> &'a [LogEntry] {
+    let is_lacking = |entry: &LogEntry| {
+        entry.kind == EntryKind::LogStart && entry.payload_offset() > Some(state.log_start.offset)
+    };
+    &entries[..entries.iter().position(is_lacking).unwrap_or(entries.len())]
 }
 
 /// Writes committed entries to the files. On a full disk it stops early, and the rest stays in memory.

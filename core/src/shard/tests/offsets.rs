@@ -259,3 +259,31 @@ fn retention_by_size_drops_whole_segments() {
     assert_eq!(rig.list_offset(group, -2).offset.0, 10);
     assert_eq!(rig.read_all(group, 10), (10..25).collect::<Vec<_>>());
 }
+
+#[test]
+fn deleted_records_stay_deleted_when_a_start_writes_the_log_to_files() {
+    for (batch_bytes, recovery_bytes_max) in [(2_000, u64::MAX), (2_000, 0), (200_000, u64::MAX)] {
+        let tail_bytes_max = 8 << 20;
+        let limits = crate::shard::ShardLimits { recovery_bytes_max, tail_bytes_max, ..Default::default() };
+        let mut rig =
+            Rig::with(Setup { limits, segments_kept: 16, wal_max_bytes: 32 << 20, ..Setup::default() });
+        let group = rig.topic(TOPIC, 1, &[]);
+        rig.fill(group, 20, batch_bytes);
+        rig.hold_turns = true;
+        let items = vec![DeleteItem { group, before: KafkaOffset(7) }];
+        let call = rig.ask(Request::DeleteRecords { items, timeout_ms: 5_000 });
+        // In the same WAL write, so that the start finds more than it keeps in memory behind the deletion.
+        rig.ask(Request::Produce(slice(
+            vec![(group, records_of(&[&vec![1; batch_bytes]], WALL_MS))],
+            Acks::All,
+        )));
+        rig.settle();
+        rig.write_turn();
+        rig.settle();
+        assert!(
+            matches!(rig.take(call), Some(Reply::Deleted(outcomes)) if outcomes[0] == Ok(KafkaOffset(7)))
+        );
+        // The state with the new log start is in the next WAL write.
+        assert_eq!(rig.crash().list_offset(group, -2).offset, KafkaOffset(7), "{batch_bytes} bytes a batch");
+    }
+}
