@@ -109,7 +109,7 @@ fn outages_lose_batches_that_were_acknowledged_early() {
 }
 
 /// Seeds that had all pairs once, so that the suite is quick.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[2_200_448, 2_200_991, 2_200_033, 2_200_678, 68];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[210, 7, 1102, 58, 1191];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "the seeds to put into the list")]
@@ -224,8 +224,8 @@ fn planted_bugs_of_transactions_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::MarkerNotAwaited, 3, 75),
-        (Bug::StableOffsetAhead, 3, 12),
+        (Bug::MarkerNotAwaited, 3, 129),
+        (Bug::StableOffsetAhead, 3, 13),
         (Bug::ZombieAdmitted, 3, 0),
         (Bug::AbortedOffsetsCount, 1, 2),
         (Bug::OpenCompacted, 1, 152),
@@ -252,7 +252,7 @@ fn planted_bugs_of_producer_state_are_found() {
     // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
         (Bug::AbortedForgotten, 3, 11),
-        (Bug::CatchUpStateLost, 3, 3),
+        (Bug::CatchUpStateLost, 3, 7),
         (Bug::ProducersEvicted, 1, 0),
         (Bug::ProducerStateCut, 1, 1),
         (Bug::VerifiedByName, 1, 2),
@@ -288,14 +288,14 @@ fn planted_bugs_of_clusters_are_found() {
     // With each the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
         (Planted::WipedVotes, 4_001),
-        (Planted::DurableBeforeWrite, 78),
+        (Planted::DurableBeforeWrite, 89),
         (Planted::Within(Bug::HardStateDropped), 2),
         (Planted::Within(Bug::TruncationSkipped), 2),
         (Planted::Within(Bug::ProducersForgotten), 0),
-        (Planted::Within(Bug::QuorumUnchecked), 104),
+        (Planted::Within(Bug::QuorumUnchecked), 292),
         (Planted::Within(Bug::WaiterByIndex), 9),
         (Planted::Within(Bug::TrimmedAlone), 6),
-        (Planted::Within(Bug::TombstoneRemovedEarly), 210),
+        (Planted::Within(Bug::TombstoneRemovedEarly), 311),
     ];
     let find = |(planted, first): (Planted, u64)| {
         // Disks are lost only where that is what it takes: the others are found sooner without.
@@ -315,7 +315,7 @@ fn planted_bugs_of_incidents_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::DiskLowIgnored, Incident::FullDisks, 1),
+        (Bug::DiskLowIgnored, Incident::FullDisks, 16),
         (Bug::LogStartNotShared, Incident::FullDisks, 11),
         (Bug::OutdatedDataIgnored, Incident::Restore, 0),
     ];
@@ -338,16 +338,16 @@ fn planted_bugs_of_write_caching_are_found() {
     // With each the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
         (Bug::EarlyByMajority, 0),
-        (Bug::CachedCountsAsMatched, 0),
-        (Bug::CachedInOldTerm, 0),
-        (Bug::EarlyAfterChange, 0),
-        (Bug::AcknowledgedBeforeCached, 0),
-        (Bug::CachedBehindGap, 0),
-        (Bug::CacheOverwritten, 0),
+        (Bug::CachedCountsAsMatched, 1),
+        (Bug::CachedInOldTerm, 2),
+        (Bug::EarlyAfterChange, 1),
+        (Bug::AcknowledgedBeforeCached, 4),
+        (Bug::CachedBehindGap, 39),
+        (Bug::CacheOverwritten, 4),
         (Bug::StaleCacheReplayed, 0),
         (Bug::TransactionAcknowledgedEarly, 0),
-        (Bug::LatestBehindAcknowledged, 0),
-        (Bug::CacheWindowUnbounded, 0),
+        (Bug::LatestBehindAcknowledged, 4),
+        (Bug::CacheWindowUnbounded, 8),
     ];
     let find = |(bug, first): (Bug, u64)| {
         // Only the model knows the latest offset that a client may expect.
@@ -364,7 +364,7 @@ fn planted_bugs_of_write_caching_are_found() {
 fn planted_bugs_of_rights_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the seed to begin with: one that found it once, so that the suite is quick.
-    let bugs = [(Bug::RightsOutlived, 22), (Bug::RightsOutliveImage, 31)];
+    let bugs = [(Bug::RightsOutlived, 24), (Bug::RightsOutliveImage, 96)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
         find_planted(Planted::Within(bug), first, |seed| RunPlan { rights: true, ..plan(seed) });
