@@ -2,61 +2,74 @@
 //! of registry and broker.
 
 use chronik_tests::broker::Broker;
-use chronik_tests::process::{Process, eventually, free_port, soon};
+use chronik_tests::process::{Process, free_port, soon};
 use chronik_tests::toolchain::{self, Toolchain};
-use chronik_tests::{http, lock, paths, report};
+use chronik_tests::wire::Connection;
+use chronik_tests::{http, lock, paths, records};
 use serde_json::Value;
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// A JVM that starts a web server on two busy cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The topic in which the registry stores every change.
+const JOURNAL: &str = "kafkasql-journal";
+
+/// The registry logs these once its web server is up and once it has replayed its journal, in either order. It
+/// serves requests between the two.
+const READY_LINES: [&str; 2] = ["Listening on:", "KafkaSQL storage bootstrapped"];
+
 /// A registry with the interface that serializers of all vendors speak.
 struct Registry {
     _process: Process,
     address: String,
+    log: PathBuf,
 }
 
 impl Registry {
-    fn start(broker: &Broker, directory: &Path) -> Self {
+    /// Starts the registry and waits until it is ready, without sending it a request. `log` must be a new file.
+    fn start(broker: &Broker, log: PathBuf) -> Self {
         let port = free_port();
         let mut command = toolchain::registry();
         command.args(["-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-jar", "quarkus-run.jar"]);
         command.env("APICURIO_STORAGE_KIND", "kafkasql");
         command.env("APICURIO_KAFKASQL_BOOTSTRAP_SERVERS", broker.address());
         command.env("QUARKUS_HTTP_HOST", "127.0.0.1").env("QUARKUS_HTTP_PORT", port.to_string());
-        let process = Process::start("registry", &mut command, &directory.join("registry.log"));
-        let registry = Self { _process: process.expect("java starts"), address: format!("127.0.0.1:{port}") };
-        eventually("the registry answers", START_TIMEOUT, || registry.ask("GET", "/subjects", "").is_some());
+        command.env("QUARKUS_MANAGEMENT_HOST", "127.0.0.1");
+        command.env("QUARKUS_MANAGEMENT_PORT", free_port().to_string());
+        let process = Process::start("registry", &mut command, &log).expect("java starts");
+        let registry = Self { _process: process, address: format!("127.0.0.1:{port}"), log };
+        let is_ready = soon(START_TIMEOUT, || {
+            let log = registry.log();
+            READY_LINES.iter().all(|line| log.contains(line))
+        });
+        assert!(is_ready, "the registry is not ready:\n{}", registry.log());
         registry
     }
 
-    /// The answer to a request that succeeds.
-    fn ask(&self, method: &str, path: &str, body: &str) -> Option<Value> {
+    fn log(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).expect("the log can be read")).into_owned()
+    }
+
+    /// The response to a request that must succeed.
+    fn ask(&self, method: &str, path: &str, body: &str) -> Value {
         let path = format!("/apis/ccompat/v7{path}");
-        let (status, body) = http::ask(&self.address, method, &path, body, ANSWER_TIMEOUT).ok()?;
-        (status == 200).then(|| serde_json::from_str(&body).expect("the answer is JSON"))
+        match http::ask(&self.address, method, &path, body, ANSWER_TIMEOUT) {
+            Ok((200, body)) => serde_json::from_str(&body).expect("the response is JSON"),
+            failure => panic!("{method} {path}: {failure:?}\n{}", self.log()),
+        }
     }
 
     fn register(&self, subject: &str, schema: &Value) -> Value {
         let body = serde_json::json!({ "schema": schema.to_string() }).to_string();
-        let path = format!("/apis/ccompat/v7/subjects/{subject}/versions");
-        let post = || http::ask(&self.address, "POST", &path, &body, ANSWER_TIMEOUT);
-        // The registry serves HTTP while it still replays its topic, and may reject a write then.
-        let mut answer = post();
-        soon(ANSWER_TIMEOUT, || {
-            let is_taken = matches!(answer, Ok((200, _)));
-            if !is_taken {
-                report(&format!("the registry has not taken a schema: {answer:?}"));
-                answer = post();
-            }
-            is_taken
-        });
-        let Ok((200, body)) = answer else { panic!("the schema is not taken: {answer:?}") };
-        serde_json::from_str::<Value>(&body).expect("the answer is JSON")["id"].clone()
+        self.ask("POST", &format!("/subjects/{subject}/versions"), &body)["id"].clone()
     }
+}
+
+fn journal(broker: &Broker) -> Vec<records::ReadRecord> {
+    records::read_all(&mut Connection::open(&broker.address()), JOURNAL, 0).expect("the journal can be read")
 }
 
 fn schema(field: &str) -> Value {
@@ -72,21 +85,21 @@ fn schemas_outlive_registry_and_broker() {
     let _machine = lock::beside_others();
     let mut broker = Broker::start("schema-registry");
     let directory = paths::scratch("schema-registry-files");
-    let registry = Registry::start(&broker, directory.path());
+    let registry = Registry::start(&broker, directory.path().join("first.log"));
     let first = registry.register("orders-value", &schema("count"));
     let other = registry.register("prices-value", &schema("price"));
     assert_ne!(first, other);
     drop(registry);
+    let before = journal(&broker);
+    assert!(before.len() >= 2, "the journal has a record for each schema: {before:?}");
     broker.kill();
     broker.restart();
+    // A write that was in flight when the registry was killed may follow.
+    assert!(journal(&broker).starts_with(&before), "the broker has kept the journal");
 
-    let registry = Registry::start(&broker, directory.path());
-    // It answers before it has read its topic to the end.
-    eventually("the last schema is back", ANSWER_TIMEOUT, || {
-        registry.ask("GET", &format!("/schemas/ids/{other}"), "").is_some()
-    });
+    let registry = Registry::start(&broker, directory.path().join("second.log"));
     for (id, field) in [(&first, "count"), (&other, "price")] {
-        let found = registry.ask("GET", &format!("/schemas/ids/{id}"), "").expect("the schema is there");
+        let found = registry.ask("GET", &format!("/schemas/ids/{id}"), "");
         let text = found["schema"].as_str().expect("a schema is a text");
         assert_eq!(serde_json::from_str::<Value>(text).expect("of JSON"), schema(field));
     }
