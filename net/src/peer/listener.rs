@@ -1,6 +1,6 @@
 //! The listening side: binds the raft port, greets the nodes that dial, and hands their frames to the shard.
 //!
-//! Sockets come from an [`Acceptor`], shard by shard in turn. After its first frame a connection moves to the shard
+//! Sockets come from an [`Acceptor`], round-robin by shard. After its first frame a connection moves to the shard
 //! with the number of the sender's, which owns the same Raft groups where both nodes have as many shards. A frame's
 //! target may still be any shard of the node: the [`FrameSink`] passes it on. While the sink has
 //! no room the connection is not read from, which the sending node feels as a full link.
