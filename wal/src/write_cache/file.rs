@@ -193,7 +193,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, boot_id: &[u8; 36]) -> io::Resu
     while at + FRAME_HEADER <= bytes.len() {
         match record_at(bytes, at, header.seed.get()) {
             Some(record) => {
-                at += (FRAME_HEADER + record.entry.data.len()).next_multiple_of(ALIGNMENT);
+                at += record_len(&record.entry) as usize;
                 records.push(record);
             }
             None => at += ALIGNMENT,
