@@ -42,7 +42,7 @@ impl OpenedGroup {
             let is_sole = is_sole_voter(&self.state);
             let committed =
                 self.entries.partition_point(|entry| is_sole || entry.index <= self.state.hard.commit);
-            append_all(disk, &mut self.files, reflected(&self.entries[..committed], &self.state), policy)?;
+            append_all(disk, &mut self.files, &self.entries[..committed], &self.state, policy)?;
             let written = self.files.written().index;
             self.entries.retain(|entry| entry.index > written);
             self.placed.retain(|placed| placed.index > written);
@@ -117,9 +117,8 @@ pub(super) fn open_group(
         entries.push(entry);
         let committed = sole || location.index <= recovered.commit;
         if committed && bytes > FLUSH_BYTES && *budget < bytes {
-            // An image stands for the metadata log's start, whether or not its entry is applied again.
-            let done = if group == RaftGroupId::METADATA { &entries } else { reflected(&entries, &state) };
-            append_all(disk, &mut files, done, policy).map_err(|error| fail(error.to_string()))?;
+            append_all(disk, &mut files, &entries, &state, policy)
+                .map_err(|error| fail(error.to_string()))?;
             entries.retain(|entry| entry.index > files.written().index);
             bytes = 0;
         }
@@ -137,23 +136,25 @@ pub(super) fn is_sole_voter(state: &GroupState) -> bool {
     chronik_raft::voters(&state.configuration).is_some_and(|voters| voters == [state.peer])
 }
 
-/// The entries before the first log start that the state lacks. Entries in the files are not applied again, so
-/// that one must stay in memory (core/docs/safety.md, rule 13).
-fn reflected<'a>(entries: &'a [LogEntry], state: &GroupState) -> &'a [LogEntry] {
-    let is_lacking = |entry: &LogEntry| {
-        entry.kind == EntryKind::LogStart && entry.payload_offset() > Some(state.log_start.offset)
-    };
-    &entries[..entries.iter().position(is_lacking).unwrap_or(entries.len())]
+/// Whether applying the entry would change the group's state: the crash came before the new state was durable.
+fn changes_state(entry: &LogEntry, state: &GroupState) -> bool {
+    match entry.kind {
+        EntryKind::LogStart => entry.payload_offset() > Some(state.log_start.offset),
+        EntryKind::ConfChange | EntryKind::ConfChangeV2 => entry.index > state.configuration_index,
+        EntryKind::Batch | EntryKind::Empty | EntryKind::CompactedTo => false,
+    }
 }
 
-/// Writes committed entries to the files. On a full disk it stops early, and the rest stays in memory.
+/// Writes committed entries to the files; the rest stays in memory. It stops on a full disk, and before an entry
+/// that changes `state`, because entries in the files are not applied again (core/docs/safety.md, rules 10 and 13).
 fn append_all(
     disk: &dyn Disk,
     files: &mut PartitionLog,
     entries: &[LogEntry],
+    state: &GroupState,
     policy: &RollPolicy,
 ) -> Result<(), FilesError> {
-    let mut rest = entries;
+    let mut rest = &entries[..entries.iter().take_while(|entry| !changes_state(entry, state)).count()];
     while let Some(job) = files.append(rest, *policy, 0, &mut |_| None) {
         match files.finished(job.run(disk)) {
             Err(FilesError::NoSpace { .. }) => break,
@@ -163,4 +164,47 @@ fn append_all(
         rest = &rest[rest.partition_point(|entry| entry.index <= written)..];
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use chronik_wal::disk::SimDisk;
+    use chronik_wal::entry::offset_payload;
+    use chronik_wal::partition::FileCache;
+    use chronik_wal::types::{KafkaOffset, RaftIndex, Term};
+
+    use super::*;
+    use crate::shard::topics::metadata_identity;
+
+    /// The last entry that a start writes to the files, of three with `kind` in the middle.
+    fn written(kind: EntryKind, state: &GroupState) -> u64 {
+        let entry = |(index, kind)| LogEntry {
+            index: RaftIndex(index),
+            term: Term(1),
+            kind,
+            base_offset: KafkaOffset(0),
+            data: offset_payload(KafkaOffset(5)),
+        };
+        let entries: Vec<_> =
+            (1..).zip([EntryKind::CompactedTo, kind, EntryKind::CompactedTo]).map(entry).collect();
+        let store = FileStore { data_dir: "/data".into(), cache: Arc::new(FileCache::new(8)) };
+        let mut files =
+            PartitionLog::new(&store, metadata_identity(), LogStart::default(), FileLimits::default());
+        let policy =
+            RollPolicy { segment_bytes: 1 << 20, segment_ms: i64::MAX, jitter_ms: 0, is_compacted: false };
+        append_all(&SimDisk::new(1), &mut files, &entries, state, &policy).unwrap();
+        files.written().index.0
+    }
+
+    #[test]
+    fn an_entry_goes_to_the_files_only_if_the_durable_state_includes_it() {
+        let log_start = LogStart { offset: KafkaOffset(5), ..LogStart::default() };
+        let applied = GroupState { log_start, configuration_index: RaftIndex(2), ..GroupState::default() };
+        for kind in [EntryKind::LogStart, EntryKind::ConfChange, EntryKind::ConfChangeV2] {
+            assert_eq!(written(kind, &GroupState::default()), 1, "{kind:?}");
+            assert_eq!(written(kind, &applied), 3, "{kind:?}");
+        }
+    }
 }
