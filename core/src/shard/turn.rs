@@ -211,6 +211,9 @@ impl Shard {
             self.replication.read_for_follower(&mut self.context, fetch);
         }
         for compacted in output.compacted {
+            if let Some(partition) = self.context.partitions.get_mut(&compacted.group) {
+                partition.logged_start = (compacted.log_start.offset, compacted.turn);
+            }
             self.storage.log_start_written(&compacted);
         }
     }
@@ -242,6 +245,7 @@ impl Shard {
         tracing::info!(group = group.0, start = log_start.offset.0, "a snapshot takes the place of the log");
         partition.fail_waiters(&mut decided);
         partition.install(*log_start, data, limits, wall_ms);
+        partition.logged_start = (log_start.offset, installed.turn);
         if *group == RaftGroupId::METADATA {
             self.on_controller(|controller, context| {
                 controller.metadata_installed(context, log_start.index, data);

@@ -28,7 +28,7 @@ use chronik_wal::epochs::EpochTable;
 use chronik_wal::partition::PartitionLog;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
-use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term};
+use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
 use uuid::Uuid;
 
 use self::early_acks::EarlyAcks;
@@ -132,6 +132,8 @@ pub struct Partition {
     pub high_watermark: KafkaOffset,
     /// Where the log starts for clients.
     pub log_start: KafkaOffset,
+    /// The newest log start that was put into the WAL, and the WAL write that makes it durable.
+    pub(crate) logged_start: (KafkaOffset, TurnNumber),
     /// The last entry applied.
     pub applied: RaftIndex,
     /// Idempotent producers.
@@ -196,6 +198,7 @@ impl Partition {
             config,
             high_watermark: KafkaOffset(0),
             log_start: KafkaOffset(0),
+            logged_start: (KafkaOffset(0), TurnNumber(0)),
             applied: RaftIndex(0),
             producers: ProducerTable::new(limits),
             gaps: Gaps::default(),
@@ -236,6 +239,7 @@ impl Partition {
         partition.applied = written.index.max(state.log_start.index);
         partition.high_watermark = written.next_offset.max(state.log_start.base_offset);
         partition.log_start = state.log_start.offset;
+        partition.logged_start.0 = state.log_start.offset;
         for run in partition.files.term_runs() {
             partition.epochs.append(run.term.leader_epoch(), run.first_offset);
         }

@@ -14,7 +14,7 @@ use chronik_wal::disk::Disk;
 use chronik_wal::partition::{FileDone, FilesError, PartitionLog, ProducerSnapshot};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
-use chronik_wal::types::{KafkaOffset, RaftIndex};
+use chronik_wal::types::{KafkaOffset, RaftIndex, TurnNumber};
 
 use super::Partition;
 
@@ -122,6 +122,15 @@ impl Partition {
     pub(super) fn settle_compacted(&mut self) {
         self.producers.forget_aborted(self.compacted_everywhere);
         self.producers.end_compacted(self.compacted_everywhere);
+    }
+
+    /// Whether a snapshot file may be written when the WAL is durable up to `durable`.
+    ///
+    /// ORDER: the state has no aborted transactions below the log start. A restart must not find such a snapshot
+    /// with an older log start, or `read_committed` consumers would get their records.
+    pub(crate) fn may_snapshot_producers(&self, durable: TurnNumber) -> bool {
+        let (offset, turn) = self.logged_start;
+        offset >= self.log_start && turn <= durable
     }
 
     /// The whole producer state as of the high watermark, encoded like a log start state.

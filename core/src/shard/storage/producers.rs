@@ -89,7 +89,9 @@ impl Storage {
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let offset = partition.high_watermark;
-        if !partition.files.may_keep_snapshot(offset) {
+        if !partition.files.may_keep_snapshot(offset)
+            || !partition.may_snapshot_producers(context.wal.durable_turn())
+        {
             return;
         }
         let bytes = partition.producers.encode_with_activity().into();

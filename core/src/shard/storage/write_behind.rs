@@ -181,8 +181,10 @@ impl Storage {
         // Without any producer too: a start reads the log from the newest snapshot on. A large state is not
         // written for every segment (`producers.rs`).
         let is_small = producers.snapshot_bytes_max() <= context.limits.producer_state_bytes_max;
-        let mut snapshot =
-            |_| is_small.then(|| ProducerSnapshot { offset, bytes: producers.encode_with_activity().into() });
+        let may_snapshot = is_small && partition.may_snapshot_producers(context.wal.durable_turn());
+        let mut snapshot = |_| {
+            may_snapshot.then(|| ProducerSnapshot { offset, bytes: producers.encode_with_activity().into() })
+        };
         let read_at_ms = partition.files_read_at_ms;
         let is_read = read_at_ms.is_some_and(|at_ms| at_ms + READ_LATELY_MS > context.now.mono_ms);
         partition.files.set_past_cache(!is_read);

@@ -129,3 +129,29 @@ fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snaps
         assert_eq!((listed.len(), partition.producers.first_open()), (1, None), "from offset {offset}");
     }
 }
+
+/// The snapshot lacks the aborted transactions below the log start, and a crash may bring the older log start back.
+#[test]
+fn no_snapshot_is_written_before_the_log_start_is_durable() {
+    let limits =
+        crate::shard::ShardLimits { write_behind_bytes: 1, producer_replay_bytes: 1, ..Default::default() };
+    let mut rig = Rig::with(Setup { limits, ..Setup::default() });
+    let group = rig.topic(TOPIC, 1, &[]);
+    rig.fill(group, 3, 100);
+    let snapshots = |rig: &Rig| rig.files(TOPIC, 0, ".snapshot").len();
+    let before = snapshots(&rig);
+    rig.hold_turns = true;
+    let items = vec![DeleteItem { group, before: chronik_wal::types::KafkaOffset(3) }];
+    rig.ask(Request::DeleteRecords { items, timeout_ms: 5_000 });
+    rig.settle();
+    rig.write_turn();
+    rig.settle();
+    // The entry has closed the segment; the state with the new log start is in the next WAL write.
+    rig.shard.storage.flush_soon(&mut rig.shard.context, group, chronik_wal::types::RaftIndex(1));
+    rig.settle();
+    assert_eq!((rig.files(TOPIC, 0, ".log").len(), snapshots(&rig)), (2, before));
+    rig.hold_turns = false;
+    rig.fill(group, 1, 100);
+    rig.checkpoint(group);
+    assert!(snapshots(&rig) > before);
+}
