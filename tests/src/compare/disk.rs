@@ -4,8 +4,9 @@
 use super::Figure;
 use crate::paths;
 use chronik_wal::disk::{AlignedBuffer, BLOCK_BYTES};
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// As long as a segment of the log.
@@ -14,15 +15,40 @@ const FILE_BYTES: usize = 64 << 20;
 const PAUSE: Duration = Duration::from_millis(1);
 const SCENARIO: &str = "the disk by itself: 4 KiB written and synced, 1,000 a second";
 
-/// Writes and syncs for so long.
-pub(super) fn measure(time: Duration) -> Vec<Figure> {
-    let directory = paths::scratch("compare-disk");
-    let path = directory.path().join("blocks");
-    // Blocks that were never written take longer.
+/// As long as the longest WAL write.
+const PIECE_BYTES: usize = 4 << 20;
+/// Duration of a measurement of the rate.
+const RATE_TIME: Duration = Duration::from_secs(1);
+
+/// A file for direct writes whose blocks have been written before: others take longer.
+fn written_file(directory: &Path) -> File {
+    let path = directory.join("blocks");
     std::fs::write(&path, vec![1; FILE_BYTES]).expect("a file of 64 MiB");
     let mut options = OpenOptions::new();
     let file = options.write(true).custom_flags(libc::O_DIRECT).open(&path).expect("O_DIRECT works here");
     file.sync_all().expect("synced");
+    file
+}
+
+/// Megabytes per second that the disk takes in pieces of 4 MiB, each synced.
+pub(super) fn rate() -> f64 {
+    let directory = paths::scratch("compare-disk");
+    let file = written_file(directory.path());
+    let mut piece = AlignedBuffer::new(PIECE_BYTES).expect("memory");
+    rand::fill(piece.as_mut_bytes());
+    let (started, mut bytes) = (Instant::now(), 0);
+    while started.elapsed() < RATE_TIME {
+        file.write_all_at(piece.as_bytes(), (bytes % FILE_BYTES) as u64).expect("written");
+        file.sync_data().expect("synced");
+        bytes += PIECE_BYTES;
+    }
+    bytes as f64 / 1e6 / started.elapsed().as_secs_f64()
+}
+
+/// Writes and syncs for so long.
+pub(super) fn measure(time: Duration) -> Vec<Figure> {
+    let directory = paths::scratch("compare-disk");
+    let file = written_file(directory.path());
     let block = AlignedBuffer::new(BLOCK_BYTES).expect("memory");
     let (started, mut took_ms) = (Instant::now(), Vec::new());
     for place in (0..FILE_BYTES).step_by(BLOCK_BYTES).cycle() {

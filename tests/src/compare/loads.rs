@@ -6,7 +6,7 @@
 use super::one::at;
 use super::side::{Kind, Side};
 use super::warm_up::WarmUp;
-use super::{Figure, Pairing, Plan, Target, java};
+use super::{Figure, Pairing, Plan, Target, disk, java};
 use crate::program::run;
 use crate::topics;
 use crate::wire::Connection;
@@ -19,6 +19,9 @@ const SETTLE: Duration = Duration::from_secs(2);
 
 /// From this many partitions on, Kafka still creates or deletes their files seconds after its response.
 const MANY_PARTITIONS: i32 = 100;
+
+/// With write caching, this share of what the disk syncs counts as well as the target against Kafka.
+const DISK_SHARE: f64 = 0.85;
 
 /// The last program that a topic needs deletes it.
 const AND_DELETE: &str = " --delete-topic-after";
@@ -38,6 +41,8 @@ pub struct Load {
     aims: Aims,
     /// Targets against Kafka with `flush.messages=1`. A load that has them is measured in four columns.
     durable_aims: Option<Aims>,
+    /// Payload bytes of a message, if the disk limits the load.
+    message_bytes: Option<u32>,
     counted: Counted,
     /// Read back afterwards, by these clients.
     readers: &'static [Reader],
@@ -68,8 +73,8 @@ enum Counted {
 pub(super) struct Reader {
     pub(super) measures: [&'static str; 2],
     pub(super) arguments: &'static str,
-    pub(super) rate: f64,
-    pub(super) cpu: f64,
+    /// Targets for the rate and the CPU time.
+    pub(super) aims: Option<(f64, f64)>,
 }
 
 pub(super) const fn load(
@@ -89,6 +94,7 @@ pub(super) const fn load(
         time: None,
         aims,
         durable_aims: None,
+        message_bytes: None,
         counted: Counted::Messages,
         readers: &[],
     }
@@ -135,6 +141,12 @@ impl Load {
     pub(super) const fn paired(mut self, durable: Aims, cached: Aims) -> Self {
         self.durable_aims = Some(durable);
         self.aiming(cached)
+    }
+
+    /// Also compares chronik's rate with that of the disk by itself.
+    pub(super) const fn beside_disk(mut self, message_bytes: u32) -> Self {
+        self.message_bytes = Some(message_bytes);
+        self
     }
 
     /// Writes the load with `kafka-producer-perf-test.sh`.
@@ -201,7 +213,15 @@ impl Load {
 
     /// One measured run.
     pub fn run(&self, side: &mut Side, pairing: Pairing, plan: &Plan) -> Vec<Figure> {
-        self.run_for(side, pairing, self.time.unwrap_or(plan.load))
+        let mut figures = self.run_for(side, pairing, self.time.unwrap_or(plan.load));
+        if let Some(bytes) = self.message_bytes.filter(|_| side.kind() == Kind::Chronik) {
+            let (own, of_disk) = (figures[0].value * f64::from(bytes) / 1e6, disk::rate());
+            let share = Figure::new(self.scenario, "payload, as a share of that", "", own / of_disk);
+            let target = (pairing == Pairing::Cached).then_some(Target::AtLeastAbsolute(DISK_SHARE));
+            figures.push(Figure::new(self.scenario, "the disk by itself", "MB/s", of_disk));
+            figures.push(Figure { target, ..share });
+        }
+        figures
     }
 
     /// The first figure is the one that tells whether the side is warm.
@@ -319,10 +339,14 @@ impl Reader {
         let (found, cpu_seconds) = measured(side, load.topic, &arguments);
         let [rate, cost] = self.measures;
         let each_s = cpu_seconds * 1e9 / at(&found, "/bytes");
+        let (rate_aim, cpu_aim) =
+            self.aims.map(|(rate, cpu)| (Target::AtLeast(rate), Target::AtMost(cpu))).unzip();
         [
-            Figure::new(load.scenario, rate, "MB/s", at(&found, "/megabytes_per_second"))
-                .aims(Target::AtLeast(self.rate)),
-            Figure::new(load.scenario, cost, "s", each_s).aims(Target::AtMost(self.cpu)),
+            Figure {
+                target: rate_aim,
+                ..Figure::new(load.scenario, rate, "MB/s", at(&found, "/megabytes_per_second"))
+            },
+            Figure { target: cpu_aim, ..Figure::new(load.scenario, cost, "s", each_s) },
         ]
     }
 }

@@ -105,6 +105,8 @@ pub enum Target {
     AtMost(f64),
     /// At most this much, whatever Kafka has.
     AtMostAbsolute(f64),
+    /// At least this much, whatever Kafka has.
+    AtLeastAbsolute(f64),
 }
 
 /// A group of scenarios that share a start of the nodes.

@@ -7,13 +7,25 @@ use std::time::Duration;
 /// Long enough for the kernel to write dirty pages back during the run: it does so after 30 s.
 const LONG: Duration = Duration::from_secs(60);
 
+const NATIVE_READER: &str = "-c 2 --client native";
+
+/// chronik reads from the disk for the first two, and fills the page cache for the third.
 const READERS: &[Reader] = &[
-    Reader { measures: ["out", "broker CPU a GB out"], arguments: "-c 2", rate: 1.1, cpu: 0.6 },
+    Reader { measures: ["out", "broker CPU a GB out"], arguments: "-c 2", aims: Some((1.1, 0.6)) },
     Reader {
         measures: ["out, native client", "broker CPU a GB out, native client"],
-        arguments: "-c 2 --client native",
-        rate: 1.2,
-        cpu: 0.6,
+        arguments: NATIVE_READER,
+        aims: None,
+    },
+    Reader {
+        measures: ["out, third reader", "broker CPU a GB out, third reader"],
+        arguments: NATIVE_READER,
+        aims: None,
+    },
+    Reader {
+        measures: ["out of the page cache", "broker CPU a GB out of the page cache"],
+        arguments: NATIVE_READER,
+        aims: Some((1.2, 0.6)),
     },
 ];
 
@@ -24,6 +36,7 @@ const A: Load = named("A", "A: 256 B, 200 outstanding on 4 native clients, 6 par
     .paired(durable(Some(3.0)), Aims { p99: Some(1.0), ..cached(1.2) });
 const B: Load =
     named("B", "B: 256 B, 2,000 outstanding on one native client, 6 partitions", MANY_OUTSTANDING, 6)
+        .beside_disk(256)
         .paired(durable(Some(1.6)), cached(1.1));
 const C: Load = named(
     "C",
@@ -31,6 +44,7 @@ const C: Load = named(
     "--client native --clients 2 -c 20000 -s 100",
     6,
 )
+.beside_disk(100)
 .paired(durable(Some(2.0)), cached(1.1));
 const D: Load = named(
     "D",
@@ -38,6 +52,7 @@ const D: Load = named(
     "--client native --clients 2 -c 4000 -s 1024",
     6,
 )
+.beside_disk(1024)
 .paired(durable(Some(1.4)), cached(1.1));
 const E: Load = named(
     "E",

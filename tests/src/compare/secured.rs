@@ -39,8 +39,7 @@ pub enum Security {
 const READERS: &[Reader] = &[Reader {
     measures: ["out", "broker CPU a GB out"],
     arguments: "-c 2 --client native",
-    rate: 1.1,
-    cpu: 0.4,
+    aims: Some((1.1, 0.4)),
 }];
 
 /// Over TLS.

@@ -108,6 +108,9 @@ fn verdict(target: Target, chronik: Option<f64>, ratio: Option<f64>) -> String {
     let (aim, met) = match target {
         Target::AtLeast(wanted) => (format!("≥ {} ×", number(wanted)), ratio.map(|ratio| ratio >= wanted)),
         Target::AtMost(wanted) => (format!("≤ {} ×", number(wanted)), ratio.map(|ratio| ratio <= wanted)),
+        Target::AtLeastAbsolute(wanted) => {
+            (format!("≥ {}", number(wanted)), chronik.map(|value| value >= wanted))
+        }
         Target::AtMostAbsolute(wanted) => {
             (format!("≤ {}", number(wanted)), chronik.map(|value| value <= wanted))
         }
