@@ -264,6 +264,18 @@ impl Connection {
         offset: i64,
         max_wait_ms: i32,
     ) -> Result<FetchPartitionResponse> {
+        let header = self.fetch_send(topic, partition, offset, max_wait_ms)?;
+        self.fetch_answer(&header)
+    }
+
+    /// Sends such a fetch; [`Self::fetch_answer`] reads its response.
+    pub fn fetch_send(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        offset: i64,
+        max_wait_ms: i32,
+    ) -> Result<RequestHeader> {
         let header = self.header(ApiKey::Fetch, FETCH_VERSION);
         let request = FetchRequest {
             cluster_id: None,
@@ -282,7 +294,13 @@ impl Connection {
             forgotten_topics: Vec::new(),
             rack_id: self.rack.clone(),
         };
-        let mut reader = self.call(&header, &request.encode(&header)?)?;
+        self.send_raw(&request.encode(&header)?.to_contiguous())?;
+        Ok(header)
+    }
+
+    /// The response to [`Self::fetch_send`].
+    pub fn fetch_answer(&mut self, header: &RequestHeader) -> Result<FetchPartitionResponse> {
+        let mut reader = self.answer(header)?;
         let mut response = FetchResponse::decode(&mut reader, FETCH_VERSION)?;
         ensure!(response.error == ErrorCode::None, "fetch refused: {:?}", response.error);
         ensure!(

@@ -16,7 +16,7 @@ use chronik_tests::documents::{Page, files_below, pages, tables, words};
 use chronik_tests::paths;
 
 /// Rules of `core/docs/safety.md`.
-const RULES: usize = 33;
+const RULES: usize = 34;
 
 fn sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();

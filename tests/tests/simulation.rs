@@ -109,7 +109,7 @@ fn outages_lose_batches_that_were_acknowledged_early() {
 }
 
 /// Seeds that had all pairs once, so that the suite is quick.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[210, 7, 1102, 58, 1191];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1251, 1300, 1307, 1358, 58, 1336];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "the seeds to put into the list")]
@@ -280,6 +280,15 @@ fn planted_bugs_of_places_are_found() {
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
+/// Stale bytes of a reused segment file that an outside tool would read.
+#[cfg(debug_assertions)]
+#[test]
+fn a_planted_bug_of_the_segment_pool_is_found() {
+    use chronik_tests::sim::{Bug, Planted};
+    let plan = |seed| RunPlan { places: true, pools: true, ..RunPlan::random(seed) };
+    find_planted(Planted::Within(Bug::StaleBytesExposed), 2, plan);
+}
+
 /// Bugs of clusters, most of them within the product: each is found.
 #[cfg(debug_assertions)]
 #[test]
@@ -315,8 +324,8 @@ fn planted_bugs_of_incidents_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // With each the seed to begin with: one that found it once, so that the suite is quick.
     let bugs = [
-        (Bug::DiskLowIgnored, Incident::FullDisks, 16),
-        (Bug::LogStartNotShared, Incident::FullDisks, 11),
+        (Bug::DiskLowIgnored, Incident::FullDisks, 27),
+        (Bug::LogStartNotShared, Incident::FullDisks, 13),
         (Bug::OutdatedDataIgnored, Incident::Restore, 0),
     ];
     for (bug, incident, first) in bugs {
@@ -341,13 +350,13 @@ fn planted_bugs_of_write_caching_are_found() {
         (Bug::CachedCountsAsMatched, 1),
         (Bug::CachedInOldTerm, 2),
         (Bug::EarlyAfterChange, 1),
-        (Bug::AcknowledgedBeforeCached, 4),
-        (Bug::CachedBehindGap, 39),
-        (Bug::CacheOverwritten, 4),
+        (Bug::AcknowledgedBeforeCached, 9),
+        (Bug::CachedBehindGap, 54),
+        (Bug::CacheOverwritten, 81),
         (Bug::StaleCacheReplayed, 0),
         (Bug::TransactionAcknowledgedEarly, 0),
         (Bug::LatestBehindAcknowledged, 4),
-        (Bug::CacheWindowUnbounded, 8),
+        (Bug::CacheWindowUnbounded, 11),
     ];
     let find = |(bug, first): (Bug, u64)| {
         // Only the model knows the latest offset that a client may expect.

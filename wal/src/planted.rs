@@ -99,6 +99,14 @@ pub enum Bug {
     LatestBehindAcknowledged,
     /// Early acknowledgements go on while nothing is committed.
     CacheWindowUnbounded,
+    /// No zeros follow the last batch in a file from the segment pool.
+    StaleBytesExposed,
+    /// A header is written into a file from the segment pool before the zeros behind its batch are durable.
+    EndMarkNotSynced,
+    /// A file from the segment pool is overwritten while a reader has it mapped.
+    PooledWhileRead,
+    /// Batches that were read ahead are used although their segment has been replaced.
+    AheadOfOldSegment,
 }
 
 #[cfg(debug_assertions)]

@@ -332,6 +332,16 @@ fn traffic(families: &mut Families, view: &NodeView) {
         "Replicas on this node whose write cache was lost with the machine before this start.",
     );
     by_shard(families, view, |metrics| &metrics.cache_losses);
+    families.counter(
+        "chronik_read_ahead_bytes_total",
+        "Bytes of fetched records that were read from files before the fetch came.",
+    );
+    by_shard(families, view, |metrics| &metrics.read_ahead_bytes);
+    families.counter(
+        "chronik_segments_reused_total",
+        "Log segments that began in the file of a deleted segment.",
+    );
+    by_shard(families, view, |metrics| &metrics.segments_reused);
     families
         .counter("chronik_connections_refused_total", "Kafka connections closed because a limit was reached.")
         .set(vec![], view.acceptor.refused.load(Ordering::Relaxed));

@@ -179,6 +179,9 @@ pub struct StartArgs {
     /// Free disk space, such as 1GiB, at which produce requests are rejected so that deletions still succeed.
     #[arg(long, value_name = "SIZE")]
     pub disk_reserve: Option<String>,
+    /// Most disk space, such as 16GiB, for deleted segment files that wait to be reused. 0 deletes them at once.
+    #[arg(long, value_name = "SIZE")]
+    pub segment_pool: Option<String>,
     /// What the shards run on: ring, epoll or glommio.
     #[arg(long, value_name = "RUNTIME")]
     pub runtime: Option<String>,
@@ -312,6 +315,7 @@ settings! {
     "shards" "--shards" "CHRONIK_SHARDS" shards;
     "memory" "--memory" "CHRONIK_MEMORY" memory;
     "disk_reserve" "--disk-reserve" "CHRONIK_DISK_RESERVE" disk_reserve;
+    "segment_pool" "--segment-pool" "CHRONIK_SEGMENT_POOL" segment_pool;
     "runtime" "--runtime" "CHRONIK_RUNTIME" runtime;
     "log" "--log" "CHRONIK_LOG" log;
     "log_format" "--log-format" "CHRONIK_LOG_FORMAT" log_format;

@@ -115,6 +115,10 @@ pub struct ShardMetrics {
     pub early_acks: Counter,
     /// Replicas with write caching whose machine had stopped before this start.
     pub cache_losses: Counter,
+    /// Bytes that fetches took from reads ahead.
+    pub read_ahead_bytes: Counter,
+    /// Segments that began in a file from the pool.
+    pub segments_reused: Counter,
     /// Write and fdatasync of a WAL turn.
     pub wal_sync: Latency,
     /// Bytes written to the WAL.
@@ -172,6 +176,8 @@ impl Default for ShardMetrics {
             heartbeats_at_rest: Counter::default(),
             early_acks: Counter::default(),
             cache_losses: Counter::default(),
+            read_ahead_bytes: Counter::default(),
+            segments_reused: Counter::default(),
             wal_sync: Latency::default(),
             wal_bytes: Counter::default(),
             file_bytes: Counter::default(),

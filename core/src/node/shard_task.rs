@@ -122,6 +122,7 @@ impl ShardTask {
         let name = format!("helper-{}", seed.shard);
         let own = &senders[usize::from(seed.shard.0)];
         let helpers = HelperPool::start(&name, HELPER_THREADS, HELPER_QUEUE, own).map_err(text)?;
+        chronik_net::rt::writev::send_from_files(chronik_wal::disk::origin_of);
         let router = Rc::new(Router::new(seed.shard, &senders, snapshot.clone()));
 
         let (network, peer_sockets) = network.unzip();

@@ -20,7 +20,7 @@ use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::{Disk, OsDisk};
 use chronik_wal::identity::{Identity, IdentityError, identity_path, new_directory_id};
 use chronik_wal::lock::{DirectoryLock, LockError};
-use chronik_wal::partition::{FileCache, FilesError};
+use chronik_wal::partition::{FileCache, FilesError, PoolLimits};
 use chronik_wal::reshard::ReshardError;
 use chronik_wal::shard_wal::WalConfig;
 use chronik_wal::types::ShardId;
@@ -268,6 +268,8 @@ fn setup(
     let disk_reserve_bytes = config
         .disk_reserve
         .unwrap_or_else(|| disk_budget::default_reserve(disk_budget::size_bytes(&config.data_dir), shards));
+    let mut segment_pool = PoolLimits::default();
+    segment_pool.bytes_max = config.segment_pool.unwrap_or(segment_pool.bytes_max);
     DataSetup {
         node: config.node_id,
         peers: config.peers.clone(),
@@ -277,6 +279,7 @@ fn setup(
         limits: memory.limit(ShardLimits {
             timing: config.timing,
             disk_reserve_bytes,
+            segment_pool,
             ..ShardLimits::default()
         }),
         configs: static_configs(config),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use chronik_raft::eraftpb::MessageType;
 use chronik_wal::disk::Disk;
-use chronik_wal::partition::{FileDone, FileJob};
+use chronik_wal::partition::{FileDone, FileJob, PoolLimits};
 use chronik_wal::shard_wal::{TurnWrite, WalJob};
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, TurnNumber};
 use chronik_wal::write_cache::{CacheFile, CacheJob};
@@ -178,6 +178,10 @@ pub struct ShardLimits {
     /// Most space that is preallocated in a file that large batches go to directly: a fraction of a second at
     /// the disk's full speed.
     pub ahead_bytes: u64,
+    /// Limits of the node's pool of deleted segment files.
+    pub segment_pool: PoolLimits,
+    /// After a fetch has read this many bytes of a segment, and as many follow, the next ones are read ahead.
+    pub read_ahead_from_bytes: u64,
     /// Free disk space of the whole node at which produce is rejected (`space.rs`); 0 for none.
     pub disk_reserve_bytes: u64,
     /// Bytes of records in the fetches that wait or are being read; beyond it fetches return less.
@@ -214,6 +218,8 @@ impl Default for ShardLimits {
             write_behind_bytes: 1 << 20,
             write_behind_age_ms: 2_000,
             ahead_bytes: 64 << 20,
+            segment_pool: PoolLimits::default(),
+            read_ahead_from_bytes: 256 << 10,
             disk_reserve_bytes: 0,
             fetch_bytes_max: 128 << 20,
             compaction_bytes_max: u64::MAX,
@@ -251,6 +257,8 @@ pub(crate) enum JobOwner {
     Space,
     /// Batches that are opened before they are proposed.
     Opening,
+    /// A read for the next fetch of a consumer, by its number.
+    ReadAhead(u64),
     /// Files that were dropped.
     Deleted,
     /// A step of the compaction of a partition.

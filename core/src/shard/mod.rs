@@ -366,6 +366,7 @@ impl Shard {
             (JobOwner::Fetch { fetch, item }, JobDone::File(done)) => {
                 self.clients.fetch_read(&mut self.context, fetch, item, done)
             }
+            (JobOwner::ReadAhead(number), JobDone::File(done)) => self.clients.read_ahead_done(number, done),
             (JobOwner::Offsets { request, item }, JobDone::File(done)) => {
                 self.clients.offset_found(&mut self.context, request, item, done);
             }

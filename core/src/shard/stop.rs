@@ -54,6 +54,9 @@ impl Shard {
         if !self.context.serves() && self.coordinators.end_those_done(&mut self.context) {
             self.run_coordinators();
         }
+        if self.context.stopping == Stopping::Draining && quiet {
+            self.storage.cut_stale_bytes(&mut self.context);
+        }
         match self.context.stopping {
             Stopping::Draining if quiet && self.jobs_are_done() => {
                 self.storage.checkpoint(&mut self.context);

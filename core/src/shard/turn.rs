@@ -96,7 +96,8 @@ impl Shard {
             self.storage.placed(turn.placed_len());
             self.context.out.turn = Some(turn);
         }
-        more || makes_more || (waits_for_commits && self.context.has_space_to_produce())
+        more |= makes_more || self.clients.has_read_ahead_due();
+        more || (waits_for_commits && self.context.has_space_to_produce())
     }
 
     /// When the next timer is due, in monotonic ms.
@@ -436,6 +437,7 @@ impl Shard {
                 self.serve_with_contact(call, request);
             }
         }
+        self.clients.use_reads_ahead(&mut self.context);
         touched.into_iter().for_each(|group| self.shares.partition_touched(group));
         self.shares.run(&mut self.context);
     }

@@ -2,13 +2,17 @@
 //!
 //! [`OutQueue`] holds the bytes that a connection still has to send, [`send_some`] offers them to the kernel.
 //! The call never blocks the shard; a socket that takes nothing is reported, and the caller waits for it by
-//! glommio's own `poll_write`.
+//! glommio's own `poll_write`. A long slice of a mapped file goes by `sendfile`, which copies nothing; the slice
+//! stays in the queue, and so mapped, until the socket has taken it.
 
 use std::collections::VecDeque;
+use std::fs::File;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, Bytes};
+use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendFlags, send, sendmsg};
 
 /// Slices of one call. The kernel's own limit (IOV_MAX) is 1,024; beyond a hundred a call is as long as its
@@ -17,6 +21,27 @@ pub const SLICES_PER_CALL: usize = 128;
 
 /// Longest slice that [`OutQueue::detach`] copies. The copy of a longer one would hold up the shard.
 const DETACH_BYTES_MAX: usize = 4 << 20;
+
+/// Shortest slice that is sent from its file. Copying a shorter one costs less than a system call of its own.
+pub const SENDFILE_BYTES_MIN: usize = 64 << 10;
+
+/// Bytes of such a slice that are copied to find out when a full socket takes more.
+const PROBE_BYTES: usize = 1 << 10;
+
+/// Returns the file that a slice is mapped from and the slice's position in it, without blocking.
+pub type FindOrigin = fn(&[u8]) -> Option<(Arc<File>, u64)>;
+
+static FIND_ORIGIN: OnceLock<FindOrigin> = OnceLock::new();
+
+/// Turns `sendfile` on for all plain connections of the process. Only the first call counts. The process must ignore
+/// SIGPIPE, as Rust programs do by default: `sendfile` has no flag against it.
+pub fn send_from_files(find: FindOrigin) {
+    FIND_ORIGIN.get_or_init(|| find);
+}
+
+fn origin(slice: &[u8]) -> Option<(Arc<File>, u64)> {
+    FIND_ORIGIN.get().filter(|_| slice.len() >= SENDFILE_BYTES_MIN)?(slice)
+}
 
 /// Bytes to send, in order.
 #[derive(Debug, Default)]
@@ -75,6 +100,12 @@ impl OutQueue {
         self.slices.front().map_or(&[], |slice| slice)
     }
 
+    /// The bytes to offer to a full socket: the oldest slice, or a little of one that is sent from its file.
+    pub(super) fn probe(&self) -> &[u8] {
+        let first = self.first();
+        if origin(first).is_some() { &first[..PROBE_BYTES] } else { first }
+    }
+
     /// Shows the next bytes in one piece: a slice of at least `joined_bytes` as it is, up to `max`, or smaller
     /// ones joined up to that length.
     pub(super) fn with_next<R>(&self, joined_bytes: usize, max: usize, act: impl FnOnce(&[u8]) -> R) -> R {
@@ -124,8 +155,8 @@ pub fn send_some(socket: BorrowedFd<'_>, queue: &mut OutQueue) -> io::Result<usi
         let (offered, outcome) = offer(socket, queue);
         let sent = match outcome {
             Ok(sent) => sent,
-            Err(rustix::io::Errno::INTR) => continue,
-            Err(rustix::io::Errno::AGAIN) => break,
+            Err(Errno::INTR) => continue,
+            Err(Errno::AGAIN) => break,
             Err(error) => return Err(error.into()),
         };
         queue.advance(sent);
@@ -139,18 +170,39 @@ pub fn send_some(socket: BorrowedFd<'_>, queue: &mut OutQueue) -> io::Result<usi
 
 /// One call to the kernel: how many bytes it was offered, and how many it took.
 fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result<usize>) {
-    let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+    let mut flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+    let first = queue.first();
+    if let Some(outcome) = offer_from_file(socket, first) {
+        return (first.len(), outcome);
+    }
     // Most answers are one small slice, and a list costs more than their bytes.
     if queue.slices.len() == 1 {
-        return (queue.first().len(), send(socket, queue.first(), flags));
+        return (first.len(), send(socket, first, flags));
+    }
+    let mut count = queue.slices.len().min(SLICES_PER_CALL);
+    if let Some(before) = queue.slices.range(1..count).position(|slice| origin(slice).is_some()) {
+        count = before + 1;
+        flags |= SendFlags::MORE;
     }
     let mut slices = [IoSlice::new(&[]); SLICES_PER_CALL];
-    let slices = &mut slices[..queue.slices.len().min(SLICES_PER_CALL)];
+    let slices = &mut slices[..count];
     slices.iter_mut().zip(&queue.slices).for_each(|(slot, slice)| *slot = IoSlice::new(slice));
     (
         slices.iter().map(|slice| slice.len()).sum(),
         sendmsg(socket, slices, &mut SendAncillaryBuffer::default(), flags),
     )
+}
+
+/// Sends a slice from its file. Returns none if it has to be copied instead.
+fn offer_from_file(socket: BorrowedFd<'_>, slice: &[u8]) -> Option<rustix::io::Result<usize>> {
+    let (file, mut position) = origin(slice)?;
+    // `sendfile` has no flag for this.
+    rustix::io::ioctl_fionbio(socket, true).ok()?;
+    match rustix::fs::sendfile(socket, &file, Some(&mut position), slice.len()) {
+        // The file system does not support it, or a seccomp filter forbids it.
+        Ok(0) | Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM) => None,
+        outcome => Some(outcome),
+    }
 }
 
 #[cfg(test)]
@@ -182,6 +234,39 @@ mod tests {
         }
         assert!(stalls > 1, "the socket took everything at once: partial writes were not tried");
         assert_eq!(got, expected);
+    }
+
+    #[test]
+    fn long_slices_of_a_file_are_sent_from_it_between_copied_ones() {
+        static MAPPED: [u8; 1 << 20] = [0; 1 << 20];
+        static FILE: OnceLock<Arc<File>> = OnceLock::new();
+        // The file differs from the memory that stands for its mapping, so the bytes show which way they took.
+        let contents: Vec<u8> = (0..MAPPED.len()).map(|at| (at % 251) as u8).collect();
+        let mut file = tempfile::tempfile().unwrap();
+        std::io::Write::write_all(&mut file, &contents).unwrap();
+        FILE.set(Arc::new(file)).unwrap();
+        send_from_files(|slice| {
+            let position = slice.as_ptr().addr().checked_sub(MAPPED.as_ptr().addr())?;
+            (position < MAPPED.len()).then(|| (FILE.get().unwrap().clone(), position as u64))
+        });
+        let (sender, mut receiver) = UnixStream::pair().unwrap();
+        let mut queue = OutQueue::new();
+        for slice in [&b"head"[..], &MAPPED[7..900_007], &MAPPED[..9], b"tail"] {
+            queue.push(Bytes::from_static(slice));
+        }
+        let mut got = Vec::new();
+        while !queue.is_empty() {
+            let mut chunk = vec![0; send_some(sender.as_fd(), &mut queue).unwrap()];
+            receiver.read_exact(&mut chunk).unwrap();
+            got.extend(chunk);
+        }
+        // A rest that is shorter than the limit is copied.
+        let from_file = 900_000 - SENDFILE_BYTES_MIN;
+        assert_eq!(got[..4 + from_file], [b"head", &contents[7..7 + from_file]].concat());
+        assert_eq!(got[900_004..], [&[0; 9][..], b"tail"].concat());
+        drop(receiver);
+        queue.push(Bytes::from_static(&MAPPED));
+        assert_eq!(send_some(sender.as_fd(), &mut queue).unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 
     #[test]

@@ -298,6 +298,7 @@ impl World {
         if offset < told.log_start {
             return Err(format!("{place:?}: {offset} was read, the log starts at {}", told.log_start));
         }
+        self.fetched_to.extend(end_of(&outcome.records).map(|end| (place, end)));
         let seen = read(&outcome.records, place, self.is_compacted(place))
             .map_err(|why| format!("{place:?} from {offset}: {why}"))?;
         if self.is_compacted(place) {

@@ -187,8 +187,14 @@ impl World {
                 2 => 0,
                 _ => self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start)),
             };
-            asked.push((place, offset, floor));
             let max_bytes = [1, 600, 8_000, 1 << 20][self.rng.random_range(0..4)];
+            // Only a consumer that continues where it stopped uses a read ahead.
+            let next = self.fetched_to.get(&place).filter(|next| **next < floor.high_watermark);
+            let (offset, max_bytes) = match self.plan.reads_ahead && max_bytes != 600 {
+                true => next.map_or((offset, max_bytes.min(3_000)), |next| (*next, 3_000)),
+                false => (offset, max_bytes),
+            };
+            asked.push((place, offset, floor));
             items.push(FetchItem { max_bytes, ..fetch_item(target.group, offset) });
         }
         if items.is_empty() {

@@ -349,6 +349,7 @@ impl World {
     }
 
     fn down(&mut self, node: usize) -> Result<(), String> {
+        self.check_segments(node)?;
         self.weather.nodes[node].stopping_us = None;
         let machine_off = self.fall(node);
         self.forget_process(node, machine_off);

@@ -13,7 +13,7 @@ use super::setup::RunPlan;
 use super::world::Report;
 
 /// Each feature, and the count of a report that shows that it was used.
-const FEATURES: [(&str, &str); 15] = [
+const FEATURES: [(&str, &str); 17] = [
     ("transactions", "transactional writes"),
     ("compaction", "compactions of the last processes"),
     ("direct writes", "batches placed"),
@@ -29,6 +29,8 @@ const FEATURES: [(&str, &str); 15] = [
     ("producer limits", "refused at a limit"),
     ("producer snapshots", "producer snapshot files"),
     ("write caching", "early acknowledgements"),
+    ("segment pool", "segments reused"),
+    ("read-ahead", "bytes read ahead"),
 ];
 
 /// Each fault, and the counts of a report of which one shows that it struck.
@@ -82,6 +84,8 @@ impl RunPlan {
             balances: nodes > 1 && draw(0.5),
             watches_space: draw(0.6),
             caching: draw(0.4).then_some(Caching::Lossless),
+            pools: draw(0.7),
+            reads_ahead: draw(0.7),
             ..all
         }
     }

@@ -54,6 +54,7 @@ mod producers;
 mod queue;
 mod records;
 mod rights;
+mod segments;
 mod setup;
 mod sharers;
 mod steady;

@@ -11,6 +11,7 @@ use chronik_core::node::data::DataSetup;
 use chronik_core::shard::ShardLimits;
 use chronik_wal::frame::WalIdentity;
 use chronik_wal::partition::FileCache;
+use chronik_wal::partition::PoolLimits;
 use chronik_wal::planted::Bug;
 use chronik_wal::shard_wal::WalConfig;
 use chronik_wal::types::{NodeId, ShardId};
@@ -118,6 +119,10 @@ pub struct RunPlan {
     pub balances: bool,
     /// Some batches are large, and go straight to their files.
     pub places: bool,
+    /// Partitions with large batches begin their segments in the files of deleted ones.
+    pub pools: bool,
+    /// Fetches from files are followed by a read ahead.
+    pub reads_ahead: bool,
     /// Nodes keep a disk reserve, their WALs begin with short segments, and their starts have little memory.
     pub watches_space: bool,
     /// All topics have `write.caching`, and WAL writes are slow enough for it to matter.
@@ -167,6 +172,8 @@ impl RunPlan {
             small_limits: false,
             balances: false,
             places: false,
+            pools: false,
+            reads_ahead: false,
             watches_space: false,
             caching: None,
             incident: None,
@@ -238,6 +245,7 @@ pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
         write_behind_bytes: rng.random_range(2..24) << 10,
         write_behind_age_ms: rng.random_range(20..400),
         pending_max: 1_000,
+        segment_pool: PoolLimits { bytes_max: 0, file_bytes_min: 8 << 10, keep_ms: 5_000 },
         metadata_log_bytes: rng.random_range(2..16) << 10,
         coordinator_log_bytes: rng.random_range(2..16) << 10,
         ..ShardLimits::default()

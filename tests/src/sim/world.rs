@@ -26,6 +26,7 @@ use super::movers::Movers;
 use super::network::{NetEvent, Network};
 use super::node::{Node, Step, Told};
 use super::queue::Queue;
+use super::records::Place;
 use super::rights::Rights;
 use super::setup::{Planted, RunPlan, sizes, sizes_for_places, small_limits};
 use super::sharers::Sharers;
@@ -155,6 +156,8 @@ pub struct World {
     pub(super) phase: Phase,
     pub(super) report: Report,
     pub(super) tail_bytes_max: u64,
+    /// The offset after the last fetch of each partition.
+    pub(super) fetched_to: BTreeMap<Place, i64>,
     /// The report of what is unsettled lists every replica, which takes long.
     pub(super) tells_all: bool,
 }
@@ -184,6 +187,12 @@ impl World {
         let (mut wal, mut limits) = sizes(&mut rng);
         if plan.places {
             sizes_for_places(&mut rng, &mut wal, &mut limits);
+        }
+        if plan.pools {
+            limits.segment_pool.bytes_max = 1 << 20;
+        }
+        if plan.reads_ahead {
+            limits.read_ahead_from_bytes = 1;
         }
         if plan.small_limits {
             small_limits(&mut rng, &mut limits);
@@ -222,6 +231,7 @@ impl World {
             watch: Watch::default(),
             model: Model::default(),
             pending: BTreeMap::new(),
+            fetched_to: BTreeMap::new(),
             phase: Phase::Work,
             plan,
             rng,
@@ -257,6 +267,9 @@ impl World {
         if placed > 0 {
             self.report.counts.insert("batches placed", placed);
         }
+        (0..self.nodes.len())
+            .try_for_each(|node| self.check_segments(node))
+            .map_err(|why| self.told_at(&why))?;
         let files = self.nodes.iter().flat_map(|node| node.disk.files());
         let snapshots =
             files.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"));

@@ -58,6 +58,7 @@ mod secured_rolling;
 mod secured_strangers;
 mod secured_tokens;
 mod secured_tools;
+mod segment_pool;
 mod share_fetches;
 mod share_records;
 mod stored_groups;

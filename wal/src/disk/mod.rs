@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 mod aligned;
 mod direct;
+mod origins;
 pub mod os;
 mod patient;
 pub mod sim;
@@ -26,6 +27,7 @@ mod sim_names;
 pub mod uring;
 
 pub use aligned::{AlignedBuffer, BLOCK_BYTES};
+pub use origins::origin_of;
 pub use os::OsDisk;
 pub use patient::{Patient, lacks_descriptor};
 pub use sim::SimDisk;
@@ -128,6 +130,12 @@ pub trait DiskFile: Send + Sync {
     /// Maps the first `len` bytes for writing. All of them must have been written before.
     fn map_writable(&self, _len: usize) -> io::Result<Box<dyn WritableMapping>> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Whether the file may be overwritten unnoticed: it has one name, no other handle and no mapping, and no
+    /// socket still holds one of its pages. Drops its pages from the page cache.
+    fn is_unused(&self) -> io::Result<bool> {
+        Ok(false)
     }
 
     /// Whether the file holds no byte.

@@ -22,7 +22,7 @@ use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
@@ -32,12 +32,15 @@ use rustix::io::{Errno, ReadWriteFlags};
 
 use super::aligned::BLOCK_BYTES;
 use super::direct;
+use super::origins::Registration;
 use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping};
 
 /// The most slices that one `pwritev` takes (`IOV_MAX` on Linux).
 const SLICES_PER_WRITE_MAX: usize = 1024;
 /// `RWF_DONTCACHE`, which rustix does not name yet.
 const PAST_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
+/// The `fcntl` command that chooses the signal of a lease, which libc does not name.
+const F_SETSIG: i32 = 10;
 /// How much one `madvise` populates, so that an error or a shutdown is noticed soon.
 const POPULATE_STEP: usize = 1 << 20;
 
@@ -59,7 +62,7 @@ impl Disk for OsDisk {
             }
         }
         let writable = !matches!(mode, OpenMode::Read);
-        Ok(Arc::new(OsFile { file: options.open(path)?, writable, direct: OnceLock::new() }))
+        Ok(Arc::new(OsFile { file: Arc::new(options.open(path)?), writable, direct: OnceLock::new() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -112,7 +115,7 @@ impl Disk for OsDisk {
 /// An open file of the operating system.
 #[derive(Debug)]
 pub struct OsFile {
-    file: File,
+    file: Arc<File>,
     writable: bool,
     /// The same file, opened again for O_DIRECT when it is first needed; none where that does not work.
     direct: OnceLock<Option<File>>,
@@ -126,6 +129,18 @@ impl OsFile {
             fs::OpenOptions::new().read(true).write(self.writable).custom_flags(flags).open(again).ok()
         };
         self.direct.get_or_init(open).as_ref()
+    }
+
+    /// Linux grants a write lease only on a file that no other handle or mapping of any process refers to.
+    fn is_open_only_here(&self) -> bool {
+        let control = |command: i32, argument: i32| {
+            // SAFETY: the descriptor is open, and these commands take a number and touch no memory.
+            unsafe { libc::fcntl(self.file.as_raw_fd(), command, argument) == 0 }
+        };
+        // A process that opens the file during the lease causes a signal. SIGURG is ignored; SIGIO would be fatal.
+        control(F_SETSIG, libc::SIGURG)
+            && control(libc::F_SETLEASE, libc::F_WRLCK)
+            && control(libc::F_SETLEASE, libc::F_UNLCK)
     }
 
     fn write_slices(&self, slices: &[&[u8]], mut position: u64, mut flags: ReadWriteFlags) -> io::Result<()> {
@@ -246,7 +261,21 @@ impl DiskFile for OsFile {
     }
 
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {
-        Ok(Arc::new(OsMapping { map: MmapOptions::new().len(len).map_raw_read_only(&self.file)? }))
+        let map = MmapOptions::new().len(len).map_raw_read_only(&self.file)?;
+        let registration = Registration::new(map.as_ptr().addr(), len, &self.file);
+        Ok(Arc::new(OsMapping { _registration: registration, map }))
+    }
+
+    fn is_unused(&self) -> io::Result<bool> {
+        let metadata = self.file.metadata()?;
+        if metadata.nlink() != 1 || !self.is_open_only_here() {
+            return Ok(false);
+        }
+        // The kernel keeps the pages that are dirty, and those that `sendfile` has left in a socket.
+        self.file.sync_data()?;
+        rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed)?;
+        let len = usize::try_from(metadata.len()).map_err(|_| io::ErrorKind::OutOfMemory)?;
+        Ok(len == 0 || self.map(len)?.resident_bytes(0..len) == 0)
     }
 
     fn map_writable(&self, len: usize) -> io::Result<Box<dyn WritableMapping>> {
@@ -267,6 +296,8 @@ impl WritableMapping for MmapMut {
 
 /// A shared read-only mapping.
 struct OsMapping {
+    // ORDER: dropped before the mapping.
+    _registration: Registration,
     map: MmapRaw,
 }
 

@@ -264,6 +264,10 @@ impl DiskFile for SimFile {
         Ok(mapping)
     }
 
+    fn is_unused(&self) -> io::Result<bool> {
+        Ok(self.inode.lock().mappings.iter().all(|mapping| mapping.strong_count() == 0))
+    }
+
     fn map_writable(&self, len: usize) -> io::Result<Box<dyn WritableMapping>> {
         self.check_writable()?;
         self.disk.lock().step(&Step::Read)?;

@@ -26,6 +26,25 @@ impl PartitionLog {
         self.placed = placed;
     }
 
+    /// Sets whether a new segment begins in a file of the pool. Its stale part counts as allocated ahead: the caller
+    /// must release it with [`Self::give_back_ahead`] when no more large batches come.
+    pub fn set_uses_pool(&mut self, uses_pool: bool) {
+        self.uses_pool = uses_pool;
+    }
+
+    /// Whether bytes of a deleted segment follow the batches of the active one.
+    #[must_use]
+    pub fn has_stale_bytes(&self) -> bool {
+        self.segments.back().is_some_and(|active| active.files.stale_to() > active.shape.log_bytes)
+    }
+
+    /// Whether the job in flight, which has ended, has begun a segment in a file from the pool.
+    #[must_use]
+    pub fn has_taken_from_pool(&self) -> bool {
+        let Some(Pending::Append { segments, .. }) = &self.pending else { return false };
+        segments.last().is_some_and(|segment| segment.created && segment.files.stale_to() > 0)
+    }
+
     /// Whether the job in flight closes the active segment.
     ///
     /// ORDER: its ground is taken back before another entry is put.
@@ -86,6 +105,7 @@ impl PartitionLog {
             next_index: shape.last_index.next(),
             position: shape.log_bytes,
             allocated_to: self.allocated_to,
+            stale_to: files.stale_to(),
             bytes_max: policy.segment_bytes,
             timestamp_max: first_ms.map_or(i64::MAX, |first_ms| first_ms.saturating_add(patience_ms)),
             offset_max: files.base_offset.plus(OFFSET_SPAN_MAX),
@@ -107,11 +127,8 @@ impl AllocateJob {
         let path = self.files.path(Part::Log);
         let failed = |error| FilesError::write(&path, "allocating space", error);
         let file = self.cache.writer(disk, &self.files, Part::Log).map_err(failed)?;
-        let done = match self.to {
-            Some(to) => file.allocate_behind_end(self.from, to - self.from),
-            None => file.set_len(self.from),
-        };
-        match done {
+        let Some(to) = self.to else { return self.files.cut_log(&*file, self.from) };
+        match file.allocate_behind_end(self.from, to - self.from) {
             // A file system that allocates nothing ahead has no room ahead.
             Err(error) if error.kind() == ErrorKind::Unsupported => Err(FilesError::NoSpace { path }),
             done => done.map_err(failed),

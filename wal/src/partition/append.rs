@@ -333,6 +333,7 @@ impl Plan<'_> {
             writes,
             snapshots: self.snapshots.clone(),
             past_cache,
+            pooled_bytes_max: 0,
         }
     }
 }

@@ -9,13 +9,20 @@ use bytes::Bytes;
 use super::append::ProducerSnapshot;
 use super::cache::FileCache;
 use super::error::FilesError;
+use super::jobs::fatal;
 use super::names::{METADATA_FILE, Part, PartitionIdentity, SegmentFiles, topic_id_in, topic_id_text};
+use super::pool::end_mark;
 use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::placing::zeros;
+use crate::planted::{Bug, is_planted};
 use crate::types::KafkaOffset;
 
 /// A shorter piece goes through the page cache even when it has no reader: writes past the cache go to the
 /// disk at once, one by one, while cached writes of a quiet partition are joined until the next sync.
 const WRITE_PAST_BYTES_MIN: u64 = 256 << 10;
+
+/// A batch begins with its base offset and its length, which end here.
+const LENGTH_END: usize = 12;
 
 /// Bytes for one segment's files.
 #[derive(Default)]
@@ -43,6 +50,8 @@ pub(super) struct AppendJob {
     pub(super) snapshots: Vec<ProducerSnapshot>,
     /// The batches are not expected to be read soon.
     pub(super) past_cache: bool,
+    /// Longest file of the pool that a new segment may begin in.
+    pub(super) pooled_bytes_max: u64,
 }
 
 impl AppendJob {
@@ -89,18 +98,22 @@ impl AppendJob {
             disk.create_dir_all(&self.dir).map_err(failed)?;
             write_whole(disk, &self.dir.join(METADATA_FILE), identity.metadata_text().as_bytes())?;
         }
+        if let Some((files, true, _)) = self.writes.last().filter(|_| self.pooled_bytes_max > 0) {
+            files.set_stale_to(self.cache.pool.take(disk, &files.path(Part::Log), self.pooled_bytes_max)?);
+        }
         // ORDER: space for all is reserved before the first byte is written, so that a full disk is met
         // before.
         for (files, created, write) in &self.writes {
             for part in Part::ALL {
                 let path = files.path(part);
                 let (at, bytes) = write.extent(part);
-                if bytes == 0 && !created {
+                let stale_to = if part == Part::Log { files.stale_to() } else { 0 };
+                if (bytes == 0 && !created) || at + bytes < stale_to {
                     continue;
                 }
                 let failed = |error| FilesError::write(&path, "reserving space", error);
                 let file = self.cache.writer(disk, files, part).map_err(failed)?;
-                if *created {
+                if *created && stale_to == 0 {
                     // Drops the bytes that an earlier attempt may have left; no reader has mapped them.
                     file.set_len(0).map_err(failed)?;
                 }
@@ -126,8 +139,8 @@ impl AppendJob {
     fn cut(&self, disk: &dyn Disk, files: &SegmentFiles, write: &SegmentWrite) -> Result<(), FilesError> {
         let (at, bytes) = write.extent(Part::Log);
         let file = self.cache.writer(disk, files, Part::Log);
-        let cut = file.and_then(|file| file.set_len(at + bytes));
-        cut.map_err(|error| FilesError::write(&files.path(Part::Log), "cutting to its length", error))
+        let file = file.map_err(|error| FilesError::write(&files.path(Part::Log), "opening", error))?;
+        files.cut_log(&*file, at + bytes)
     }
 
     fn write_part(
@@ -145,14 +158,47 @@ impl AppendJob {
         let failed = |error| FilesError::write(&path, "writing", error);
         let file = self.cache.writer(disk, files, part).map_err(failed)?;
         match part {
-            Part::Log => write
-                .missing()
-                .iter()
-                .try_for_each(|(at, slices)| write_slices(&*file, *at, slices, self.past_cache)),
+            Part::Log => return self.write_batches(&*file, files, write),
             Part::Index => file.write_all_at(&write.index, at),
             Part::Raft => file.write_all_at(&write.raft, at),
         }
         .map_err(failed)
+    }
+
+    /// In a file with stale bytes, zeros follow the batches.
+    ///
+    /// ORDER: a header is written only once the zeros behind its batch are durable (core/docs/safety.md, rule 34).
+    /// For a batch that was written directly they are. Otherwise the first length stays zero until all else is synced.
+    fn write_batches(
+        &self,
+        file: &dyn DiskFile,
+        files: &SegmentFiles,
+        write: &SegmentWrite,
+    ) -> Result<(), FilesError> {
+        let path = files.path(Part::Log);
+        let failed = |error| FilesError::write(&path, "writing", error);
+        let (start, bytes) = write.extent(Part::Log);
+        let mark = end_mark(start + bytes, files.stale_to());
+        let mark = zeros((mark.end - mark.start) as usize);
+        let mut pieces = write.missing();
+        if let Some((_, slices)) = pieces.last_mut().filter(|_| !mark.is_empty()) {
+            slices.push(&mark);
+        }
+        let mut withheld = None;
+        if start < files.stale_to()
+            && write.in_place.len() < write.log.len()
+            && !is_planted(Bug::EndMarkNotSynced)
+        {
+            let (at, slices) = &mut pieces[0];
+            let (length, rest) = slices[0].split_at(LENGTH_END);
+            (*at, slices[0], withheld) = (*at + LENGTH_END as u64, rest, Some(length));
+        }
+        for (at, slices) in &pieces {
+            write_slices(file, *at, slices, self.past_cache).map_err(failed)?;
+        }
+        let Some(length) = withheld else { return Ok(()) };
+        file.fdatasync().map_err(|error| fatal(&path, "fdatasync", error))?;
+        file.write_all_at(length, start).map_err(failed)
     }
 }
 

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::mapped::{IdleWindows, MappedLog};
 use super::names::{Part, SegmentFiles};
+use super::pool::SegmentPool;
 use super::read_past::ReadBuffers;
 use crate::disk::{Disk, DiskFile, Mapping, OpenMode};
 
@@ -28,6 +29,7 @@ pub struct FileCache {
     idle: Arc<IdleWindows>,
     /// For reads past the page cache.
     pub(super) buffers: Arc<ReadBuffers>,
+    pub(super) pool: SegmentPool,
 }
 
 impl fmt::Debug for FileCache {
@@ -59,8 +61,7 @@ enum Slot {
 }
 
 impl Key {
-    /// Descriptors that this may take. A `.log` file is opened once more where the page cache is passed by; a
-    /// mapping takes none, but the system bounds their number too.
+    /// Descriptors that this may take. A `.log` file is opened once more where the page cache is passed by.
     fn cost(self) -> usize {
         match self.slot {
             Slot::Write(Part::Log) | Slot::Read(Part::Log) => 2,
@@ -72,7 +73,11 @@ impl Key {
 #[derive(Clone)]
 enum Held {
     File(Arc<dyn DiskFile>),
-    Map(Arc<MappedLog>),
+    /// The file stays open so that mapped bytes can be sent with `sendfile`.
+    Map {
+        map: Arc<MappedLog>,
+        _file: Arc<dyn DiskFile>,
+    },
 }
 
 impl FileCache {
@@ -81,7 +86,14 @@ impl FileCache {
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         let (state, idle, buffers) = (Mutex::default(), Arc::default(), Arc::default());
-        Self { state, capacity: capacity.max(1), next_id: AtomicU64::new(1), idle, buffers }
+        Self {
+            state,
+            capacity: capacity.max(1),
+            next_id: AtomicU64::new(1),
+            idle,
+            buffers,
+            pool: SegmentPool::default(),
+        }
     }
 
     /// How many files and mappings are held now.
@@ -94,6 +106,12 @@ impl FileCache {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Bytes of the deleted segment files that wait to be reused. Takes no lock.
+    #[must_use]
+    pub fn pooled_bytes(&self) -> u64 {
+        self.pool.bytes()
     }
 
     /// Lets go of the half that was used longest ago: other work needs the descriptors more.
@@ -169,7 +187,7 @@ impl FileCache {
         growing: bool,
     ) -> io::Result<Arc<MappedLog>> {
         let key = Key { segment: files.id, slot: Slot::Map };
-        if let Some(Held::Map(map)) = self.get(key)
+        if let Some(Held::Map { map, .. }) = self.get(key)
             && map.len() as u64 >= bytes
         {
             return Ok(map);
@@ -179,7 +197,7 @@ impl FileCache {
         let file = disk.open(&files.path(Part::Log), OpenMode::Read)?;
         not_replaced(files)?;
         let map = self.watch(file.map(len)?);
-        self.put(files, key, Held::Map(Arc::clone(&map)));
+        self.put(files, key, Held::Map { map: Arc::clone(&map), _file: file });
         Ok(map)
     }
 

@@ -12,6 +12,7 @@ use super::cache::FileCache;
 use super::compact::{Compaction, CompactionStep, Discard, ReplaceJob, SettleJob};
 use super::error::FilesError;
 use super::names::{DELETED, EPOCHS_FILE, Part, SegmentFiles, topic_id_in, topic_id_text};
+use super::pool::PoolJob;
 use super::read::{ReadBatches, SegmentView};
 use crate::disk::{self, Disk, Patient};
 use crate::entry::LogEntry;
@@ -40,6 +41,7 @@ pub(super) enum Work {
         to: PathBuf,
     },
     RemoveDirectory(PathBuf),
+    Pool(PoolJob),
     Read {
         view: SegmentView,
         from: KafkaOffset,
@@ -133,6 +135,7 @@ impl FileJob {
                 let removed = patient.remove_dir_all(&path);
                 FileDone::Unlinked(removed.map_err(|error| FilesError::write(&path, "removing", error)))
             }
+            Work::Pool(job) => job.run(patient),
             Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty } => {
                 let read = view.read(disk, from, up_to, max_bytes, min_one_batch);
                 FileDone::Read(read.map(|read| match hides_empty {
@@ -163,6 +166,7 @@ impl std::fmt::Debug for FileJob {
             Work::Unlink(_) => "FileJob::Unlink",
             Work::Delete { .. } => "FileJob::Delete",
             Work::RemoveDirectory(_) => "FileJob::RemoveDirectory",
+            Work::Pool(_) => "FileJob::Pool",
             Work::Read { .. } => "FileJob::Read",
             Work::Entries { .. } => "FileJob::Entries",
             Work::FindTime { .. } => "FileJob::FindTime",

@@ -49,6 +49,7 @@ mod mapped;
 mod names;
 mod open;
 mod open_segment;
+mod pool;
 mod raft_log_file;
 mod read;
 mod read_past;
@@ -75,6 +76,8 @@ pub use error::FilesError;
 pub use jobs::{FileDone, FileJob};
 pub use names::{PartitionIdentity, log_path};
 pub use open::Opened;
+pub use pool::PoolLimits;
+pub(crate) use pool::end_mark;
 pub use raft_log_file::TermRun;
 pub use read::{READ_BYTES_MAX, ReadBatches};
 pub use salvage::{SalvageTo, Salvaged};
@@ -149,6 +152,8 @@ pub struct PartitionLog {
     /// Renamed files and when they are to be unlinked, monotonic ms.
     unlinks: VecDeque<(u64, Vec<PathBuf>)>,
     past_cache: bool,
+    /// A new segment begins in a file of the pool, if there is one.
+    uses_pool: bool,
     /// Base offset of a segment that has replaced others and is not settled yet.
     unsettled: Option<KafkaOffset>,
     /// Up to where blocks of the active segment are allocated ahead; 0 for none.
@@ -177,6 +182,7 @@ impl PartitionLog {
             kept: None,
             unlinks: VecDeque::new(),
             past_cache: false,
+            uses_pool: false,
             unsettled: None,
             allocated_to: 0,
             placed: PlacedBehind::default(),

@@ -3,10 +3,11 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::error::FilesError;
-use crate::disk::{self, Disk};
+use super::jobs::fatal;
+use crate::disk::{self, Disk, DiskFile};
 use crate::types::{KafkaOffset, RaftGroupId};
 
 /// File that names the topic id, Kafka's `partition.metadata`.
@@ -136,6 +137,8 @@ pub(super) struct SegmentFiles {
     /// Set when the segment is dropped: a read still in flight must not bring it back into the cache, where
     /// it would keep the disk's space.
     dropped: AtomicBool,
+    /// The `.log` file may have stale bytes between its last batch and this position (core/docs/safety.md, rule 34).
+    stale_to: AtomicU64,
 }
 
 /// One of a segment's files.
@@ -160,13 +163,36 @@ impl Part {
 
 impl SegmentFiles {
     pub(super) fn new(id: u64, dir: &Path, base_offset: KafkaOffset) -> Arc<Self> {
-        Arc::new(Self { id, dir: dir.into(), base_offset, ending: "", dropped: AtomicBool::new(false) })
+        Self::with_ending(id, dir, base_offset, "")
     }
 
     /// Files that are to take the place of others.
     pub(super) fn compacted(id: u64, dir: &Path, base_offset: KafkaOffset) -> Arc<Self> {
-        let dropped = AtomicBool::new(false);
-        Arc::new(Self { id, dir: dir.into(), base_offset, ending: COMPACTED, dropped })
+        Self::with_ending(id, dir, base_offset, COMPACTED)
+    }
+
+    fn with_ending(id: u64, dir: &Path, base_offset: KafkaOffset, ending: &'static str) -> Arc<Self> {
+        let (dropped, stale_to) = (AtomicBool::new(false), AtomicU64::new(0));
+        Arc::new(Self { id, dir: dir.into(), base_offset, ending, dropped, stale_to })
+    }
+
+    pub(super) fn stale_to(&self) -> u64 {
+        self.stale_to.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_stale_to(&self, position: u64) {
+        self.stale_to.store(position, Ordering::Release);
+    }
+
+    /// Cuts the `.log` file. The cut is synced if it removes stale bytes: nothing marks the end of the batches
+    /// from now on.
+    pub(super) fn cut_log(&self, file: &dyn DiskFile, len: u64) -> Result<(), FilesError> {
+        let path = self.path(Part::Log);
+        file.set_len(len).map_err(|error| FilesError::write(&path, "cutting to its length", error))?;
+        if self.stale_to.swap(0, Ordering::AcqRel) > len {
+            file.fdatasync().map_err(|error| fatal(&path, "fdatasync", error))?;
+        }
+        Ok(())
     }
 
     pub(super) fn is_dropped(&self) -> bool {

@@ -13,6 +13,7 @@ use super::segment::{Segment, Shape};
 use super::view::LogView;
 use crate::disk::{self, Disk, OpenMode};
 use crate::entry::FlushPoint;
+use crate::frame::BLOCK;
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, Term};
 
@@ -142,9 +143,13 @@ impl Opener<'_> {
         let placed_to = self.log.placed.end;
         let end = if is_planted(Bug::PlacedCutOff) { point.position } else { point.position.max(placed_to) };
         if log_bytes > end {
-            self.cut(&files, Part::Log, end)?;
+            // A file from the pool has whole blocks. Syncing every other file as well would slow the start down.
+            let may_be_stale = log_bytes.is_multiple_of(BLOCK as u64);
+            self.cut(&files, Part::Log, end, may_be_stale)?;
         }
-        self.cut(&files, Part::Raft, file.good_bytes)?;
+        // Between batches that were written directly, the file may still have the bytes of its earlier use.
+        files.set_stale_to(placed_to);
+        self.cut(&files, Part::Raft, file.good_bytes, false)?;
         let made = shape.index_count - kept;
         Ok((Segment { files, shape, others: Arc::new(others), terms }, made))
     }
@@ -238,12 +243,14 @@ impl Opener<'_> {
         write().map_err(|error| FilesError::write(&path, "writing", error))
     }
 
-    fn cut(&self, files: &SegmentFiles, part: Part, len: u64) -> Result<(), FilesError> {
+    fn cut(&self, files: &SegmentFiles, part: Part, len: u64, durably: bool) -> Result<(), FilesError> {
         let path = files.path(part);
-        let cut = self
-            .disk
-            .open(&path, OpenMode::ReadWrite)
-            .and_then(|file| if file.len()? == len { Ok(()) } else { file.set_len(len) });
+        let cut = self.disk.open(&path, OpenMode::ReadWrite).and_then(|file| {
+            if file.len()? != len {
+                file.set_len(len)?;
+            }
+            if durably { file.fdatasync() } else { Ok(()) }
+        });
         cut.map_err(|error| FilesError::write(&path, "cutting to the checkpoint", error))
     }
 }

@@ -270,6 +270,13 @@ impl PartitionLog {
         Some(FileJob(Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty }))
     }
 
+    /// Identifies the segment that holds an offset. A segment that takes its place has another number.
+    #[must_use]
+    pub fn segment_id(&self, offset: KafkaOffset) -> Option<u64> {
+        let number = self.segments.partition_point(|segment| segment.shape.next_offset <= offset);
+        Some(self.segments.get(number)?.files.id)
+    }
+
     /// Whether an offset lies in the files, and in a segment to which nothing is added any more.
     #[must_use]
     pub fn is_in_older_segment(&self, offset: KafkaOffset) -> bool {

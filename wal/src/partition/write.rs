@@ -131,7 +131,8 @@ impl PartitionLog {
         plan.snapshots.retain(|snapshot| !self.snapshots.contains(&snapshot.offset));
         plan.snapshots.dedup_by_key(|snapshot| snapshot.offset);
         let make = (!self.made).then(|| self.identity.clone());
-        let job = plan.job(make, self.past_cache);
+        let mut job = plan.job(make, self.past_cache);
+        job.pooled_bytes_max = if self.uses_pool { policy.segment_bytes } else { 0 };
         let snapshots = plan.snapshots.iter().map(|snapshot| snapshot.offset).collect();
         let (segments, continues) = (plan.segments, plan.continues);
         self.pending = Some(Pending::Append { segments, continues, snapshots, made: !self.made });
@@ -289,7 +290,7 @@ impl PartitionLog {
     fn appended(&mut self, segments: Vec<PlannedSegment>, continues: bool) {
         for (number, planned) in segments.into_iter().enumerate() {
             if planned.created {
-                self.allocated_to = 0;
+                self.allocated_to = planned.files.stale_to();
                 self.placed = PlacedBehind::default();
             }
             let before = if planned.created { Shape::empty(planned.shape.head) } else { self.end() };

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use crate::batch::peek;
 use crate::entry::{EntryKind, LogEntry};
 use crate::frame::{BATCH_HEADER, BLOCK};
+use crate::partition::end_mark;
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, TurnNumber};
 
@@ -116,6 +117,8 @@ pub struct Ground {
     pub position: u64,
     /// Blocks are allocated up to here.
     pub allocated_to: u64,
+    /// The file came from the pool, and has stale bytes up to here; 0 for a new file.
+    pub stale_to: u64,
     /// No batch ends behind this in the segment.
     pub bytes_max: u64,
     /// None has a greater timestamp.
@@ -169,6 +172,8 @@ pub(crate) struct Places {
 pub(crate) struct Placing {
     pub(crate) place: Place,
     pub(crate) file: Arc<PlacedFile>,
+    /// Bytes of zeros to write behind its middle, in whole blocks (core/docs/safety.md, rule 34).
+    pub(crate) zeros_len: usize,
 }
 
 impl Places {
@@ -193,9 +198,10 @@ impl Places {
         if middle.is_empty() || middle.start < own.fresh.1 && !is_planted(Bug::PlacedTwice) {
             return None;
         }
-        own.fresh.1 = middle.end;
+        let mark = end_mark(place.end(), ground.stale_to.next_multiple_of(BLOCK as u64));
+        own.fresh.1 = if mark.is_empty() { middle.end } else { mark.end };
         own.placed.push_back(Placed { index: entry.index, place });
-        Some(Placing { place, file: ground.file.clone() })
+        Some(Placing { place, file: ground.file.clone(), zeros_len: (own.fresh.1 - middle.end) as usize })
     }
 
     /// The entry that was put last is written with this turn, and what it replaced counts until then.
@@ -285,4 +291,10 @@ pub struct PlacedWrite {
     pub position: u64,
     /// As many whole blocks.
     pub data: Bytes,
+}
+
+/// Up to two blocks of zeros.
+pub(crate) fn zeros(len: usize) -> Bytes {
+    static ZEROS: [u8; 2 * BLOCK] = [0; 2 * BLOCK];
+    Bytes::from_static(&ZEROS[..len])
 }

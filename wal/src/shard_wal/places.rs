@@ -4,7 +4,7 @@ use super::turn::Frame;
 use super::{ShardWal, entry_info, frame_len};
 use crate::entry::LogEntry;
 use crate::frame::{FrameInfo, FrameKind, PlacedBatch};
-use crate::placing::{Ground, Placed, PlacedBehind, PlacedWrite, Placing};
+use crate::placing::{Ground, Placed, PlacedBehind, PlacedWrite, Placing, zeros};
 use crate::recovery::EntryFrame;
 use crate::types::{RaftGroupId, RaftIndex, WalSeq};
 
@@ -22,18 +22,24 @@ impl ShardWal {
         group: RaftGroupId,
         commit: RaftIndex,
         entry: &LogEntry,
-        Placing { place, file }: Placing,
+        Placing { place, file, zeros_len }: Placing,
     ) {
         let middle = place.middle_of_batch();
         let ends = (&entry.data[..middle.start], &entry.data[middle.end..]);
         let payload = PlacedBatch { directory: &file.directory, place, ends }.encode();
         let mut info = entry_info(FrameKind::Placed, group, commit, entry);
         info.len = frame_len(&payload);
-        self.make_room(Frame { info, payload: payload.clone() }.len(), middle.len());
+        self.make_room(Frame { info, payload: payload.clone() }.len(), middle.len() + zeros_len);
         self.put_frame(info, payload);
-        self.filling.placed_len += middle.len();
+        self.filling.placed_len += middle.len() + zeros_len;
         let (position, data) = (place.middle().start, entry.data.slice(middle));
+        let mark = (zeros_len > 0).then(|| PlacedWrite {
+            file: file.clone(),
+            position: place.middle().end,
+            data: zeros(zeros_len),
+        });
         self.filling.placed.push(PlacedWrite { file, position, data });
+        self.filling.placed.extend(mark);
     }
 
     /// Puts the frame of a placed batch as another WAL has it. To be called on a new WAL, whose first segment

@@ -114,6 +114,8 @@ pub struct ServerConfig {
     pub memory: Option<u64>,
     /// Free disk space in bytes at which produce is rejected; none for the default.
     pub disk_reserve: Option<u64>,
+    /// Most bytes of deleted segment files that wait to be reused; none for the default.
+    pub segment_pool: Option<u64>,
     /// What the shards run on; none for what the machine allows.
     pub runtime: Option<Runtime>,
     /// Election timeout and heartbeat interval.

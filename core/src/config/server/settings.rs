@@ -28,9 +28,10 @@ use crate::config::timing::RaftTiming;
 /// Replicas that topics get by default in a cluster of at least as many nodes.
 const REPLICATION_FACTOR_USUAL: i16 = 3;
 
-/// Smallest `memory` and `disk_reserve` in MiB. A smaller number probably lacks its unit.
+/// Smallest `memory`, `disk_reserve` and `segment_pool` in MiB. A smaller number probably lacks its unit.
 const MEMORY_MIB_MIN: u64 = 128;
 const DISK_RESERVE_MIB_MIN: u64 = 16;
+const SEGMENT_POOL_MIB_MIN: u64 = 16;
 
 /// All that was set, by key: tables joined by dots, `peers.ID.kafka`, `listeners.NAME.bind`, `kafka.CONFIG`.
 #[derive(Debug, Default)]
@@ -105,6 +106,10 @@ impl Settings {
             shards: self.number("shards", 1, SHARDS_MAX)?,
             memory: self.size("memory", MEMORY_MIB_MIN)?,
             disk_reserve: self.size("disk_reserve", DISK_RESERVE_MIB_MIN)?,
+            segment_pool: match self.text("segment_pool") {
+                Some("0") => Some(0),
+                _ => self.size("segment_pool", SEGMENT_POOL_MIB_MIN)?,
+            },
             runtime: self.runtime()?,
             timing: self.timing()?,
             rack: self.text("rack").filter(|rack| !rack.is_empty()).map(str::to_owned),

@@ -33,7 +33,7 @@ pub use self::opening::{OpenJob, Opened};
 
 use self::admissions::Admissions;
 use self::commit_waits::CommitWaits;
-use self::fetch::PendingFetch;
+use self::fetch::{PendingFetch, ReadsAhead};
 use self::markers::Markers;
 use self::offsets::{PendingDelete, PendingOffsets};
 use self::opening::Opening;
@@ -66,6 +66,7 @@ pub(super) struct ClientRequests {
     fetch_calls: BTreeMap<Call, u64>,
     /// Bytes of records that these hold or are reading.
     fetch_bytes: u64,
+    reads_ahead: ReadsAhead,
     offset_requests: BTreeMap<u64, PendingOffsets>,
     deletes: BTreeMap<u64, PendingDelete>,
     /// Questions that wait until a quorum is heard.

@@ -7,7 +7,7 @@
 
 use chronik_raft::driver::{Compacted, Installed};
 use chronik_wal::entry::LogStart;
-use chronik_wal::partition::{FileDone, FileJob, FileLimits, PartitionIdentity, PartitionLog};
+use chronik_wal::partition::{FileDone, FileJob, FileLimits, FilesError, PartitionIdentity, PartitionLog};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, TurnNumber};
 use uuid::Uuid;
 
@@ -199,7 +199,8 @@ impl Storage {
         done: FileDone,
     ) -> Option<(Uuid, i32)> {
         if let FileDone::Moved(Ok(Some(path))) = done {
-            context.start_job(JobOwner::RemovedFiles(group), Job::File(FileJob::remove_directory(path)));
+            let job = self.with_pool(context, FileJob::remove_directory(path));
+            context.start_job(JobOwner::RemovedFiles(group), Job::File(job));
             return None;
         }
         files_deleted(context, done);
@@ -212,6 +213,9 @@ pub(crate) fn files_deleted(context: &mut ShardContext, done: FileDone) {
     match done {
         // A topic of the same name could never write its files.
         FileDone::Moved(Err(error)) => context.fail(format!("files of a deleted partition: {error}")),
+        FileDone::Unlinked(Err(error @ FilesError::Fatal { .. })) => {
+            context.fail(format!("segment pool: {error}"))
+        }
         FileDone::Unlinked(Err(error)) => {
             tracing::warn!(%error, "files of a deleted partition stay until the next start");
         }

@@ -5,17 +5,19 @@
 //! large batches are written behind ─▶ file synced ─▶ checkpoint names its segment ─▶ blocks allocated ─▶ ground
 //! ```
 //! Each step is taken when the one before has ended and no other job works on the files. A new segment begins
-//! with the first step again.
+//! with the first step again. The same partitions begin their segments in files from the segment pool.
 
 use std::collections::BTreeMap;
 
-use chronik_wal::entry::FlushPoint;
+use chronik_wal::entry::{FlushPoint, LogEntry};
+use chronik_wal::partition::FileJob;
 use chronik_wal::placing::PlacedBehind;
 use chronik_wal::types::{RaftGroupId, RaftIndex, TurnNumber};
 
 use super::Storage;
 use crate::shard::context::ShardContext;
 use crate::shard::topics::roll_policy;
+use crate::shard::{Job, JobOwner};
 
 /// A partition without large batches for so long gives back what was allocated for them.
 const IDLE_MS: u64 = 30_000;
@@ -36,6 +38,8 @@ pub(super) struct Grounds {
     placed_bytes: u64,
     /// What is to be synced before that checkpoint.
     awaited: Vec<(RaftGroupId, RaftIndex)>,
+    /// When a large batch of any partition was last written behind (monotonic ms).
+    large_at_ms: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -111,12 +115,39 @@ impl Storage {
 
     /// So many bytes of large batches were written behind in one job.
     pub(super) fn large_written(&mut self, context: &ShardContext, group: RaftGroupId, bytes: u64) {
-        let is_wanted = bytes * 2 >= context.limits.write_behind_bytes && !context.space.is_low();
-        if is_wanted && group != RaftGroupId::METADATA {
+        if is_large(context, group, bytes) {
             let wanted = self.grounds.wanted.entry(group).or_default();
             wanted.large_at_ms = context.now.mono_ms;
             wanted.large_bytes += bytes;
+            self.grounds.large_at_ms = Some(context.now.mono_ms);
         }
+    }
+
+    /// Whether a segment that the append of these entries begins may take a file from the pool.
+    pub(super) fn may_use_pool(
+        &mut self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        entries: &[LogEntry],
+    ) -> bool {
+        if context.store.cache.pooled_bytes() == 0 || context.space.is_low() {
+            return false;
+        }
+        if is_large(context, group, large_bytes(context, entries)) {
+            // Only the partitions in this table release what they have allocated.
+            self.grounds.wanted.entry(group).or_default().large_at_ms = context.now.mono_ms;
+        }
+        self.grounds.wanted.contains_key(&group)
+    }
+
+    /// Makes a deletion leave its segment files to the pool, if this shard has had large batches lately.
+    pub(super) fn with_pool(&self, context: &ShardContext, deletion: FileJob) -> FileJob {
+        let limits = context.limits.segment_pool;
+        let is_recent = |at_ms: u64| at_ms + limits.keep_ms > context.now.mono_ms;
+        if limits.bytes_max == 0 || !self.grounds.large_at_ms.is_some_and(is_recent) {
+            return deletion;
+        }
+        pool_job(context, Some(deletion))
     }
 
     /// Takes the next step towards ground for a partition's large batches, if it has any. To be called when a
@@ -166,8 +197,20 @@ impl Storage {
         let is_idle =
             |wanted: &Wanted| context.space.is_low() || wanted.large_at_ms + IDLE_MS <= context.now.mono_ms;
         let idle = self.grounds.wanted.iter().filter(|(_, wanted)| is_idle(wanted));
-        let idle: Vec<RaftGroupId> = idle.map(|(group, _)| *group).collect();
-        for group in idle {
+        let idle = idle.map(|(group, _)| *group).collect();
+        self.give_back(context, idle);
+    }
+
+    /// The node stops: cuts the stale bytes off the segments that began in a file from the pool.
+    pub(crate) fn cut_stale_bytes(&mut self, context: &mut ShardContext) {
+        let has_stale =
+            |group: &RaftGroupId| context.partitions.get(group).is_some_and(|p| p.files.has_stale_bytes());
+        let groups = self.grounds.wanted.keys().copied().filter(has_stale).collect();
+        self.give_back(context, groups);
+    }
+
+    fn give_back(&mut self, context: &mut ShardContext, groups: Vec<RaftGroupId>) {
+        for group in groups {
             context.wal.take_ground(group);
             if !context.wal.placed(group).is_empty() {
                 continue;
@@ -212,4 +255,40 @@ impl Storage {
         self.grounds.in_use.retain(|_, mark| *mark > turn);
         free.into_iter().for_each(|group| self.delete_unused_files(context, group));
     }
+}
+
+/// Bytes of the entries that are large enough to be written directly.
+pub(super) fn large_bytes<'a>(
+    context: &ShardContext,
+    entries: impl IntoIterator<Item = &'a LogEntry>,
+) -> u64 {
+    let lengths = entries.into_iter().map(|entry| entry.data.len() as u64);
+    lengths.filter(|length| *length >= context.wal.placed_bytes_min()).sum()
+}
+
+/// Whether a partition that has this many bytes of large batches in one append should write directly.
+fn is_large(context: &ShardContext, group: RaftGroupId, bytes: u64) -> bool {
+    bytes * 2 >= context.limits.write_behind_bytes
+        && !context.space.is_low()
+        && group != RaftGroupId::METADATA
+}
+
+/// Deletes the files of the pool that are too old, or that take space which has become scarce. Shard 0 does that
+/// for the node.
+pub(super) fn trim_pool(context: &mut ShardContext) {
+    if context.id.0 == 0 && context.store.cache.pooled_bytes() > 0 {
+        let job = pool_job(context, None);
+        context.start_job(JobOwner::Deleted, Job::File(job));
+    }
+}
+
+fn pool_job(context: &ShardContext, deletion: Option<FileJob>) -> FileJob {
+    let limits = &context.limits;
+    FileJob::pool(
+        &context.store,
+        limits.segment_pool,
+        limits.disk_reserve_bytes,
+        context.now.mono_ms,
+        deletion,
+    )
 }

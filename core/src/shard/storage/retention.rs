@@ -5,6 +5,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::types::RaftGroupId;
 
 use super::Storage;
+use super::ground::trim_pool;
 use super::producers::{count_producers, expire_producers};
 use crate::shard::context::ShardContext;
 use crate::shard::{Job, JobOwner};
@@ -22,6 +23,7 @@ impl Storage {
         for group in &groups {
             let job = context.partitions.get_mut(group).and_then(|partition| partition.files.tick(due_ms));
             if let Some(job) = job {
+                let job = self.with_pool(context, job);
                 context.start_job(JobOwner::Deleted, Job::File(job));
             }
             if context.serves() {
@@ -30,6 +32,7 @@ impl Storage {
         }
         count_producers(context);
         self.give_back_grounds(context);
+        trim_pool(context);
         self.look_for_compaction(context);
         let every_ms = u64::try_from(context.config.log_retention_check_interval_ms).unwrap_or(u64::MAX);
         let every_ms = if context.is_any_disk_low() { every_ms.min(LOW_SPACE_CHECK_MS) } else { every_ms };

@@ -17,6 +17,7 @@ use chronik_wal::partition::{FileDone, FileJob, FilesError, ProducerSnapshot, Ro
 use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::Storage;
+use super::ground::large_bytes;
 use crate::shard::context::ShardContext;
 use crate::shard::memory::MemoryUse;
 use crate::shard::topics::roll_policy;
@@ -165,13 +166,16 @@ impl Storage {
             return;
         }
         self.write_behind.urgent.remove(&group);
-        let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
+        let (Some(partition), Some(tail)) = (context.partitions.get(&group), context.driver.tail(group))
         else {
             return;
         };
         let written = partition.files.written().index;
         let entries: Vec<LogEntry> =
             tail.entries(written.next(), partition.applied.next(), APPEND_BYTES_MAX).cloned().collect();
+        let uses_pool = self.may_use_pool(context, group, &entries);
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        partition.files.set_uses_pool(uses_pool);
         let config = &partition.config;
         let jitter_ms = jitter(group, written.0, config.segment_jitter_ms);
         let policy = roll_policy(&context.snapshot, config, &partition.name.topic);
@@ -239,6 +243,7 @@ impl Storage {
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let before = partition.files.written().index;
+        context.metrics.segments_reused.add(u64::from(partition.files.has_taken_from_pool()));
         let dropped = matches!(done, FileDone::Dropped(_));
         let synced = matches!(done, FileDone::Synced(_));
         let allocated = matches!(done, FileDone::Allocated(_));
@@ -319,19 +324,13 @@ impl Storage {
         before: RaftIndex,
         written: RaftIndex,
     ) {
-        let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
-        else {
-            return;
-        };
+        let Some(tail) = context.driver.tail(group) else { return };
         // A log start that moved meanwhile has taken entries out of the tail.
         let low = before.next().max(tail.first_index());
-        let entries = tail.entries(low, written.next().max(low), u64::MAX);
-        let lengths = entries.map(|entry| entry.data.len() as u64);
-        let (mut bytes, mut large_bytes) = (0, 0);
-        for length in lengths {
-            bytes += length;
-            large_bytes += if length >= context.wal.placed_bytes_min() { length } else { 0 };
-        }
+        let entries = || tail.entries(low, written.next().max(low), u64::MAX);
+        let bytes: u64 = entries().map(|entry| entry.data.len() as u64).sum();
+        let large_bytes = large_bytes(context, entries());
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
         let placed = context.wal.written_to_files(group, written);
         context.metrics.file_bytes.add(bytes - placed);
         partition.unwritten_bytes = partition.unwritten_bytes.saturating_sub(bytes);

@@ -26,6 +26,7 @@ mod opening;
 mod pinned;
 mod produce;
 mod producers;
+mod read_ahead;
 mod recency;
 mod recycle;
 mod renewals;

@@ -285,7 +285,7 @@ impl Transport {
     ) -> Poll<io::Result<usize>> {
         if self.tls.is_none() {
             // Room is waited for by writing: glommio knows no other way.
-            let sent = ready!(self.socket.poll_write(context, queue.first()))?;
+            let sent = ready!(self.socket.poll_write(context, queue.probe()))?;
             queue.advance(sent);
             return Poll::Ready(Ok(sent));
         }

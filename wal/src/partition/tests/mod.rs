@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod large;
 mod model;
+mod pool;
 mod reading;
 mod retention;
 mod salvage;

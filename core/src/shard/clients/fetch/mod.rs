@@ -3,8 +3,10 @@
 //! A fetch that waits is registered with each of its partitions; when a high watermark moves, only that
 //! partition is read again. The decision to wait and the registration happen in one step on the owner, so no
 //! wake-up is lost. Records below the tail are read by a helper thread; the fetch is decided when its last
-//! read is back. Batches that compaction has emptied are passed over (`skipping.rs`).
+//! read is back. Batches that compaction has emptied are passed over (`skipping.rs`). A backlog is read ahead
+//! (`ahead.rs`).
 
+mod ahead;
 mod found;
 mod skipping;
 
@@ -14,9 +16,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chronik_net::codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
-use chronik_wal::partition::{FileDone, FilesError};
+use chronik_wal::partition::{FileDone, FilesError, ReadBatches};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
+pub(super) use self::ahead::ReadsAhead;
 use self::found::Rest;
 use self::skipping::{end_marker, hide_empty, skip_to};
 use crate::shard::clients::ClientRequests;
@@ -28,6 +31,18 @@ use crate::shard::{Job, JobOwner, Timer};
 
 /// A read from files takes at most this much at a time, so that little is brought in for a slow client.
 const FILE_READ_BYTES_MAX: usize = 1 << 20;
+
+/// A read from files for one item of a fetch.
+#[derive(Clone, Copy, Debug)]
+struct FileRead {
+    fetch: u64,
+    item: usize,
+    group: RaftGroupId,
+    from: KafkaOffset,
+    below: KafkaOffset,
+    max_bytes: usize,
+    at_least_one: bool,
+}
 
 /// A fetch that is being read, or waits for records.
 #[derive(Debug)]
@@ -108,7 +123,8 @@ impl ClientRequests {
                 Source::Done(outcome) | Source::Memory(outcome) => outcome,
                 Source::Files { outcome, from, below } => {
                     let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
-                    reads.push((place, item.group, from, below, max_bytes, empty_so_far));
+                    let (fetch, group, at_least_one) = (number, item.group, empty_so_far);
+                    reads.push(FileRead { fetch, item: place, group, from, below, max_bytes, at_least_one });
                     budget = budget.saturating_sub(max_bytes);
                     empty_so_far = false;
                     outcome
@@ -150,9 +166,7 @@ impl ClientRequests {
         };
         self.fetches.insert(number, pending);
         self.fetch_calls.insert(call, number);
-        for (place, group, from, below, max_bytes, at_least_one) in reads {
-            self.start_read(context, number, place, group, from, below, max_bytes, at_least_one);
-        }
+        reads.into_iter().for_each(|read| self.start_read(context, read));
         self.decide_fetch(context, number);
     }
 
@@ -274,18 +288,8 @@ impl ClientRequests {
         in_sync.copied().find(|node| is_near(node) && context.nodes_up.contains(node))
     }
 
-    #[expect(clippy::too_many_arguments, reason = "one call, each named at the caller")]
-    fn start_read(
-        &mut self,
-        context: &mut ShardContext,
-        fetch: u64,
-        place: usize,
-        group: RaftGroupId,
-        from: chronik_wal::types::KafkaOffset,
-        below: chronik_wal::types::KafkaOffset,
-        max_bytes: usize,
-        at_least_one: bool,
-    ) {
+    fn start_read(&mut self, context: &mut ShardContext, read: FileRead) {
+        let FileRead { fetch, item, group, from, below, max_bytes, at_least_one } = read;
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         partition.files_read_at_ms = Some(context.now.mono_ms);
         let Some(job) = partition.files.read_for_consumer(from, below, max_bytes, at_least_one) else {
@@ -294,7 +298,9 @@ impl ClientRequests {
         if let Some(pending) = self.fetches.get_mut(&fetch) {
             pending.reads += 1;
         }
-        context.start_job(JobOwner::Fetch { fetch, item: place }, Job::File(job));
+        if !self.reads_ahead.claim(read) {
+            context.start_job(JobOwner::Fetch { fetch, item }, Job::File(job));
+        }
     }
 
     /// A read from files is back.
@@ -306,24 +312,38 @@ impl ClientRequests {
         done: FileDone,
     ) {
         let FileDone::Read(result) = done else { return };
+        self.item_read(context, fetch, place, Some(result));
+    }
+
+    /// Takes in the result of a read. Without one the item is read again.
+    fn item_read(
+        &mut self,
+        context: &mut ShardContext,
+        fetch: u64,
+        place: usize,
+        result: Option<Result<ReadBatches, FilesError>>,
+    ) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
         pending.reads -= 1;
         let mut rest = None;
         if let Some(outcome) = pending.outcomes.get_mut(place) {
             match result {
-                Ok(read) if read.data.is_empty() && read.next_offset > pending.slice.items[place].offset => {
+                Some(Ok(read))
+                    if read.data.is_empty() && read.next_offset > pending.slice.items[place].offset =>
+                {
                     skip_to(&mut pending.slice.items[place], read.next_offset);
                     pending.skipped.insert(place);
                     pending.gone.push(place);
                 }
-                Ok(read) => {
+                Some(Ok(read)) => {
+                    self.reads_ahead.follow(context, &pending.slice.items[place], &read);
                     rest = Some(Rest::of(&read));
                     outcome.records = vec![read.data];
                 }
                 // The segment was dropped meanwhile: the item is read anew, and then lies below the log
                 // start.
-                Err(FilesError::Gone { .. }) => pending.gone.push(place),
-                Err(error) => {
+                Some(Err(FilesError::Gone { .. })) | None => pending.gone.push(place),
+                Some(Err(error)) => {
                     // The disk says by itself that descriptors are lacking, and not for every read.
                     if !error.lacks_descriptor() {
                         tracing::error!(%error, "reading a segment failed");
@@ -506,7 +526,11 @@ impl ClientRequests {
                     pending.outcomes[place] = outcome;
                 }
                 let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
-                self.start_read(context, fetch, place, item.group, from, below, max_bytes, others == 0);
+                let (group, at_least_one) = (item.group, others == 0);
+                self.start_read(
+                    context,
+                    FileRead { fetch, item: place, group, from, below, max_bytes, at_least_one },
+                );
                 others + max_bytes
             }
         }

@@ -1,0 +1,146 @@
+//! Reused segment files and backlog reads on real disks and sockets: deleted records never come back, for a
+//! consumer or for `kafka-dump-log`.
+
+use std::time::Duration;
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::broker::{self, Broker};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::process::eventually;
+use chronik_tests::program::java_class;
+use chronik_tests::records::{batch, read_all};
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::topics::{create, create_replicated, delete};
+use chronik_tests::wire::Connection;
+use chronik_tests::{http, lock};
+
+use crate::client_java::dump;
+
+const REUSED: &str = "chronik_segments_reused_total";
+const VALUE_BYTES: usize = 300_000;
+/// Together more than the shortest file that the pool takes.
+const DELETED_COUNT: usize = 70;
+
+/// All values have one length, so each deleted batch lies where a new one is expected.
+fn value(word: &str, number: usize) -> Vec<u8> {
+    format!("{word}{number:05}").into_bytes().repeat(VALUE_BYTES / 8)
+}
+
+fn produce(connection: &mut Connection, topic: &str, numbers: std::ops::Range<usize>) {
+    for number in numbers {
+        eventually("the batch is accepted", FORM_TIMEOUT, || {
+            let records = batch(&[value(topic, number)]);
+            connection.produce(topic, 0, records).expect("a response").error == ErrorCode::None
+        });
+    }
+}
+
+fn assert_holds(connection: &mut Connection, topic: &str, count: usize) {
+    let records = read_all(connection, topic, 0).expect("all records");
+    assert!(records.into_iter().map(|record| record.value).eq((0..count).map(|number| value(topic, number))));
+}
+
+/// Deletes the topic, and waits until the nodes have closed its files.
+fn delete_and_settle(connection: &mut Connection, topic: &str) {
+    delete(connection, topic);
+    std::thread::sleep(Duration::from_millis(2_500));
+}
+
+fn with_deleted_topic(options: broker::Options) -> Broker {
+    let broker = Broker::start_with("segment-pool", options.shards(1));
+    let mut connection = broker.connect();
+    create(&mut connection, "old", 1, &[]);
+    produce(&mut connection, "old", 0..DELETED_COUNT);
+    broker.wait_for_file("old", 0, &value("old", DELETED_COUNT - 1)[..8]);
+    delete_and_settle(&mut connection, "old");
+    create(&mut connection, "new", 1, &[]);
+    produce(&mut connection, "new", 0..20);
+    // Long enough for the last batch to reach the file whole.
+    std::thread::sleep(Duration::from_millis(2_500));
+    broker
+}
+
+#[test]
+fn kafka_dump_log_shows_no_deleted_record_of_a_reused_file() {
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let _machine = lock::beside_others();
+    let mut broker = with_deleted_topic(broker::Options::default());
+    assert_eq!(http::metric(&broker.admin_address(), REUSED), 1.0);
+    let segment = broker.first_segment("new", 0);
+    let mut live = java_class("org.apache.kafka.tools.DumpLogSegments");
+    let live = live.arg("--files").arg(&segment).output().expect("kafka-dump-log runs");
+    assert_eq!(String::from_utf8_lossy(&live.stdout).matches("isvalid: true").count(), 20);
+    broker.stop_cleanly();
+    assert_eq!(dump(&[segment], &[]).matches("isvalid: true").count(), 20);
+}
+
+#[test]
+fn a_pool_of_size_zero_keeps_nothing() {
+    let _machine = lock::beside_others();
+    let broker = with_deleted_topic(broker::Options::default().argument("--segment-pool=0"));
+    assert_eq!(http::metric(&broker.admin_address(), REUSED), 0.0);
+    assert!(!broker.data_dir().join("data/segment.pool-delete").exists());
+}
+
+#[test]
+fn reused_files_survive_kills_and_are_read_on_every_runtime() {
+    let _machine = lock::beside_others();
+    let mut cluster = Cluster::start_with("segment-pool", Options::default().every_runtime());
+    let leader = |cluster: &Cluster, topic: &str| {
+        let mut id = 0;
+        eventually("a node leads", FORM_TIMEOUT, || {
+            id = id % 3 + 1;
+            cluster.connect(id).fetch(topic, 0, 0, 0).is_ok_and(|answer| answer.error == ErrorCode::None)
+        });
+        id
+    };
+    let sum = |cluster: &Cluster, name| {
+        (1..=3).map(|id| http::metric(&cluster.admin_address(id), name)).sum::<f64>()
+    };
+    create_replicated(&mut cluster.connect(1), "old", 1, &[]);
+    produce(&mut cluster.connect(leader(&cluster, "old")), "old", 0..DELETED_COUNT);
+    delete_and_settle(&mut cluster.connect(1), "old");
+    create_replicated(&mut cluster.connect(1), "new", 1, &[("write.caching", "true")]);
+    produce(&mut cluster.connect(leader(&cluster, "new")), "new", 0..40);
+    eventually("every node reuses a file", FORM_TIMEOUT, || sum(&cluster, REUSED) == 3.0);
+    (1..=3).for_each(|id| cluster.kill(id));
+    (1..=3).for_each(|id| cluster.spawn(id));
+    cluster.wait_healthy(FORM_TIMEOUT);
+    produce(&mut cluster.connect(leader(&cluster, "new")), "new", 40..50);
+    for id in 1..=3 {
+        let mut connection = cluster.connect(id).in_rack("any");
+        eventually("the replica has all records", FORM_TIMEOUT, || {
+            connection.fetch("new", 0, 49, 0).is_ok_and(|answer| answer.high_watermark == 50)
+        });
+        // The third reader fills the page cache, and is sent the bytes from there.
+        (0..4).for_each(|_| assert_holds(&mut connection, "new", 50));
+    }
+}
+
+#[test]
+fn a_slow_reader_gets_its_records_while_their_file_is_deleted_and_offered_for_reuse() {
+    let _machine = lock::beside_others();
+    let mut broker =
+        Broker::start_with("slow-reader", broker::Options::default().shards(1).argument("--memory=128MiB"));
+    let mut connection = broker.connect();
+    create(&mut connection, "old", 1, &[]);
+    produce(&mut connection, "old", 0..DELETED_COUNT);
+    (0..4).for_each(|_| assert_holds(&mut connection, "old", DELETED_COUNT));
+    assert!(http::metric(&broker.admin_address(), "chronik_read_ahead_bytes_total") > 0.0);
+    let mut slow = broker.connect();
+    let request = slow.fetch_send("old", 0, 0, 0).expect("sent");
+    slow.stream().peek(&mut [0]).expect("the response begins");
+    delete_and_settle(&mut connection, "old");
+    create(&mut connection, "new", 1, &[]);
+    produce(&mut connection, "new", 0..10);
+    let bytes = slow.fetch_answer(&request).expect("a response").records.concat();
+    let batches: Vec<_> = chronik_wal::batch::batches(&bytes).map(|batch| batch.expect("whole").1).collect();
+    assert!(!batches.is_empty());
+    for (number, batch) in batches.into_iter().enumerate() {
+        chronik_wal::batch::check_crc(batch).expect("unchanged");
+        assert!(batch[..batch.len() - 1].ends_with(&value("old", number)));
+    }
+    broker.stop_cleanly();
+}

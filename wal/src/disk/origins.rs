@@ -1,0 +1,59 @@
+//! Finds the file behind a slice of a read-only mapping, so that a socket can send it with `sendfile`.
+//!
+//! One table for the process. Helper threads change it when they map or unmap a file; shards only look, and never
+//! wait for the lock. Invariant: a mapping is in the table only while it exists, so an address in it is never heap.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::sync::{Arc, PoisonError, RwLock, Weak};
+
+/// Length and file of each mapping, by its address. The table keeps no descriptor open.
+static MAPPINGS: RwLock<BTreeMap<usize, (usize, Weak<File>)>> = RwLock::new(BTreeMap::new());
+
+/// A mapping's row in the table. Must be dropped before the mapping.
+pub(super) struct Registration(usize);
+
+impl Registration {
+    /// Registers a mapping of the first `len` bytes of `file`.
+    pub(super) fn new(address: usize, len: usize, file: &Arc<File>) -> Self {
+        MAPPINGS.write().unwrap_or_else(PoisonError::into_inner).insert(address, (len, Arc::downgrade(file)));
+        Self(address)
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        MAPPINGS.write().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+    }
+}
+
+/// Returns the file that `bytes` are mapped from, and their position in it. Returns none for other memory, for a
+/// file that has been closed, and while the table is being changed.
+#[must_use]
+pub fn origin_of(bytes: &[u8]) -> Option<(Arc<File>, u64)> {
+    let address = bytes.as_ptr().addr();
+    let mappings = MAPPINGS.try_read().ok()?;
+    let (start, (len, file)) = mappings.range(..=address).next_back()?;
+    let position = address - start;
+    (position + bytes.len() <= *len).then(|| file.upgrade())?.map(|file| (file, position as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Disk, OpenMode, OsDisk};
+
+    #[test]
+    fn only_slices_of_a_mapping_with_an_open_file_have_an_origin() {
+        let root = tempfile::tempdir().unwrap();
+        let file = OsDisk.open(&root.path().join("log"), OpenMode::CreateNew).unwrap();
+        file.write_all_at(&[7; 10_000], 0).unwrap();
+        let map = file.map(10_000).unwrap();
+        // Another test may hold the lock for a moment.
+        let found = (0..1_000_000).find_map(|_| origin_of(map.bytes(5_000..10_000)));
+        assert_eq!(found.map(|(_, position)| position), Some(5_000));
+        assert!(origin_of(&[7; 100]).is_none());
+        drop(file);
+        assert!(origin_of(map.bytes(0..10_000)).is_none());
+    }
+}

@@ -1,0 +1,207 @@
+//! The segment pool: deleted `.log` files that become new segments, because a sync of blocks that were written
+//! before changes no file system metadata (core/docs/large-batches.md). One for the node, used by helper threads.
+//!
+//! Invariants (core/docs/safety.md, rule 34):
+//! - A file is overwritten only if nothing else uses it, and only after its old name is durably gone.
+//! - It gets its new name only after zeros at its beginning are durable.
+//! - No start reuses a file: the pool's directory is named like a deleted partition's, so every version removes it.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use super::FileStore;
+use super::error::FilesError;
+use super::jobs::{FileDone, FileJob, Work, fatal};
+use super::names::parse_name;
+use crate::disk::{self, Disk, OpenMode};
+use crate::frame::BLOCK;
+use crate::placing::zeros;
+use crate::planted::{Bug, is_planted};
+
+/// Name of the pool's directory, beside those of the partitions.
+const DIRECTORY: &str = "segment.pool-delete";
+
+/// The pool takes at most this part of the free space above the reserve.
+const SPARE_PART: u64 = 8;
+
+/// Limits of the segment pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PoolLimits {
+    /// Most bytes of all files together; 0 turns the pool off.
+    pub bytes_max: u64,
+    /// Shorter files are deleted as usual.
+    pub file_bytes_min: u64,
+    /// A file that is not reused within this time is deleted.
+    pub keep_ms: u64,
+}
+
+impl Default for PoolLimits {
+    /// Files are kept for one default interval of the retention check.
+    fn default() -> Self {
+        Self { bytes_max: 16 << 30, file_bytes_min: 16 << 20, keep_ms: 300_000 }
+    }
+}
+
+#[derive(Debug)]
+struct Pooled {
+    path: PathBuf,
+    len: u64,
+    since_ms: u64,
+}
+
+/// The files in the pool's directory.
+#[derive(Debug, Default)]
+pub(super) struct SegmentPool {
+    /// The oldest first.
+    files: Mutex<Vec<Pooled>>,
+    bytes: AtomicU64,
+    /// Names the next file.
+    added: AtomicU64,
+}
+
+impl SegmentPool {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    fn change<R>(&self, act: impl FnOnce(&mut Vec<Pooled>) -> R) -> R {
+        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = act(&mut files);
+        self.bytes.store(files.iter().map(|file| file.len).sum(), Ordering::Relaxed);
+        result
+    }
+
+    /// Moves the longest file of at most `len_max` bytes to `to`, and returns its length. Returns 0 if the segment
+    /// has to begin as a new file.
+    pub(super) fn take(&self, disk: &dyn Disk, to: &Path, len_max: u64) -> Result<u64, FilesError> {
+        let longest = self.change(|files| {
+            let fitting = files.iter().enumerate().filter(|(_, file)| file.len <= len_max);
+            let (at, _) = fitting.max_by_key(|(_, file)| file.len)?;
+            Some(files.remove(at))
+        });
+        let Some(Pooled { path, .. }) = longest else { return Ok(0) };
+        let Some(len) = prepare(disk, &path).ok().flatten().filter(|_| disk.rename(&path, to).is_ok()) else {
+            // Otherwise the next start deletes it.
+            let _ = disk.remove_file(&path);
+            return Ok(0);
+        };
+        sync_rename(disk, &path, to)?;
+        Ok(len)
+    }
+}
+
+/// Makes a file read as an empty segment. Returns its length, or none if it is still in use.
+fn prepare(disk: &dyn Disk, path: &Path) -> io::Result<Option<u64>> {
+    let file = disk.open(path, OpenMode::ReadWrite)?;
+    let len = file.len()? / BLOCK as u64 * BLOCK as u64;
+    if len == 0 || !(file.is_unused()? || is_planted(Bug::PooledWhileRead)) {
+        return Ok(None);
+    }
+    // Whole blocks: by that a start knows that the file may have stale bytes.
+    file.set_len(len)?;
+    // A restored copy may have holes, and a direct write must not meet a full disk.
+    file.allocate(0, len)?;
+    file.write_all_at(&zeros(BLOCK), 0)?;
+    file.fdatasync()?;
+    Ok(Some(len))
+}
+
+fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), FilesError> {
+    [from, to].into_iter().try_for_each(|path| match disk::sync_parent(disk, path) {
+        // The partition was deleted meanwhile, and its directory with it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        synced => synced.map_err(|error| fatal(path, "fsync of its directory", error)),
+    })
+}
+
+/// The zeros that must follow a batch which ends at `end`, in a file with stale bytes before `stale_to`: they cover
+/// the next batch's header and reach to the end of a block.
+#[must_use]
+pub(crate) fn end_mark(end: u64, stale_to: u64) -> Range<u64> {
+    let to = (end + crate::frame::BATCH_HEADER as u64).next_multiple_of(BLOCK as u64);
+    end..if is_planted(Bug::StaleBytesExposed) { end } else { to.min(stale_to).max(end) }
+}
+
+/// Work on the pool: takes in the files of a deletion, and deletes the files beyond the limits.
+pub(super) struct PoolJob {
+    store: FileStore,
+    limits: PoolLimits,
+    reserve_bytes: u64,
+    now_ms: u64,
+    deletion: Option<Box<FileJob>>,
+}
+
+impl FileJob {
+    /// A job that keeps the pool within its limits and above `reserve_bytes` of free space. `deletion`, from
+    /// [`super::PartitionLog::tick`] or [`FileJob::remove_directory`], runs with it and leaves its `.log` files to
+    /// the pool where they fit. The outcome is `Unlinked`.
+    #[must_use]
+    pub fn pool(
+        store: &FileStore,
+        limits: PoolLimits,
+        reserve_bytes: u64,
+        now_ms: u64,
+        deletion: Option<FileJob>,
+    ) -> Self {
+        let (store, deletion) = (store.clone(), deletion.map(Box::new));
+        Self(Work::Pool(PoolJob { store, limits, reserve_bytes, now_ms, deletion }))
+    }
+}
+
+impl PoolJob {
+    pub(super) fn run(self, disk: &dyn Disk) -> FileDone {
+        let spare = disk.free_space(&self.store.data_dir).unwrap_or(0).saturating_sub(self.reserve_bytes);
+        let bytes_max = self.limits.bytes_max.min(spare / SPARE_PART);
+        let added = self.deleted_logs(disk).iter().try_for_each(|path| self.add(disk, path, bytes_max));
+        self.trim(disk, bytes_max);
+        match (added, self.deletion) {
+            (Ok(()), Some(deletion)) => deletion.run(disk),
+            (added, _) => FileDone::Unlinked(added),
+        }
+    }
+
+    fn deleted_logs(&self, disk: &dyn Disk) -> Vec<PathBuf> {
+        let mut paths = match self.deletion.as_deref() {
+            Some(FileJob(Work::Unlink(paths))) => paths.clone(),
+            Some(FileJob(Work::RemoveDirectory(dir))) => {
+                disk.list_dir(dir).unwrap_or_default().iter().map(|entry| dir.join(&entry.name)).collect()
+            }
+            _ => Vec::new(),
+        };
+        paths.retain(|path| {
+            let name = path.file_name().and_then(|name| parse_name(name.to_str()?));
+            matches!(name, Some((_, "log" | "log.deleted")))
+        });
+        paths
+    }
+
+    /// A file that does not fit or cannot be moved stays where it is, for the deletion.
+    fn add(&self, disk: &dyn Disk, from: &Path, bytes_max: u64) -> Result<(), FilesError> {
+        let pool = &self.store.cache.pool;
+        let len = disk.file_len(from).unwrap_or(0);
+        if len < self.limits.file_bytes_min || pool.bytes() + len > bytes_max {
+            return Ok(());
+        }
+        let dir = self.store.data_dir.join(DIRECTORY);
+        let path = dir.join(pool.added.fetch_add(1, Ordering::Relaxed).to_string());
+        if disk.create_dir_all(&dir).and_then(|()| disk.rename(from, &path)).is_ok() {
+            sync_rename(disk, from, &path)?;
+            pool.change(|files| files.push(Pooled { path, len, since_ms: self.now_ms }));
+        }
+        Ok(())
+    }
+
+    fn trim(&self, disk: &dyn Disk, bytes_max: u64) {
+        let pool = &self.store.cache.pool;
+        let is_due =
+            |file: &Pooled| file.since_ms + self.limits.keep_ms <= self.now_ms || pool.bytes() > bytes_max;
+        while let Some(file) = pool.change(|files| files.first().is_some_and(is_due).then(|| files.remove(0)))
+        {
+            // Otherwise the next start deletes it.
+            let _ = disk.remove_file(&file.path);
+        }
+    }
+}
