@@ -11,6 +11,7 @@ mod copy_on_write;
 pub mod data;
 pub(crate) mod descriptors;
 mod disk_budget;
+mod dsync;
 pub mod dump;
 mod memory;
 mod opening;
@@ -114,6 +115,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     }
     let (ways, moved) = ways(shard_count)?;
     let share_sessions = Arc::default();
+    let uses_dsync = wal_directories.first().is_some_and(|directory| dsync::is_faster(directory));
     let tasks = shards.into_iter().zip(inboxes).zip(moved).map(
         |((start, (mail_inbox, socket_inbox, network)), moved)| ShardTask {
             start,
@@ -128,6 +130,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             security: security.clone(),
             memory,
             disk: disk.clone(),
+            uses_dsync,
             network,
             notices: notice_sender.clone(),
             remaining: remaining.clone(),

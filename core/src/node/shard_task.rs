@@ -75,6 +75,8 @@ pub struct ShardTask {
     pub memory: MemoryBudget,
     /// The disk.
     pub disk: Arc<dyn Disk>,
+    /// Whether WAL writes use `RWF_DSYNC` instead of a sync.
+    pub uses_dsync: bool,
     /// The links with other nodes and the sockets of nodes that dial this one; none for a node on its own.
     pub network: Option<(Arc<PeerNetwork>, Unbound<Accepted>)>,
     /// The main thread, to be told what it has to do.
@@ -109,6 +111,7 @@ impl ShardTask {
             security,
             memory,
             disk,
+            uses_dsync,
             network,
             notices,
             remaining,
@@ -178,6 +181,7 @@ impl ShardTask {
         let _ = ready.send(Ok(()));
         let mut pump = Pump::new(shard, router, peers, snapshot, helpers, disk.clone(), remaining);
         pump.on_outdated = Box::new(move |evidence| end_outdated(&*disk, &seed.data_dir, evidence));
+        pump.uses_dsync = uses_dsync;
         pump.run().await;
         Ok(())
     }

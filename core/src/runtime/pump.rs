@@ -112,6 +112,8 @@ pub struct Pump {
     pub remaining: Remaining,
     /// Ends the process, given the evidence that the data directory is an outdated copy.
     pub on_outdated: Box<dyn Fn(&str)>,
+    /// Whether WAL writes use `RWF_DSYNC` instead of a sync. glommio cannot.
+    pub uses_dsync: bool,
     own_handover_told: bool,
     own_stop_told: bool,
     pace: Pace,
@@ -151,6 +153,7 @@ impl Pump {
             disk,
             remaining,
             on_outdated: Box::new(|_| std::process::abort()),
+            uses_dsync: false,
             own_handover_told: false,
             own_stop_told: false,
             pace: Pace::default(),
@@ -165,8 +168,8 @@ impl Pump {
     /// Turns the shard until it has stopped.
     pub async fn run(mut self) {
         let metrics = self.shard.borrow().metrics().clone();
-        let wal =
-            wal_task::start(self.turns.clone(), self.router.clone(), metrics, self.shard.borrow().files());
+        let files = self.shard.borrow().files();
+        let wal = wal_task::start(self.turns.clone(), self.router.clone(), metrics, files, self.uses_dsync);
         let (mut read_at_ms, mut ran_before_ns) = (0, 0);
         loop {
             // One look at the clocks a turn, and one at its end: a system call each on some machines.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chronik_net::rt::disk::{Begun, DirectFile, NotDurable};
 use chronik_net::rt::executor::{sleep, spawn, yield_now};
 use chronik_wal::disk::{AlignedBuffer, TurnDevice};
-use chronik_wal::placing::PlacedFile;
+use chronik_wal::placing::{PlacedFile, PlacedWrite};
 use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
 use chronik_wal::types::TurnNumber;
 
@@ -38,6 +38,8 @@ pub(super) struct TurnFile {
     open: Option<(u32, DirectFile)>,
     placed: Rc<RefCell<Vec<OpenFile>>>,
     buffer: Rc<RefCell<TurnBuffer>>,
+    /// A turn that writes to the WAL alone takes one write with `RWF_DSYNC`, and no sync.
+    uses_dsync: bool,
 }
 
 /// A partition's file that batches are placed into.
@@ -71,34 +73,51 @@ impl TurnDevice for TurnFile {
         let path = &turn.path;
         let file = self.file(turn.slot, path).await.map_err(WalError::io(OPENING, path))?;
         // ORDER: all files are open before the first write, so that a want of descriptors changes nothing.
-        let mut placed_into = Vec::with_capacity(turn.placed.len());
-        for write in &turn.placed {
-            let file = self.placed_file(&write.file).await;
-            placed_into.push(file.map_err(WalError::io(OPENING, &write.file.path))?);
+        let runs = runs(&turn.placed);
+        let mut placed_into = Vec::with_capacity(runs.len());
+        for run in &runs {
+            let file = self.placed_file(&run[0].file).await;
+            placed_into.push(file.map_err(WalError::io(OPENING, &run[0].file.path))?);
         }
-        let bytes = self.encode(turn).await.map_err(WalError::io(WRITE, path))?;
+        let bytes = self.encode(turn, &runs).await.map_err(WalError::io(WRITE, path))?;
         let frames = bytes.slice(..turn.padded_len);
         if turn.placed.is_empty() {
-            let written = file.write_durably(frames, turn.position).end().await;
+            let write = if self.uses_dsync { DirectFile::write_dsync } else { DirectFile::write_durably };
+            let written = write(&file, frames, turn.position).end().await;
             return written.map(|()| turn.turn).map_err(of_file(path));
         }
         let mut begun = vec![(path.as_path(), file.write(frames, turn.position))];
         let mut at = turn.padded_len;
-        for (write, file) in turn.placed.iter().zip(&placed_into) {
-            let end = at + write.data.len();
-            begun.push((&write.file.path, file.write(bytes.slice(at..end), write.position)));
+        for (run, file) in runs.iter().zip(&placed_into) {
+            let end = at + run.iter().map(|write| write.data.len()).sum::<usize>();
+            begun.push((&run[0].file.path, file.write(bytes.slice(at..end), run[0].position)));
             at = end;
         }
         // ORDER: everything has ended when this returns, whatever fails: the same turn may be written again.
         end_all(begun).await?;
         let mut syncs = vec![(path.as_path(), file.sync())];
-        for (number, (write, file)) in turn.placed.iter().zip(&placed_into).enumerate() {
-            if turn.placed[..number].iter().all(|before| !Arc::ptr_eq(&before.file, &write.file)) {
-                syncs.push((&write.file.path, file.sync()));
+        for (number, (run, file)) in runs.iter().zip(&placed_into).enumerate() {
+            if runs[..number].iter().all(|before| !Arc::ptr_eq(&before[0].file, &run[0].file)) {
+                syncs.push((&run[0].file.path, file.sync()));
             }
         }
         end_all(syncs).await.map(|()| turn.turn)
     }
+}
+
+/// Groups the writes into runs of adjacent blocks of one file. Each run takes one write.
+fn runs(writes: &[PlacedWrite]) -> Vec<Vec<&PlacedWrite>> {
+    let mut runs: Vec<Vec<&PlacedWrite>> = Vec::new();
+    for write in writes {
+        let ends_here = |last: &&PlacedWrite| {
+            Arc::ptr_eq(&last.file, &write.file) && last.position + last.data.len() as u64 == write.position
+        };
+        match runs.iter_mut().rfind(|run| run.last().is_some_and(ends_here)) {
+            Some(run) => run.push(write),
+            None => runs.push(vec![write]),
+        }
+    }
+    runs
 }
 
 /// Waits for all; gives the first error.
@@ -119,6 +138,10 @@ fn of_file(path: &Path) -> impl FnOnce(NotDurable) -> WalError {
 }
 
 impl TurnFile {
+    pub(super) fn new(uses_dsync: bool) -> Self {
+        Self { uses_dsync, ..Self::default() }
+    }
+
     async fn file(&mut self, slot: u32, path: &Path) -> io::Result<DirectFile> {
         match &self.open {
             Some((open, file)) if *open == slot => Ok(file.clone()),
@@ -151,17 +174,17 @@ impl TurnFile {
     }
 
     /// The turn in aligned memory, then what it places: the one copy of record bytes.
-    async fn encode(&self, turn: &TurnWrite) -> io::Result<Bytes> {
+    async fn encode(&self, turn: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> io::Result<Bytes> {
         let len = turn.written_len();
         if len > BUFFER_BYTES_MAX {
-            return Ok(fill(&mut Arc::new(AlignedBuffer::new(len)?), turn).await);
+            return Ok(fill(&mut Arc::new(AlignedBuffer::new(len)?), turn, runs).await);
         }
         let at_hand = self.buffer.borrow_mut().bytes.take_if(|buffer| buffer.as_bytes().len() >= len);
         let mut buffer = match at_hand {
             Some(buffer) => buffer,
             None => Arc::new(AlignedBuffer::new(len.next_power_of_two().max(BUFFER_BYTES))?),
         };
-        let bytes = fill(&mut buffer, turn).await;
+        let bytes = fill(&mut buffer, turn, runs).await;
         let mut common = self.buffer.borrow_mut();
         common.bytes = Some(buffer);
         let is_looked_after = len <= BUFFER_BYTES || common.is_needed.replace(true).is_some();
@@ -174,11 +197,11 @@ impl TurnFile {
 }
 
 /// Writes a turn into a buffer of which no earlier turn has a part any more.
-async fn fill(buffer: &mut Arc<AlignedBuffer>, turn: &TurnWrite) -> Bytes {
+async fn fill(buffer: &mut Arc<AlignedBuffer>, turn: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> Bytes {
     let unshared = Arc::get_mut(buffer).expect("the last turn has been written");
     let (frames, mut rest) = unshared.as_mut_bytes().split_at_mut(turn.padded_len);
     turn.encode_into(frames, &yield_now).await;
-    for write in &turn.placed {
+    for write in runs.iter().flatten() {
         let (blocks, after) = rest.split_at_mut(write.data.len());
         copy_in_steps(blocks, &write.data, &yield_now).await;
         rest = after;
@@ -213,7 +236,7 @@ async fn close_when_unused(placed: Rc<RefCell<Vec<OpenFile>>>) {
 
 #[cfg(test)]
 mod tests {
-    use chronik_net::rt::executor::{ShardsConfig, run_shards};
+    use chronik_net::rt::executor::{Runtime, ShardsConfig, run_shards};
     use chronik_wal::disk::OsDisk;
     use chronik_wal::entry::{EntryKind, LogEntry, LogSink};
     use chronik_wal::frame::WalIdentity;
@@ -241,7 +264,7 @@ mod tests {
             }
             while let Some(turn) = wal.start_turn() {
                 if turn.written_len() > BUFFER_BYTES_MAX {
-                    let (mut encoding, mut pauses) = (pin!(file.encode(&turn)), 0);
+                    let (mut encoding, mut pauses) = (pin!(file.encode(&turn, &[])), 0);
                     while poll_once(&mut encoding).await.is_none() {
                         pauses += 1;
                     }
@@ -254,6 +277,40 @@ mod tests {
                 wal.turn_done(done);
             }
         }
+    }
+
+    #[test]
+    fn turns_written_with_dsync_are_recovered_on_both_event_loops() {
+        for runtime in [Runtime::Ring, Runtime::Epoll] {
+            let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+            let identity = WalIdentity { node: NodeId(1), directory: [7; 16], shard: ShardId(0) };
+            let config = WalConfig::new(root.path(), identity);
+            let shards = ShardsConfig { runtime, ..ShardsConfig::new(1) };
+            let shards = run_shards(&shards, vec![config.clone()], move |_, config| async move {
+                let mut recovered = recover(&OsDisk, &config).unwrap();
+                let mut wal = ShardWal::open(&OsDisk, config, &mut recovered).unwrap();
+                let mut file = TurnFile::new(true);
+                for index in 1..=3 {
+                    wal.put_entry(GROUP, RaftIndex(0), &entry(index, 5_000));
+                    write_all_turns(&mut wal, &mut file).await;
+                }
+            });
+            shards.unwrap().join();
+            assert_eq!(recover(&OsDisk, &config).unwrap().groups[&GROUP].entries.len(), 3, "{runtime:?}");
+        }
+    }
+
+    #[test]
+    fn adjacent_blocks_of_one_file_form_one_run() {
+        let file = || Arc::new(PlacedFile { directory: String::new(), path: Path::new("log").into() });
+        let (one, other) = (file(), file());
+        let writes = [(&one, 0), (&other, 4), (&one, 4), (&one, 12), (&other, 8)]
+            .map(|(file, position)| PlacedWrite { file: file.clone(), position, data: vec![0; 4].into() });
+        let positions = |run: &Vec<&PlacedWrite>| run.iter().map(|write| write.position).collect::<Vec<_>>();
+        assert_eq!(
+            runs(&writes).iter().map(positions).collect::<Vec<_>>(),
+            [vec![0, 4], vec![4, 8], vec![12]]
+        );
     }
 
     /// Turns of all lengths, written by the event loop and read back by recovery; long ones in a row share a

@@ -32,12 +32,13 @@ pub(crate) fn start(
     router: Rc<Router>,
     metrics: Arc<ShardMetrics>,
     files: Arc<FileCache>,
+    uses_dsync: bool,
 ) -> Task {
     match Runtime::current() {
         Runtime::Glommio => {
             spawn_task(write_turns(TurnWriter::new(yield_now), turns, router, metrics, files))
         }
-        _ => spawn_task(write_turns(TurnFile::default(), turns, router, metrics, files)),
+        _ => spawn_task(write_turns(TurnFile::new(uses_dsync), turns, router, metrics, files)),
     }
 }
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::event_loop::file;
 pub use super::event_loop::file::NotDurable;
+use super::event_loop::file::{self, Durability};
 
 /// A file that is open for O_DIRECT writes.
 #[derive(Clone, Debug)]
@@ -38,12 +38,17 @@ impl DirectFile {
     /// Begins to write all of `bytes` at `position`. Address, length and position are aligned as the file
     /// system asks.
     pub fn write(&self, bytes: Bytes, position: u64) -> Begun {
-        Begun(Step::Write(file::begin(&self.0, bytes, position, false)))
+        Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::None)))
     }
 
     /// The same, and makes it durable.
     pub fn write_durably(&self, bytes: Bytes, position: u64) -> Begun {
-        Begun(Step::Write(file::begin(&self.0, bytes, position, true)))
+        Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::ThenSync)))
+    }
+
+    /// Begins a write with `RWF_DSYNC`, which makes these bytes durable and no others.
+    pub fn write_dsync(&self, bytes: Bytes, position: u64) -> Begun {
+        Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::Dsync)))
     }
 
     /// Begins to make durable what was written: all writes that have ended.

@@ -182,6 +182,15 @@ fn carry_out(question: &Question) -> (bool, io::Result<i32>) {
             (false, opened.map(|file| file.into_raw_fd()))
         }
         Question::Write(file, bytes, position) => (false, file.write_at(bytes, *position).map(length)),
+        Question::WriteDsync(file, bytes, position) => {
+            let written = rustix::io::pwritev2(
+                file,
+                &[io::IoSlice::new(bytes)],
+                *position,
+                rustix::io::ReadWriteFlags::DSYNC,
+            );
+            (false, written.map(length).map_err(io::Error::from))
+        }
         Question::Sync(file) => (false, file.sync_data().map(|()| 0)),
         Question::WriteThenSync(file, bytes, position) => match file.write_at(bytes, *position) {
             Ok(written) if written == bytes.len() => (false, file.sync_data().map(|()| 0)),

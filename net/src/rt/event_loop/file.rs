@@ -46,33 +46,47 @@ pub(in crate::rt) struct Writing {
     position: u64,
     /// None when the kernel did not take the question.
     asked: Option<Submitted>,
-    /// A sync belongs to it.
-    is_durable: bool,
+    durability: Durability,
 }
 
-/// Asks for all of `bytes` to be written at `position`, and to be made durable if `is_durable`. Address, length
-/// and position are aligned as the file system asks.
-pub(in crate::rt) fn begin(file: &Arc<File>, bytes: Bytes, position: u64, is_durable: bool) -> Writing {
-    let question = match is_durable {
-        true => Question::WriteThenSync(file.clone(), bytes.clone(), position),
-        false => Question::Write(file.clone(), bytes.clone(), position),
+/// How a write becomes durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::rt) enum Durability {
+    /// It does not.
+    None,
+    /// By an `fdatasync` after it.
+    ThenSync,
+    /// By `RWF_DSYNC`.
+    Dsync,
+}
+
+/// Asks for all of `bytes` to be written at `position`. Address, length and position are aligned as the file system
+/// asks.
+pub(in crate::rt) fn begin(file: &Arc<File>, bytes: Bytes, position: u64, durability: Durability) -> Writing {
+    let question = match durability {
+        Durability::None => Question::Write(file.clone(), bytes.clone(), position),
+        Durability::ThenSync => Question::WriteThenSync(file.clone(), bytes.clone(), position),
+        Durability::Dsync => Question::WriteDsync(file.clone(), bytes.clone(), position),
     };
     // Where it cannot be asked for now, it is when its end is waited for.
     let asked = Submitted::ask(question).ok();
-    Writing { file: file.clone(), bytes, position, asked, is_durable }
+    Writing { file: file.clone(), bytes, position, asked, durability }
 }
 
 impl Writing {
     /// Waits for its end.
     pub(in crate::rt) async fn end(self) -> Result<(), NotDurable> {
-        let Self { file, bytes, position, asked, is_durable } = self;
+        let Self { file, bytes, position, asked, durability } = self;
         let mut written = 0;
         if let Some(asked) = asked {
             let answer = asked.await;
-            if is_durable && !answer.is_of_write {
+            if durability == Durability::ThenSync && !answer.is_of_write {
                 return outcome(answer).map(drop).map_err(NotDurable::Sync);
             }
             written = length_written(outcome(answer), bytes.len()).map_err(NotDurable::Write)?;
+            if durability == Durability::Dsync && written == bytes.len() {
+                return Ok(());
+            }
         }
         while written < bytes.len() {
             let rest = bytes.slice(written..);
@@ -82,7 +96,7 @@ impl Writing {
             written += length_written(outcome(more), length).map_err(NotDurable::Write)?;
         }
         // ORDER: the sync starts after the write has ended; the kernel alone promises no order.
-        if is_durable { sync(&file).end().await } else { Ok(()) }
+        if durability == Durability::None { Ok(()) } else { sync(&file).end().await }
     }
 }
 

@@ -28,6 +28,8 @@ pub(in crate::rt) enum Question {
     Sync(Arc<File>),
     /// Both: the sync begins when the write has ended whole.
     WriteThenSync(Arc<File>, Bytes, u64),
+    /// To write with `RWF_DSYNC`. The answer is how many bytes were written; these are durable.
+    WriteDsync(Arc<File>, Bytes, u64),
 }
 
 #[derive(Debug)]

@@ -135,7 +135,7 @@ fn files_are_opened_written_and_synced_and_errors_told() {
     let body = async |written: std::path::PathBuf| {
         let block = bytes::Bytes::from_owner(Block(Box::new(Aligned([7; 8192]))));
         let direct = file::open(&written).await.unwrap();
-        let write = |bytes, position| file::begin(&direct, bytes, position, true).end();
+        let write = |bytes, position| file::begin(&direct, bytes, position, file::Durability::ThenSync).end();
         write(block.clone(), 4096).await.unwrap();
         // Dropped while it is under way: it is written all the same, from memory that stays.
         assert!(poll_once(write(block.slice(..4096), 0)).await.is_none());

@@ -54,10 +54,11 @@ impl Uring {
                 let flags = libc::O_WRONLY | libc::O_DIRECT | libc::O_CLOEXEC;
                 opcode::OpenAt::new(types::Fd(libc::AT_FDCWD), path.as_ptr()).flags(flags).build()
             }
-            Question::Write(file, bytes, position) => write(file, bytes, *position)?,
+            Question::Write(file, bytes, position) => write(file, bytes, *position, 0)?,
+            Question::WriteDsync(file, bytes, position) => write(file, bytes, *position, libc::RWF_DSYNC)?,
             Question::Sync(file) => sync(file),
             Question::WriteThenSync(file, bytes, position) => {
-                let first = write(file, bytes, *position)?.user_data(number | OF_WRITE);
+                let first = write(file, bytes, *position, 0)?.user_data(number | OF_WRITE);
                 return self.push_linked(first, sync(file).user_data(number));
             }
         };
@@ -153,9 +154,12 @@ impl Uring {
     }
 }
 
-fn write(file: &File, bytes: &Bytes, position: u64) -> io::Result<squeue::Entry> {
+fn write(file: &File, bytes: &Bytes, position: u64, flags: i32) -> io::Result<squeue::Entry> {
     let length = u32::try_from(bytes.len()).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
-    Ok(opcode::Write::new(types::Fd(file.as_raw_fd()), bytes.as_ptr(), length).offset(position).build())
+    Ok(opcode::Write::new(types::Fd(file.as_raw_fd()), bytes.as_ptr(), length)
+        .offset(position)
+        .rw_flags(flags)
+        .build())
 }
 
 fn sync(file: &File) -> squeue::Entry {

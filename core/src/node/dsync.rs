@@ -1,0 +1,100 @@
+//! Decides at the start how WAL writes become durable: by one write with `RWF_DSYNC`, or by a write and an
+//! `fdatasync`. Both are equally durable. Blocks; runs on the main thread.
+//!
+//! `RWF_DSYNC` can gain only on a device with forced unit access (FUA) or without a volatile cache. Elsewhere its
+//! flush waits for a kernel worker, for milliseconds on a busy machine (`chronik_wal::disk::uring`). Some drives are
+//! slow with FUA, so both ways are timed.
+
+use std::fs::{self, File};
+use std::io::{self, IoSlice};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use chronik_wal::disk::{AlignedBuffer, BLOCK_BYTES};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::ReadWriteFlags;
+
+/// Timed writes of each kind.
+const ROUNDS: usize = 15;
+
+/// Whether the WAL in `directory` is faster with `RWF_DSYNC`. Any error means no.
+pub(super) fn is_faster(directory: &Path) -> bool {
+    if !device_of(directory).is_some_and(|device| needs_no_flush(&device)) {
+        return false;
+    }
+    let Ok([with_dsync, with_sync]) = time_writes(directory) else { return false };
+    let is_faster = with_dsync * 10 < with_sync * 9;
+    tracing::info!(
+        ?with_dsync,
+        ?with_sync,
+        uses_dsync = is_faster,
+        "timed WAL writes with RWF_DSYNC and with fdatasync"
+    );
+    is_faster
+}
+
+/// The directory in sysfs of the block device that holds `path`.
+fn device_of(path: &Path) -> Option<PathBuf> {
+    let device = fs::metadata(path).ok()?.dev();
+    Some(format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device)).into())
+}
+
+fn needs_no_flush(device: &Path) -> bool {
+    // A disk partition has the queue of its disk.
+    let says = |name: &str, value: &str| {
+        let read = |queue: &str| fs::read_to_string(device.join(queue).join(name));
+        read("queue").or_else(|_| read("../queue")).is_ok_and(|text| text.trim() == value)
+    };
+    says("fua", "1") || says("write_cache", "write through")
+}
+
+/// The median time of a block written with `RWF_DSYNC`, and of one written and synced. The file has no name.
+fn time_writes(directory: &Path) -> io::Result<[Duration; 2]> {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR)?);
+    let blocks = AlignedBuffer::new(2 * ROUNDS * BLOCK_BYTES)?;
+    // As in the WAL, the blocks have been written before.
+    file.write_all_at(blocks.as_bytes(), 0)?;
+    file.sync_all()?;
+    let mut times = [Vec::new(), Vec::new()];
+    for (number, block) in blocks.as_bytes().chunks(BLOCK_BYTES).enumerate() {
+        let (position, begun) = ((number * BLOCK_BYTES) as u64, Instant::now());
+        if number % 2 == 0 {
+            rustix::io::pwritev2(&file, &[IoSlice::new(block)], position, ReadWriteFlags::DSYNC)?;
+        } else {
+            file.write_all_at(block, position)?;
+            file.sync_data()?;
+        }
+        times[number % 2].push(begun.elapsed());
+    }
+    Ok(times.map(|mut times| *times.select_nth_unstable(ROUNDS / 2).1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_device_with_fua_or_without_a_volatile_cache_is_timed() {
+        for (fua, cache, is_timed) in
+            [("0", "write back", false), ("1", "write back", true), ("0", "write through", true)]
+        {
+            let disk = tempfile::tempdir().unwrap();
+            let [queue, partition] = ["queue", "part1"].map(|name| disk.path().join(name));
+            [&queue, &partition].into_iter().for_each(|path| fs::create_dir(path).unwrap());
+            fs::write(queue.join("fua"), format!("{fua}\n")).unwrap();
+            fs::write(queue.join("write_cache"), format!("{cache}\n")).unwrap();
+            assert_eq!([needs_no_flush(disk.path()), needs_no_flush(&partition)], [is_timed; 2]);
+        }
+        assert!(!is_faster(Path::new("/proc")), "no block device");
+    }
+
+    #[test]
+    fn the_timing_leaves_no_file() {
+        // Beside this program, which lies on a real disk, as O_DIRECT needs.
+        let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+        assert!(time_writes(root.path()).unwrap().iter().all(|time| !time.is_zero()));
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+    }
+}
