@@ -86,9 +86,23 @@ impl Driver {
             }
             let Some((id, up_to)) = self.evictable.pop_front() else { return };
             let Some(slot) = self.slot_of(id) else { continue };
-            let tail = &mut self.at(slot).storage_mut().tail;
-            tail.evict_to(up_to.min(tail.released()));
+            let group = self.at(slot);
+            let released = group.storage().tail.released();
+            group.storage_mut().tail.evict_to(up_to.min(released));
+            if up_to > released {
+                group.eviction_held_to = Some(up_to);
+            }
             self.count_tail(slot);
         }
+    }
+
+    /// Tells raft-rs how far a group has applied, and queues the entries again whose eviction had to wait for that.
+    /// An idle group would otherwise keep them, and produce would wait for their memory.
+    pub(super) fn advance_applied(&mut self, slot: usize) {
+        let group = self.at(slot);
+        group.advance_applied();
+        let (id, released) = (group.id, group.storage().tail.released());
+        let due = group.eviction_held_to.take_if(|up_to| *up_to <= released);
+        self.evictable.extend(due.map(|up_to| (id, up_to)));
     }
 }

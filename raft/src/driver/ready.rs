@@ -67,7 +67,7 @@ impl Driver {
         let taken_bytes = std::mem::take(&mut group.taken_bytes);
         group.flush_proposals();
         let bytes = if group.node.has_ready() { self.serve_ready(slot, wal, out) } else { 0 };
-        self.at(slot).advance_applied();
+        self.advance_applied(slot);
         self.compact(slot, wal, out);
         self.taken_bytes -= taken_bytes;
         self.count_tail(slot);

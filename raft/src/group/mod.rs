@@ -65,6 +65,8 @@ pub(crate) struct Group {
     pub compaction: Option<(LogStart, Bytes)>,
     /// Entries up to here are in the partition's files.
     pub flushed_to: RaftIndex,
+    /// Entries up to here were due for eviction before they could leave the tail.
+    pub eviction_held_to: Option<RaftIndex>,
     /// Leadership as last told to the shard.
     pub told: Option<Leadership>,
     pub is_dirty: bool,
@@ -140,6 +142,7 @@ impl Group {
             installing: None,
             compaction: None,
             flushed_to,
+            eviction_held_to: None,
             told: None,
             is_dirty: false,
             lost: Vec::new(),

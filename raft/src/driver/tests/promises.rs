@@ -115,6 +115,23 @@ fn a_configuration_counts_as_applied_once_it_is_durable() {
     replica.driver.propose_configuration(GROUP, &next).unwrap();
 }
 
+#[test]
+fn entries_that_reach_the_files_during_a_configuration_change_leave_memory_after_it() {
+    let mut replica = Replica::leader();
+    replica.driver.config.tail_budget_bytes = 0;
+    replica.driver.propose_configuration(GROUP, &change(ConfChangeType::AddLearnerNode, 4)).unwrap();
+    replica.turn();
+    let mut accept = message(MessageType::MsgAppendResponse, 1);
+    accept.index = 2;
+    replica.step(accept).unwrap();
+    replica.run();
+    replica.driver.release(GROUP, replica.driver.applied(GROUP).unwrap());
+    assert!(replica.driver.tail_bytes() > 0, "the new configuration is not durable yet");
+    replica.turn();
+    replica.run();
+    assert_eq!(replica.driver.tail_bytes(), 0);
+}
+
 /// raft-rs makes a sole voter leader on the spot and stops the process if its log is not all durable by then.
 #[test]
 fn a_sole_voter_that_was_deposed_waits_for_its_disk() {
