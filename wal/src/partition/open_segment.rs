@@ -1,6 +1,7 @@
 //! Opening one segment: the sealed ones by their seal, the active one cut to the checkpoint. Part of
 //! [`super::open`].
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::PartitionLog;
@@ -14,6 +15,7 @@ use super::view::LogView;
 use crate::disk::{self, Disk, OpenMode};
 use crate::entry::FlushPoint;
 use crate::frame::BLOCK;
+use crate::placing::zeros;
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, Term};
 
@@ -142,13 +144,14 @@ impl Opener<'_> {
         self.write_index(&files, &shape, kept, &index, false)?;
         let placed_to = self.log.placed.end;
         let end = if is_planted(Bug::PlacedCutOff) { point.position } else { point.position.max(placed_to) };
+        // A file from the pool has whole blocks. Syncing every other file as well would slow the start down.
+        let may_be_stale = log_bytes.is_multiple_of(BLOCK as u64);
+        if may_be_stale && end > point.position {
+            self.clear_between_placed(&files, point.position..end.min(log_bytes))?;
+        }
         if log_bytes > end {
-            // A file from the pool has whole blocks. Syncing every other file as well would slow the start down.
-            let may_be_stale = log_bytes.is_multiple_of(BLOCK as u64);
             self.cut(&files, Part::Log, end, may_be_stale)?;
         }
-        // Between batches that were written directly, the file may still have the bytes of its earlier use.
-        files.set_stale_to(placed_to);
         self.cut(&files, Part::Raft, file.good_bytes, false)?;
         let made = shape.index_count - kept;
         Ok((Segment { files, shape, others: Arc::new(others), terms }, made))
@@ -241,6 +244,30 @@ impl Opener<'_> {
             if durably { file.fdatasync() } else { Ok(()) }
         };
         write().map_err(|error| FilesError::write(&path, "writing", error))
+    }
+
+    /// Writes zeros over all of `range` that the WAL will write again, which may have stale bytes
+    /// (core/docs/safety.md, rule 34).
+    fn clear_between_placed(&self, files: &SegmentFiles, range: Range<u64>) -> Result<(), FilesError> {
+        let path = files.path(Part::Log);
+        let clear = || {
+            let file = self.disk.open(&path, OpenMode::ReadWrite)?;
+            let middles = self.log.placed.batches.iter().map(|placed| placed.place.middle());
+            let mut at = range.start;
+            for middle in middles.chain(std::iter::once(range.end..range.end)) {
+                let gap_end = middle.start.min(range.end);
+                for position in (at..gap_end).step_by(BLOCK) {
+                    file.write_all_at(&zeros(BLOCK.min((gap_end - position) as usize)), position)?;
+                }
+                at = middle.end;
+            }
+            file.fdatasync()
+        };
+        match clear() {
+            // Only a file system that does not overwrite in place needs space for this. The start must go on.
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
+            cleared => cleared.map_err(|error| FilesError::write(&path, "clearing stale bytes", error)),
+        }
     }
 
     fn cut(&self, files: &SegmentFiles, part: Part, len: u64, durably: bool) -> Result<(), FilesError> {

@@ -6,6 +6,7 @@ use super::*;
 use crate::disk::OsDisk;
 use crate::disk::sim::{SimFaults, Survival};
 use crate::frame::BLOCK;
+use crate::placing::{Place, Placed};
 use crate::planted::{Bug, plant};
 
 const POOL: PoolLimits = PoolLimits { bytes_max: 1 << 20, file_bytes_min: 8 << 10, keep_ms: 1_000 };
@@ -132,6 +133,24 @@ fn stale_bytes_end_with_the_segment_or_when_they_are_released() {
         let file = disk.crash(Survival::SyncedOnly).contents(&rig.first_log());
         assert_eq!(file, Some(batch_bytes(&entries[..3])));
     }
+}
+
+#[test]
+fn a_start_keeps_nothing_behind_the_checkpoint_but_the_blocks_written_directly() {
+    let disk = SimDisk::new(1);
+    let mut rig = with_pooled_file(&disk);
+    rig.append(&batches(2, 3));
+    let point = rig.sync();
+    let place = Place { segment_base: KafkaOffset(0), position: 20_000, len: 15_000 };
+    let middle = place.middle().start as usize..place.middle().end as usize;
+    let mut expected = disk.contents(&rig.first_log()).unwrap();
+    expected.truncate(place.end() as usize);
+    expected[point.position as usize..middle.start].fill(0);
+    expected[middle.end..].fill(0);
+    let placed = PlacedBehind::new(vec![Placed { index: RaftIndex(9), place }], 0);
+    PartitionLog::open(&disk, &store(), identity(), Some(point), placed, LogStart::default(), LIMITS)
+        .unwrap();
+    assert_eq!(disk.crash(Survival::SyncedOnly).contents(&rig.first_log()), Some(expected));
 }
 
 #[test]
