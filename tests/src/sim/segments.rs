@@ -1,10 +1,9 @@
 //! Segment files as an outside tool reads them (core/docs/safety.md, rule 34), and the counts of reused files and
 //! of reads ahead. Part of the [`World`].
 
-use super::world::World;
+use chronik_wal::batch::LENGTH_PREFIX_BYTES;
 
-/// A batch begins with its base offset and its length, which end here.
-const LENGTH_END: usize = 12;
+use super::world::World;
 
 impl World {
     /// Called once for each process, at its end. Checks that only zeros follow the batches of each `.log` file.
@@ -28,7 +27,7 @@ impl World {
         {
             let file = node.disk.contents(path).unwrap_or_default();
             let (mut at, mut offset_before) = (0, -1);
-            while let Some(start) = file.get(at..).and_then(<[u8]>::first_chunk::<LENGTH_END>) {
+            while let Some(start) = file.get(at..).and_then(<[u8]>::first_chunk::<LENGTH_PREFIX_BYTES>) {
                 let [offset @ .., a, b, c, d] = *start;
                 let (offset, len) = (i64::from_be_bytes(offset), u32::from_be_bytes([a, b, c, d]) as usize);
                 if len == 0 {
@@ -37,7 +36,7 @@ impl World {
                 if offset <= offset_before || len > 1 << 20 {
                     return Err(format!("{}: stale bytes follow the batches at {at}", path.display()));
                 }
-                (at, offset_before) = (at + LENGTH_END + len, offset);
+                (at, offset_before) = (at + LENGTH_PREFIX_BYTES + len, offset);
             }
         }
         Ok(())

@@ -12,6 +12,7 @@ use super::error::FilesError;
 use super::jobs::fatal;
 use super::names::{METADATA_FILE, Part, PartitionIdentity, SegmentFiles, topic_id_in, topic_id_text};
 use super::pool::end_mark;
+use crate::batch::LENGTH_PREFIX_BYTES;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::placing::zeros;
 use crate::planted::{Bug, is_planted};
@@ -20,9 +21,6 @@ use crate::types::KafkaOffset;
 /// A shorter piece goes through the page cache even when it has no reader: writes past the cache go to the
 /// disk at once, one by one, while cached writes of a quiet partition are joined until the next sync.
 const WRITE_PAST_BYTES_MIN: u64 = 256 << 10;
-
-/// A batch begins with its base offset and its length, which end here.
-const LENGTH_END: usize = 12;
 
 /// Bytes for one segment's files.
 #[derive(Default)]
@@ -190,8 +188,8 @@ impl AppendJob {
             && !is_planted(Bug::EndMarkNotSynced)
         {
             let (at, slices) = &mut pieces[0];
-            let (length, rest) = slices[0].split_at(LENGTH_END);
-            (*at, slices[0], withheld) = (*at + LENGTH_END as u64, rest, Some(length));
+            let (length, rest) = slices[0].split_at(LENGTH_PREFIX_BYTES);
+            (*at, slices[0], withheld) = (*at + LENGTH_PREFIX_BYTES as u64, rest, Some(length));
         }
         for (at, slices) in &pieces {
             write_slices(file, *at, slices, self.past_cache).map_err(failed)?;

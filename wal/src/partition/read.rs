@@ -264,17 +264,19 @@ impl PartitionLog {
         if from < self.start.base_offset || from >= up_to_exclusive.min(self.written().next_offset) {
             return None;
         }
-        // The segment before the first one that ends at or below `from` has been left behind, gaps included.
-        let number = self.segments.partition_point(|segment| segment.shape.next_offset <= from);
-        let (view, up_to) = (self.view(number)?, up_to_exclusive);
+        let (view, up_to) = (self.view(self.segment_number(from))?, up_to_exclusive);
         Some(FileJob(Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty }))
     }
 
     /// Identifies the segment that holds an offset. A segment that takes its place has another number.
     #[must_use]
     pub fn segment_id(&self, offset: KafkaOffset) -> Option<u64> {
-        let number = self.segments.partition_point(|segment| segment.shape.next_offset <= offset);
-        Some(self.segments.get(number)?.files.id)
+        Some(self.segments.get(self.segment_number(offset))?.files.id)
+    }
+
+    /// The first segment that ends above `offset`. For an offset in a gap, that is the segment after the gap.
+    fn segment_number(&self, offset: KafkaOffset) -> usize {
+        self.segments.partition_point(|segment| segment.shape.next_offset <= offset)
     }
 
     /// Whether an offset lies in the files, and in a segment to which nothing is added any more.

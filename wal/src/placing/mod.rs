@@ -117,7 +117,7 @@ pub struct Ground {
     pub position: u64,
     /// Blocks are allocated up to here.
     pub allocated_to: u64,
-    /// The file came from the pool, and has stale bytes up to here; 0 for a new file.
+    /// The file came from the pool, and has stale bytes up to here, the end of a block; 0 for a new file.
     pub stale_to: u64,
     /// No batch ends behind this in the segment.
     pub bytes_max: u64,
@@ -198,7 +198,7 @@ impl Places {
         if middle.is_empty() || middle.start < own.fresh.1 && !is_planted(Bug::PlacedTwice) {
             return None;
         }
-        let mark = end_mark(place.end(), ground.stale_to.next_multiple_of(BLOCK as u64));
+        let mark = end_mark(place.end(), ground.stale_to);
         own.fresh.1 = if mark.is_empty() { middle.end } else { mark.end };
         own.placed.push_back(Placed { index: entry.index, place });
         Some(Placing { place, file: ground.file.clone(), zeros_len: (own.fresh.1 - middle.end) as usize })
