@@ -1,7 +1,9 @@
 //! Finds the file behind a slice of a read-only mapping, so that a socket can send it with `sendfile`.
 //!
-//! One table for the process. Helper threads change it when they map or unmap a file; shards only look, and never
-//! wait for the lock. Invariant: a mapping is in the table only while it exists, so an address in it is never heap.
+//! One table for the process. A lookup never waits for its lock. The thread that maps a file, and the one that drops
+//! the last slice of a mapping, take it briefly; the latter may be a shard.
+//!
+//! Invariant: a mapping is in the table only while it exists, so an address in it is never heap.
 
 use std::collections::BTreeMap;
 use std::fs::File;
