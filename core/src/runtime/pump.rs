@@ -293,11 +293,6 @@ impl Pump {
             tracing::error!(why, "this node stops");
             std::process::abort();
         }
-        if let Some(turn) = outputs.turn {
-            // The WAL task takes a turn before it says that the last one is durable, and only then is there
-            // another.
-            assert!(self.turns.push(turn).is_ok(), "one WAL turn is in flight at most");
-        }
         if let Some((snapshot, changes)) = outputs.publish {
             self.snapshot.store(snapshot.clone());
             for shard in self.router.shards() {
@@ -319,6 +314,12 @@ impl Pump {
             }
         }
         self.peers.send(outputs.peer);
+        // Tasks run in the order in which they are woken: responses leave before the WAL write is encoded.
+        if let Some(turn) = outputs.turn {
+            // The WAL task takes a turn before it says that the last one is durable, and only then is there
+            // another.
+            assert!(self.turns.push(turn).is_ok(), "one WAL turn is in flight at most");
+        }
         self.waiting_jobs.extend(outputs.jobs);
         self.submit_jobs();
     }

@@ -10,11 +10,15 @@ use std::os::unix::fs::FileExt;
 use rustix::io::Errno;
 
 use super::aligned::{AlignedBuffer, BLOCK_BYTES};
+use super::yielding::yield_core;
 
 /// How much is copied and written at a time: a huge page of most machines.
 const BUFFER_BYTES: usize = 2 << 20;
 /// Below this the wait for the disk costs more than the pages.
 pub const BYTES_MIN: usize = 64 << 10;
+
+/// The copy into the buffer may yield the core after each step of this size.
+const COPY_STEP_BYTES: usize = 64 << 10;
 
 thread_local! {
     static BUFFER: RefCell<Option<AlignedBuffer>> = const { RefCell::new(None) };
@@ -59,7 +63,7 @@ pub fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<bool> {
         let (mut filled, mut at) = (0, position);
         for mut slice in slices.iter().copied() {
             while !slice.is_empty() {
-                let count = slice.len().min(buffer.len() - filled);
+                let count = slice.len().min(COPY_STEP_BYTES - filled % COPY_STEP_BYTES);
                 let (now, later) = slice.split_at(count);
                 buffer[filled..filled + count].copy_from_slice(now);
                 (filled, slice) = (filled + count, later);
@@ -68,6 +72,8 @@ pub fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<bool> {
                         return Ok(false);
                     }
                     (filled, at) = (0, at + buffer.len() as u64);
+                } else if filled.is_multiple_of(COPY_STEP_BYTES) {
+                    yield_core();
                 }
             }
         }

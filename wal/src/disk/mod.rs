@@ -25,6 +25,7 @@ pub mod sim;
 mod sim_file;
 mod sim_names;
 pub mod uring;
+mod yielding;
 
 pub use aligned::{AlignedBuffer, BLOCK_BYTES};
 pub use origins::origin_of;

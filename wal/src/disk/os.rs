@@ -33,6 +33,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use super::aligned::BLOCK_BYTES;
 use super::direct;
 use super::origins::Registration;
+use super::yielding::yield_core;
 use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping};
 
 /// The most slices that one `pwritev` takes (`IOV_MAX` on Linux).
@@ -223,6 +224,7 @@ impl DiskFile for OsFile {
             let (before, rest) = split_at(slices, head);
             let (body, behind) = split_at(&rest, blocks);
             let body_at = position + head as u64;
+            yield_core();
             self.write_slices(&before, position, ReadWriteFlags::empty())?;
             if !direct::write(file, &body, body_at)? {
                 self.write_slices(&body, body_at, ReadWriteFlags::empty())?;
@@ -239,6 +241,7 @@ impl DiskFile for OsFile {
     }
 
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
+        yield_core();
         rustix::fs::fallocate(&self.file, FallocateFlags::empty(), position, len)?;
         Ok(())
     }

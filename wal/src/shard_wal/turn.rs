@@ -18,6 +18,9 @@ use crate::types::{TurnNumber, WalSeq};
 /// election timeout, and the shard has to send its heartbeats meanwhile.
 const COPY_STEP_BYTES: usize = 1 << 20;
 
+/// Encoding pauses between frames after this many bytes, so that responses do not wait for the whole copy.
+const ENCODE_STEP_BYTES: usize = 128 << 10;
+
 /// Copies `from` to the start of `to`, with a `pause` after each whole step.
 ///
 /// # Panics
@@ -82,7 +85,12 @@ impl TurnWrite {
         let seed = self.identity.seed(self.sequence);
         let mut frames_crc = seed;
         let mut at = TURN_HEADER;
+        let mut paused_at = 0;
         for frame in &self.frames {
+            if at - paused_at >= ENCODE_STEP_BYTES {
+                paused_at = at;
+                pause().await;
+            }
             let header = FrameHeader::new(seed, &frame.info, &frame.payload);
             frames_crc = crc32c::crc32c_append(frames_crc, header.as_bytes());
             buf[at..at + FRAME_HEADER].copy_from_slice(header.as_bytes());

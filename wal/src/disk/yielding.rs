@@ -1,0 +1,62 @@
+//! Lets a helper thread give its core to waiting threads in the middle of a long write.
+//!
+//! Write-behind computes for about 0.7 ms per MiB. Linux lets a thread finish its time slice, so a shard or a
+//! client that wakes on the same core waits that long. The state is per thread.
+//!
+//! Invariant: a thread spends at most half of its time in yields, so a busy core cannot starve write-behind.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// Shortest time between two yields.
+const RUN_MIN: Duration = Duration::from_micros(20);
+
+thread_local! {
+    static NEXT_YIELD: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Yields the core, unless the thread has run for less time than its previous yield took.
+pub(super) fn yield_core() {
+    yield_if_due(Instant::now, std::thread::yield_now);
+}
+
+fn yield_if_due(now: impl Fn() -> Instant, yield_now: impl FnOnce()) {
+    let before = now();
+    if NEXT_YIELD.get().is_some_and(|next| before < next) {
+        return;
+    }
+    yield_now();
+    let after = now();
+    NEXT_YIELD.set(Some(after + (after - before).max(RUN_MIN)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs 1,000 steps of 30 µs with yields that take `yield_time`. Returns the number of yields.
+    fn yields_in_30_ms(yield_time: Duration) -> u32 {
+        NEXT_YIELD.set(None);
+        let clock = Cell::new(Instant::now());
+        let mut yields = 0;
+        for _ in 0..1_000 {
+            clock.set(clock.get() + Duration::from_micros(30));
+            let yield_now = || {
+                yields += 1;
+                clock.set(clock.get() + yield_time);
+            };
+            yield_if_due(|| clock.get(), yield_now);
+        }
+        yields
+    }
+
+    #[test]
+    fn yields_after_every_step_on_an_idle_core() {
+        assert_eq!(yields_in_30_ms(Duration::from_micros(1)), 1_000);
+    }
+
+    #[test]
+    fn yields_take_at_most_half_of_the_time_on_a_busy_core() {
+        assert_eq!(yields_in_30_ms(Duration::from_millis(3)), 10);
+    }
+}
