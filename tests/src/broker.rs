@@ -37,6 +37,8 @@ pub struct Options {
     pub data_dir: Option<PathBuf>,
     /// Its limit of open files, soft and hard; that of the test by default.
     pub open_files: Option<u64>,
+    /// Loopback address of the Kafka listener.
+    pub host: &'static str,
 }
 
 impl Default for Options {
@@ -50,6 +52,7 @@ impl Default for Options {
             arguments: Vec::new(),
             data_dir: None,
             open_files: None,
+            host: "127.0.0.1",
         }
     }
 }
@@ -218,7 +221,7 @@ impl Broker {
     /// Address of the Kafka listener.
     #[must_use]
     pub fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.kafka_port)
+        format!("{}:{}", self.options.host, self.kafka_port)
     }
 
     /// Address of the admin endpoint.

@@ -62,6 +62,7 @@ impl Shared {
         budget: Rc<Budget>,
         responses: Rc<ResponseBudget>,
     ) -> Self {
+        let out = RefCell::new(OutQueue::between(info.local.ip(), info.peer.ip()));
         Self {
             info,
             config,
@@ -69,7 +70,7 @@ impl Shared {
             responses,
             unsent_bytes: Cell::new(0),
             pipeline: RefCell::default(),
-            out: RefCell::default(),
+            out,
             progress: Rc::default(),
             answered: Event::new(),
             ending_asked: Event::new(),

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, IoSlice};
+use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 use std::sync::{Arc, OnceLock};
 
@@ -39,10 +40,6 @@ pub fn send_from_files(find: FindOrigin) {
     FIND_ORIGIN.get_or_init(|| find);
 }
 
-fn origin(slice: &[u8]) -> Option<(Arc<File>, u64)> {
-    FIND_ORIGIN.get().filter(|_| slice.len() >= SENDFILE_BYTES_MIN)?(slice)
-}
-
 /// Bytes to send, in order.
 #[derive(Debug, Default)]
 pub struct OutQueue {
@@ -50,6 +47,8 @@ pub struct OutQueue {
     bytes: usize,
     /// Number of slices at the front that [`OutQueue::detach`] has handled.
     detached: usize,
+    /// Whether `sendfile` is off for this queue.
+    always_copies: bool,
 }
 
 impl OutQueue {
@@ -57,6 +56,20 @@ impl OutQueue {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Creates an empty queue for a connection between two addresses.
+    ///
+    /// A client on the same host gets copies. There `sendfile` saves no work: the client's receive then reads the
+    /// cold pages, which lowers its rate.
+    #[must_use]
+    pub fn between(local: IpAddr, peer: IpAddr) -> Self {
+        Self { always_copies: local == peer, ..Self::default() }
+    }
+
+    /// Returns the file and position from which `slice` is sent, or `None` if it is copied.
+    fn origin(&self, slice: &[u8]) -> Option<(Arc<File>, u64)> {
+        FIND_ORIGIN.get().filter(|_| !self.always_copies && slice.len() >= SENDFILE_BYTES_MIN)?(slice)
     }
 
     /// Adds bytes at the end; an empty slice is dropped.
@@ -103,7 +116,7 @@ impl OutQueue {
     /// The bytes to offer to a full socket: the oldest slice, or a little of one that is sent from its file.
     pub(super) fn probe(&self) -> &[u8] {
         let first = self.first();
-        if origin(first).is_some() { &first[..PROBE_BYTES] } else { first }
+        if self.origin(first).is_some() { &first[..PROBE_BYTES] } else { first }
     }
 
     /// Shows the next bytes in one piece: a slice of at least `joined_bytes` as it is, up to `max`, or smaller
@@ -172,7 +185,7 @@ pub fn send_some(socket: BorrowedFd<'_>, queue: &mut OutQueue) -> io::Result<usi
 fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result<usize>) {
     let mut flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
     let first = queue.first();
-    if let Some(outcome) = offer_from_file(socket, first) {
+    if let Some(outcome) = offer_from_file(socket, queue) {
         return (first.len(), outcome);
     }
     // Most answers are one small slice, and a list costs more than their bytes.
@@ -180,7 +193,7 @@ fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result
         return (first.len(), send(socket, first, flags));
     }
     let mut count = queue.slices.len().min(SLICES_PER_CALL);
-    if let Some(before) = queue.slices.range(1..count).position(|slice| origin(slice).is_some()) {
+    if let Some(before) = queue.slices.range(1..count).position(|slice| queue.origin(slice).is_some()) {
         count = before + 1;
         flags |= SendFlags::MORE;
     }
@@ -194,8 +207,9 @@ fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result
 }
 
 /// Sends a slice from its file. Returns none if it has to be copied instead.
-fn offer_from_file(socket: BorrowedFd<'_>, slice: &[u8]) -> Option<rustix::io::Result<usize>> {
-    let (file, mut position) = origin(slice)?;
+fn offer_from_file(socket: BorrowedFd<'_>, queue: &OutQueue) -> Option<rustix::io::Result<usize>> {
+    let slice = queue.first();
+    let (file, mut position) = queue.origin(slice)?;
     // `sendfile` has no flag for this.
     rustix::io::ioctl_fionbio(socket, true).ok()?;
     match rustix::fs::sendfile(socket, &file, Some(&mut position), slice.len()) {

@@ -59,6 +59,7 @@ mod secured_strangers;
 mod secured_tokens;
 mod secured_tools;
 mod segment_pool;
+mod sendfile;
 mod share_fetches;
 mod share_records;
 mod stored_groups;

@@ -1,0 +1,64 @@
+//! A backlog in the page cache is sent with `sendfile` to remote consumers, and copied for local ones.
+
+use chronik_net::codec::ErrorCode;
+use chronik_net::rt::executor::Runtime;
+use chronik_tests::broker::{Broker, Options};
+use chronik_tests::lock;
+use chronik_tests::records::{batch, read_all};
+
+const TOPIC: &str = "backlog";
+const RECORDS: u8 = 24;
+const RECORD_BYTES: usize = 200_000;
+const BACKLOG_BYTES: usize = RECORDS as usize * RECORD_BYTES;
+
+/// Linux counts the bytes of `write` and `sendfile` here, but not those of `send` and `sendmsg`.
+fn written_bytes(broker: &mut Broker) -> usize {
+    let counters = std::fs::read_to_string(format!("/proc/{}/io", broker.process().id())).unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+}
+
+/// Starts a node on `host` and stores a backlog that is only in the partition's files.
+fn with_backlog(host: &'static str) -> Broker {
+    let mut broker = Broker::start_with("sendfile", Options { host, ..Options::default() });
+    let mut connection = broker.connect();
+    connection.ensure_topic(TOPIC);
+    for number in 0..RECORDS {
+        let response = connection.produce(TOPIC, 0, batch(&[vec![number; RECORD_BYTES]])).unwrap();
+        assert_eq!(response.error, ErrorCode::NONE);
+    }
+    broker.stop_cleanly();
+    broker
+}
+
+/// Restarts the node, checks the backlog and returns how many of its bytes went by `sendfile`.
+fn read_backlog(broker: &mut Broker, runtime: Runtime) -> usize {
+    broker.restart_on(runtime);
+    // Puts the segment into the page cache.
+    std::fs::read(broker.first_segment(TOPIC, 0)).unwrap();
+    let mut connection = broker.connect();
+    connection.ensure_topic(TOPIC);
+    let before = written_bytes(broker);
+    let records = read_all(&mut connection, TOPIC, 0).unwrap();
+    let sent = written_bytes(broker) - before;
+    assert!(records.into_iter().map(|record| record.value).eq((0..RECORDS).map(|n| vec![n; RECORD_BYTES])));
+    broker.stop_cleanly();
+    sent
+}
+
+#[test]
+fn a_consumer_at_another_address_is_served_by_sendfile_on_every_runtime() {
+    let _machine = lock::beside_others();
+    // Connections to this address come from 127.0.0.1.
+    let mut broker = with_backlog("127.0.0.2");
+    for runtime in [Runtime::Ring, Runtime::Epoll, Runtime::Glommio] {
+        let sent = read_backlog(&mut broker, runtime);
+        assert!(sent > BACKLOG_BYTES / 2, "{runtime:?}: {sent} bytes by sendfile");
+    }
+}
+
+#[test]
+fn a_consumer_on_the_same_host_gets_copies() {
+    let _machine = lock::beside_others();
+    let sent = read_backlog(&mut with_backlog("127.0.0.1"), Runtime::Ring);
+    assert!(sent < BACKLOG_BYTES / 2, "{sent} bytes by sendfile");
+}
