@@ -1,9 +1,9 @@
-//! What a broker on this machine is: its version, and the file system its data lies on. From
-//! `/proc`; what cannot be found out is left out, never guessed.
+//! Reads the version of a local broker and the file system of its data from `/proc`. A value that cannot be
+//! determined is omitted, never guessed.
 //!
-//! To learn the version of a native broker its own executable is run a second time, for
-//! [`VERSION_TIMEOUT`] at most, with arguments that start nothing. Apache Kafka's is in the names
-//! of its jars. Done after the measurement, so that it costs nothing there.
+//! To get the version of a native broker, this module runs the broker's executable a second time, for at most
+//! [`VERSION_TIMEOUT`], with arguments that do not start a server. Apache Kafka's version is taken from the
+//! names of its jars. This happens after the measurement, so it does not affect the results.
 
 use std::fs;
 use std::io::Read;
@@ -16,24 +16,25 @@ use wait_timeout::ChildExt;
 
 use crate::mounts::file_system_of;
 
-/// How long a broker's executable may take to print its version.
+/// Maximum time that a broker's executable may take to print its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// A version that is longer is something else.
+/// Maximum length of a version line in characters. Longer lines are not treated as a version.
 const VERSION_CHARS_MAX: usize = 120;
-/// Standard input, output and error: a log there says nothing about the data.
+/// Number of standard streams. They are skipped, because a server log redirected to one of them does not show
+/// where the data is stored.
 const STANDARD_STREAMS: u32 = 3;
 
-/// A broker's process.
+/// Information about a broker process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrokerProcess {
-    /// What the broker calls itself, such as `chronik-server 0.1.0` or `Apache Kafka 4.3.1`.
+    /// Name and version of the broker, such as `chronik-server 0.1.0` or `Apache Kafka 4.3.1`.
     pub version: Option<String>,
-    /// Type of the file system of its data, such as `ext4`.
+    /// Type of the file system that holds the broker's data, such as `ext4`.
     pub file_system: Option<String>,
 }
 
 impl BrokerProcess {
-    /// Reads it.
+    /// Reads the information about process `pid`.
     pub fn read(pid: u32) -> Self {
         let of_process = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
         let command_line = arguments(&fs::read(of_process("cmdline")).unwrap_or_default());
@@ -48,7 +49,7 @@ impl BrokerProcess {
         };
         let directory =
             data_directory(&command_line).and_then(|path| absolute(&of_process("cwd"), Path::new(path)));
-        // The process may live in a mount namespace of its own: its paths go with its mounts.
+        // The process may have its own mount namespace, so its paths are resolved against its own mounts.
         let mounts = fs::read_to_string(of_process("mountinfo")).unwrap_or_default();
         let file_system =
             data_file(&open, directory.as_deref()).and_then(|path| file_system_of(&mounts, path));
@@ -76,7 +77,7 @@ fn absolute(working_directory_link: &Path, path: &Path) -> Option<PathBuf> {
     Some(fs::read_link(working_directory_link).ok()?.join(path))
 }
 
-/// The value of `--data-dir`, which chronik and others take.
+/// Returns the value of `--data-dir`, a flag of chronik and some other brokers.
 fn data_directory(command_line: &[String]) -> Option<&str> {
     let mut rest = command_line.iter();
     while let Some(argument) = rest.next() {
@@ -89,8 +90,8 @@ fn data_directory(command_line: &[String]) -> Option<&str> {
     None
 }
 
-/// A file with the broker's data among its open ones: one in the data directory, else a segment
-/// by its name, else any other log file.
+/// Picks an open file that holds the broker's data. Prefers a file in the data directory, then a file named
+/// like a segment, then any other `.log` or `.wal` file.
 fn data_file<'a>(open: &'a [(u32, PathBuf)], data_directory: Option<&Path>) -> Option<&'a Path> {
     let files = || open.iter().filter(|(number, _)| *number >= STANDARD_STREAMS).map(|(_, path)| &**path);
     let in_directory = |path: &&Path| data_directory.is_some_and(|directory| path.starts_with(directory));
@@ -105,8 +106,8 @@ fn data_file<'a>(open: &'a [(u32, PathBuf)], data_directory: Option<&Path>) -> O
     files().find(in_directory).or_else(|| files().find(segment)).or_else(|| files().find(with_ending))
 }
 
-/// Apache Kafka's version from the names of its jars: `kafka_2.13-4.3.1.jar` (with the version of
-/// Scala) or `kafka-server-4.3.1.jar`.
+/// Extracts Apache Kafka's version from the names of its jars: `kafka_2.13-4.3.1.jar` (which includes the
+/// Scala version) or `kafka-server-4.3.1.jar`.
 fn kafka_version<'a>(paths: impl Iterator<Item = &'a str>) -> Option<String> {
     let version = |path: &'a str| {
         let name = path.rsplit('/').next()?.strip_suffix(".jar")?;
@@ -123,8 +124,8 @@ fn kafka_version<'a>(paths: impl Iterator<Item = &'a str>) -> Option<String> {
 fn version_of_executable(executable: &Path) -> Option<String> {
     match said(executable, "--version")? {
         Said { success: true, output, .. } => version_line(&output),
-        // chronik-server has a command instead of the flag. Only a program that has commands is
-        // asked so: to any other the word may be the name of a file.
+        // chronik-server has a `version` subcommand instead of the flag. Try it only on programs that have
+        // subcommands, because other programs might treat the word as a file name.
         Said { errors, .. } if wants_a_command(&errors) => {
             let answer = said(executable, "version")?;
             version_line(&answer.output).filter(|_| answer.success)
@@ -139,14 +140,14 @@ struct Said {
     errors: String,
 }
 
-/// Runs an executable with one argument and nothing to read, for a bounded time.
+/// Runs an executable with one argument, empty standard input and a timeout.
 fn said(executable: &Path, argument: &str) -> Option<Said> {
     let mut command = Command::new(executable);
     command.arg0("chronik-server").arg(argument).current_dir("/");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().ok()?;
     let Ok(Some(status)) = child.wait_timeout(VERSION_TIMEOUT) else {
-        // It may have left in between; then there is nothing to kill.
+        // The process may already have exited, in which case there is nothing to kill.
         let _ = child.kill();
         let _ = child.wait();
         return None;
@@ -157,12 +158,12 @@ fn said(executable: &Path, argument: &str) -> Option<Said> {
     Some(Said { success: status.success(), output, errors })
 }
 
-/// Whether the complaint about `--version` is that of a program with commands.
+/// Returns whether the error message about `--version` comes from a program that has subcommands.
 fn wants_a_command(errors: &str) -> bool {
     errors.contains("unexpected argument '--version'") && errors.contains("COMMAND")
 }
 
-/// The first line of an output, if it looks like a version.
+/// Returns the first line of `output` if it looks like a version.
 fn version_line(output: &str) -> Option<String> {
     let line = output.lines().map(str::trim).find(|line| !line.is_empty())?;
     let fits = line.chars().count() <= VERSION_CHARS_MAX && line.contains(|c: char| c.is_ascii_digit());
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_of_kafka_is_in_its_jars() {
+    fn reads_kafka_version_from_jar_names() {
         let version = |paths: &[&str]| kafka_version(paths.iter().copied());
         let old = ["/l/kafka-clients-4.3.1.jar", "/l/kafka_2.13-3.9.0.jar"];
         assert_eq!(version(&old).as_deref(), Some("Apache Kafka 3.9.0"));
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_directory_is_that_of_the_command_line() {
+    fn reads_data_directory_from_command_line() {
         assert_eq!(data_directory(&texts("x start --data-dir /d -v")), Some("/d"));
         assert_eq!(data_directory(&texts("x --data-dir=d")), Some("d"));
         assert_eq!(data_directory(&texts("x --data-directory d")), None);
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_file_is_no_log_of_messages_to_people() {
+    fn prefers_data_files_to_server_logs() {
         let segment = "/k/t-0/00000000000000000000.log";
         let files = open(&[(1, "/var/broker.log"), (7, "/k/server.log"), (9, segment), (11, "/d/1/x")]);
         assert_eq!(data_file(&files, None), Some(Path::new(segment)));
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_program_with_commands_is_asked_for_its_version_so() {
+    fn tries_version_subcommand_only_on_programs_with_subcommands() {
         assert!(wants_a_command("error: unexpected argument '--version' found\n\nUsage: x [COMMAND]\n"));
         assert!(!wants_a_command("error: Unrecognized option: 'version'"));
         assert!(!wants_a_command("error: unexpected argument '--version' found\n\nUsage: x [FILE]\n"));
@@ -230,13 +231,13 @@ mod tests {
 
     #[test]
     fn an_executable_is_run_for_its_version() {
-        let version = version_of_executable(Path::new("/bin/bash")).expect("bash is there");
+        let version = version_of_executable(Path::new("/bin/bash")).expect("bash is installed");
         assert!(version.contains("bash"), "{version}");
         assert_eq!(version_of_executable(Path::new("/nowhere/broker")), None);
     }
 
     #[test]
-    fn an_executable_that_does_not_end_is_left() {
+    fn gives_no_version_if_the_executable_does_not_exit() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("broker");
         fs::write(&path, "#!/bin/sh\nexec sleep 600\n").unwrap();
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_is_gone_has_neither() {
+    fn missing_process_has_no_version_or_file_system() {
         assert_eq!(BrokerProcess::read(u32::MAX), BrokerProcess::default());
     }
 }

@@ -1,4 +1,4 @@
-//! librdkafka: its configuration from the flags, its log, and the administration of the topic.
+//! librdkafka support: client configuration from the flags, log output, and topic administration.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -18,21 +18,23 @@ use rdkafka::{ClientContext, Offset, TopicPartitionList};
 use crate::cli::Options;
 use crate::topic_config::{self, Described, TopicConfig};
 
-/// How long an administrative request may take.
+/// Timeout of an admin request.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Messages librdkafka may hold unless the concurrency asks for more: its own default.
+/// Minimum size of librdkafka's producer queue in messages, equal to librdkafka's default. A high concurrency
+/// raises the size.
 const QUEUE_MESSAGES_MIN: u32 = 100_000;
 
-/// Distinct lines of librdkafka's log that are printed; it repeats itself without end while a
-/// broker is away.
+/// Maximum number of distinct librdkafka log lines that are printed. librdkafka repeats its messages
+/// indefinitely while a broker is unreachable.
 const LOG_LINES_MAX: usize = 100;
-/// Lines with the same beginning are the same: what follows are counts and durations.
+/// Length of the prefix by which duplicate log lines are recognized. The rest of a line holds counts and
+/// durations.
 const LOG_LINE_IDENTITY_CHARS: usize = 72;
 
-/// Lines printed so far. Off the hot path: librdkafka logs only what goes wrong.
+/// Log lines printed so far. The lock is not on the hot path, because librdkafka logs only problems.
 static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// Prints librdkafka's log to standard error, each line once unless it is the debug log.
+/// Prints librdkafka's log to standard error. Duplicate lines are suppressed, except at debug level.
 pub struct Log;
 
 impl ClientContext for Log {
@@ -45,11 +47,11 @@ impl ClientContext for Log {
     }
 }
 
-/// What is done with a delivery: the message or why it failed, and when it was meant to be sent.
+/// Delivery callback. Receives the delivery result and the message's intended send time.
 type OnDelivery = dyn Fn(&DeliveryResult<'_>, u64) + Send + Sync;
 
-/// librdkafka's callbacks for a producer: its log as [`Log`], and a function for each delivery, called on the
-/// thread that polls.
+/// librdkafka's producer callbacks: logs like [`Log`], and calls a function for each delivery on the polling
+/// thread.
 pub struct Deliveries(Box<OnDelivery>);
 
 impl Deliveries {
@@ -77,12 +79,12 @@ impl ProducerContext for Deliveries {
     }
 }
 
-/// Prints a line of a client's log to standard error, once unless it is `always` to be printed.
+/// Prints a client log line to standard error. Duplicates are suppressed unless `always` is set.
 pub fn print_log(always: bool, line: &str) {
     let identity = line.chars().take(LOG_LINE_IDENTITY_CHARS).collect();
     let fresh = LOGGED.lock().is_ok_and(|mut lines| lines.len() < LOG_LINES_MAX && lines.insert(identity));
     if always || fresh {
-        // A log that cannot be written has no better place to go.
+        // If standard error cannot be written, there is nowhere else to report that.
         let _ = writeln!(std::io::stderr(), "{}", chronik_text::terminal::printable(line));
     }
 }
@@ -101,7 +103,7 @@ fn base_config(options: &Options) -> ClientConfig {
     config
 }
 
-/// With what `-X` and `--command-config` say: it wins over this tool's own settings.
+/// Applies the properties from `-X` and `--command-config`, which override this tool's own settings.
 fn with_access(mut config: ClientConfig, options: &Options) -> ClientConfig {
     for (key, value) in options.access.properties() {
         config.set(key, value);
@@ -109,7 +111,7 @@ fn with_access(mut config: ClientConfig, options: &Options) -> ClientConfig {
     config
 }
 
-/// The configuration of a producer.
+/// Returns the producer configuration.
 pub fn producer_config(options: &Options) -> ClientConfig {
     let queue_messages = QUEUE_MESSAGES_MIN.max(options.concurrency.saturating_mul(2));
     let mut config = base_config(options);
@@ -125,12 +127,13 @@ pub fn producer_config(options: &Options) -> ClientConfig {
     with_access(config, options)
 }
 
-/// The client's own limit follows the message size, so that the broker's is the one that shows.
+/// Returns the client's message size limit. It grows with the message size, so that a run hits the broker's
+/// limit and not the client's.
 fn message_bytes_max(options: &Options) -> usize {
     (options.message_size + 10_000).max(options.batch_size as usize).clamp(1_000_000, 1_000_000_000)
 }
 
-/// A consumer that fetches as soon as there is anything.
+/// Creates a consumer that fetches records as soon as they are available.
 pub fn consumer(options: &Options) -> Result<BaseConsumer<Log>> {
     let group = options.consumer_group.as_deref();
     let commits = group.is_some() && !options.disable_auto_commit;
@@ -145,14 +148,14 @@ pub fn consumer(options: &Options) -> Result<BaseConsumer<Log>> {
     with_access(config, options).create_with_context(Log).context("cannot create a consumer")
 }
 
-/// First and next offset of a partition.
+/// Returns the log start offset and the end offset of a partition.
 pub fn watermarks(consumer: &BaseConsumer<Log>, topic: &str, partition: i32) -> Result<(i64, i64)> {
     consumer
         .fetch_watermarks(topic, partition, ADMIN_TIMEOUT)
         .with_context(|| format!("cannot read the offsets of {topic}-{partition}"))
 }
 
-/// Assigns partitions at offsets to a consumer.
+/// Assigns partitions to a consumer, starting at the given offsets.
 pub fn assign(consumer: &BaseConsumer<Log>, topic: &str, starts: &[(i32, Offset)]) -> Result<()> {
     let mut list = TopicPartitionList::new();
     for &(partition, offset) in starts {
@@ -161,7 +164,7 @@ pub fn assign(consumer: &BaseConsumer<Log>, topic: &str, starts: &[(i32, Offset)
     consumer.assign(&list).context("cannot assign partitions")
 }
 
-/// Asks for metadata, of one topic or of all. The error names the brokers that do not answer.
+/// Requests the metadata of one topic or of all topics. The error lists the brokers that do not respond.
 pub fn metadata<C: ClientContext>(
     client: &rdkafka::client::Client<C>,
     options: &Options,
@@ -173,7 +176,8 @@ pub fn metadata<C: ClientContext>(
     })
 }
 
-/// The number of the topic's partitions, 0 as long as some have no leader; `None` if there is no such topic.
+/// Returns the topic's partition count, 0 while some partition has no leader, or `None` if the topic does not
+/// exist.
 pub fn partition_count(consumer: &BaseConsumer<Log>, options: &Options) -> Result<Option<i32>> {
     let topic = options.topic.as_str();
     let metadata = metadata(consumer.client(), options, Some(topic))?;
@@ -184,26 +188,26 @@ pub fn partition_count(consumer: &BaseConsumer<Log>, options: &Options) -> Resul
             Ok(None)
         }
         Some((Some(RDKafkaErrorCode::LeaderNotAvailable), _)) => Ok(Some(0)),
-        Some((Some(code), _)) => bail!("the broker refuses the topic {topic}: {code}"),
+        Some((Some(code), _)) => bail!("the broker returned an error for the topic {topic}: {code}"),
         Some((None, partitions)) if partitions.iter().any(|p| p.leader() < 0) => Ok(Some(0)),
         Some((None, partitions)) => Ok(Some(partitions.len() as i32)),
     }
 }
 
-/// A client for administration.
+/// Creates an admin client.
 pub fn admin(options: &Options) -> Result<AdminClient<Log>> {
     let config = with_access(base_config(options), options);
     config.create_with_context(Log).context("cannot create an admin client")
 }
 
-/// A topic to create, with the partitions and replicas of the flags.
+/// Describes a new topic with the partition count and replication factor from the flags.
 pub fn new_topic<'a>(options: &Options, name: &'a str, configs: &'a [TopicConfig]) -> NewTopic<'a> {
     let replicas = TopicReplication::Fixed(options.replication_factor as i32);
     let topic = NewTopic::new(name, options.partitions.unwrap_or(1) as i32, replicas);
     configs.iter().fold(topic, |topic, config| topic.set(&config.name, &config.value))
 }
 
-/// Makes the topic, unless somebody else just has.
+/// Creates the topic. Succeeds if another client has just created it.
 pub fn create_topic(options: &Options) -> Result<()> {
     let configs = topic_config::effective(&options.topic_config);
     let topic = new_topic(options, &options.topic, &configs);
@@ -219,11 +223,12 @@ pub fn create_topic(options: &Options) -> Result<()> {
             )
         }
         Some(Err((name, code))) => bail!("cannot create the topic {name}: {code}"),
-        None => bail!("the broker's answer does not name the topic {}", options.topic),
+        None => bail!("the CreateTopics response does not include the topic {}", options.topic),
     }
 }
 
-/// The topic's configs. Empty if the broker returns an error for the topic: the rdkafka crate drops that error.
+/// Returns the topic's configs. The result is empty if the broker returns an error for the topic, because the
+/// rdkafka crate drops that error.
 pub fn topic_configs(options: &Options) -> Result<Described> {
     let admin_options = AdminOptions::new().request_timeout(Some(ADMIN_TIMEOUT));
     let topic = ResourceSpecifier::Topic(&options.topic);

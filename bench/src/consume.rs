@@ -1,10 +1,12 @@
-//! Consume mode: threads read all partitions from their start, or as the members of a group. The run begins
-//! with the first record, so that connecting and joining are not measured. It ends with its duration, with
-//! `--message-count`, or when all that was there at its start has been read and nothing has come for a
-//! second; then the elapsed time ends with the last record.
+//! Consume mode: threads read all partitions from the beginning, or read as members of a consumer group.
 //!
-//! The latency is a record's age on receipt: since its intended time if this tool sent it, else
-//! since its timestamp.
+//! The run begins with the first record, so that connecting and joining the group are not measured. It ends
+//! when its duration has passed, when `--message-count` is reached, or when all records that existed at its
+//! start have been read and no record has arrived for a second. In the last case the elapsed time ends at the
+//! last record.
+//!
+//! Latency is the age of a record on receipt. It is measured from the record's intended time if this tool
+//! sent the record, and from its timestamp otherwise.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -35,8 +37,8 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
     sources.into_iter().enumerate().map(begin).collect()
 }
 
-/// As many consumers as there are tasks, at most one for each partition; and what they have to read, which
-/// the members of a group do not know.
+/// Creates one consumer per task, at most one per partition. Also returns the number of records to read,
+/// except for consumer group members, for which it is unknown.
 fn sources(options: &Options, run: &Run, partitions: i32) -> Result<(Vec<Source>, Option<Arc<Unread>>)> {
     let count = options.concurrency.min(partitions as u32) as usize;
     if options.consumer_group.is_some() {

@@ -1,8 +1,9 @@
-//! Consumers that read given partitions from known offsets up to a point: where the producers of the run have
-//! ended (end-to-end mode), or offsets known in advance (backlog mode, and what produce mode reads back).
+//! Consumers that read given partitions from known start offsets to an end position. The end is either where
+//! the run's producers stopped (end-to-end mode) or a set of offsets known in advance (backlog mode, and the
+//! read-back of produce mode).
 //!
-//! The end is found by offsets and not by counting, so that a record sent twice cannot hide one that is
-//! missing.
+//! The end is detected by offset and not by counting records, so that a duplicate cannot hide a missing
+//! record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,26 +23,28 @@ use crate::stats::{Part, Recorder};
 use crate::topic::{Watermarks, next_offsets};
 use crate::validation::Checker;
 
-/// Up to where a follower reads, and what it takes for a record's latency.
+/// The position at which a follower stops reading, and its definition of a record's latency.
 #[derive(Clone)]
 pub enum Until {
-    /// What the run's producers have written when they have ended. Only their records count, each from its
-    /// intended time. Whoever is asked for offsets is connected, so that the answer is quick.
+    /// Read everything that the run's producers have written by the time they finish. Only their records
+    /// count, and latency is measured from the intended time. The client that queries the end offsets is
+    /// already connected, so that the query is fast.
     Produced(Arc<Watermarks>),
-    /// These next offsets, one for each partition of the topic. All records count; the latency is a record's
-    /// age.
+    /// Read up to these end offsets, one per partition of the topic. All records count, and latency is the
+    /// record's age.
     Offsets(Arc<Vec<i64>>),
 }
 
 /// A consumer that is connected and knows its partitions.
 pub struct Follower {
     source: Source,
-    /// The next offset that is wanted of each partition.
+    /// Next offset to read, per partition.
     next: BTreeMap<i32, i64>,
     idle_max: Duration,
 }
 
-/// `--consumers` of them, at most one a partition, which share the partitions of `starts`.
+/// Creates `--consumers` followers, at most one per partition, and divides the partitions of `starts` among
+/// them.
 pub fn prepare(options: &Options, clock: Clock, starts: &[i64]) -> Result<Vec<Follower>> {
     let count = options.consumers.unwrap_or(options.clients).min(starts.len() as u32).max(1) as usize;
     let sources = Source::shared(options, clock, starts, (count, count))?;
@@ -53,9 +56,10 @@ pub fn prepare(options: &Options, clock: Clock, starts: &[i64]) -> Result<Vec<Fo
     Ok(sources.into_iter().enumerate().map(follower).collect())
 }
 
-/// Reads what lies between these offsets and the topic's end and checks the records of a run. For produce
-/// mode. Nothing if a signal asks for the end meanwhile. It is librdkafka that reads, also what our own
-/// client wrote, wherever it gets in.
+/// Reads from `starts` to the end of the topic and validates the records of a run. Used by produce mode.
+/// Returns `None` if a signal interrupts the read.
+///
+/// The read uses librdkafka even if the native client wrote the records, except on a secured cluster.
 pub fn read_back(options: &Options, run: u64, starts: &[i64]) -> Result<Option<Checker>> {
     let until = Until::Offsets(Arc::new(next_offsets(options, starts.len() as i32)?));
     let mut checker = Checker::new(Some(run));
@@ -90,8 +94,8 @@ impl Follower {
             let each = |record: Option<&Received<'_>>| {
                 recorder.advance(record.map_or_else(|| run.clock.now_ns(), |record| record.now_ns));
                 record.inspect(|record| received(record, &run, &until, &mut recorder, checker.as_mut()));
-                // What producers wrote is read to its end even if the run is stopped: only then is it known
-                // what was lost.
+                // Read everything the producers wrote even if the run is stopped. Otherwise lost records
+                // cannot be detected.
                 matches!(until, Until::Produced(_)) || !run.stopped()
             };
             let result = self.read(&until, || run.all_produced(), each);
@@ -103,8 +107,8 @@ impl Follower {
         spawn("follow".to_owned(), work)
     }
 
-    /// Gives each record to `each`, and nothing where nothing has come for a moment, until the end or until
-    /// it answers false.
+    /// Calls `each` with every record, and with `None` when no record has arrived for a moment. Stops at the
+    /// end position or when `each` returns false.
     fn read(
         mut self,
         until: &Until,
@@ -116,7 +120,7 @@ impl Follower {
         while !self.has_ended(until, &mut ends, &all_produced)? {
             let next = &mut self.next;
             let polled = self.source.poll(|record| {
-                // In this order: a record that the checker refuses has been read all the same.
+                // Advance the offset first, because a record that `each` rejects has still been read.
                 next.insert(record.partition, record.offset + 1);
                 each(Some(&record))
             })?;
@@ -125,7 +129,7 @@ impl Follower {
                 Polled::Taken => idle_since = Instant::now(),
                 Polled::Nothing if !each(None) => return Ok(()),
                 Polled::Nothing if ends.is_some() && idle_since.elapsed() > self.idle_max => {
-                    bail!("records that were acknowledged did not come within {:?}", self.idle_max);
+                    bail!("acknowledged records were not received within {:?}", self.idle_max);
                 }
                 Polled::Nothing => {}
             }
@@ -133,7 +137,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Whether each partition was read up to its end, once that is known: then it is kept in `ends`.
+    /// Returns whether every partition has been read to its end offset. Caches the end offsets in `ends` once
+    /// they are known.
     fn has_ended(
         &self,
         until: &Until,

@@ -1,4 +1,4 @@
-//! The machine that this tool runs on. Read once, at the end of a run.
+//! Information about the machine that this tool runs on. It is read once, at the end of a run.
 
 use std::env;
 use std::fs;
@@ -12,22 +12,22 @@ use crate::mounts::file_system_of;
 pub struct Host {
     /// Model of the first processor.
     pub cpu: String,
-    /// Processors.
+    /// Number of processors.
     pub cpu_count: usize,
     /// Memory of the machine in bytes.
     pub memory_bytes: Option<u64>,
-    /// Kernel.
+    /// Kernel release.
     pub kernel: String,
     /// Type of the file system of this tool's working directory, such as `ext4`.
     pub file_system: Option<String>,
-    /// Load averages over 1, 5 and 15 minutes at the end.
+    /// Load averages over 1, 5 and 15 minutes at the end of the run.
     pub load: String,
     /// librdkafka's version.
     pub librdkafka: String,
 }
 
 impl Host {
-    /// Reads it. What cannot be read is empty.
+    /// Reads the host information. Fields that cannot be read are left empty.
     pub fn read() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let directory = env::current_dir().ok();

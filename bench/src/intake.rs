@@ -1,5 +1,5 @@
-//! What a consumer does with records, whichever library they come from: the run begins with the
-//! first one; each is measured by its age and checked; and the end of a topic is noticed.
+//! Record handling for consumers, independent of the client library. Starts the run at the first record,
+//! measures the age of each record, validates it, and detects the end of the topic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -12,40 +12,43 @@ use crate::schedule::Window;
 use crate::stats::{Part, Recorder};
 use crate::validation::Checker;
 
-/// A topic of which all that was there has been read, and which gives nothing more for this long, is at its
-/// end.
+/// Idle time after which a topic counts as finished, if all records that existed at the start have been read.
 const IDLE_END_NS: u64 = 1_000_000_000;
-/// As much silence ends a topic of which less was read than its offsets promised: they count what compaction
-/// took, and a broker that is slow or moves its partitions gives nothing for a while.
+/// Idle time after which a topic counts as finished, if fewer records were read than its offsets indicated.
+/// The offsets also count records that compaction removed, and a broker that is slow or is moving partitions
+/// may return nothing for a while.
 const UNREAD_END_NS: u64 = 10_000_000_000;
-/// The same for the member of a group, which does not know how much it is to read.
+/// Idle time after which a topic counts as finished for a consumer group member, which does not know how many
+/// records to expect.
 const MEMBER_END_NS: u64 = 3_000_000_000;
-/// How long the first record may take.
+/// Maximum time to wait for the first record.
 const FIRST_RECORD_TIMEOUT_NS: u64 = 30_000_000_000;
 
-/// How many records were there at the start, less those that the threads have reported; below zero when more
-/// have come.
+/// Number of records that existed at the start, minus those that the threads have reported as read. Negative
+/// if more records have arrived since.
 #[derive(Debug)]
 pub struct Unread(AtomicI64);
 
 impl Unread {
-    /// That many are to be read.
+    /// Creates a counter of `count` unread records.
     pub fn new(count: i64) -> Arc<Self> {
         Arc::new(Self(AtomicI64::new(count)))
     }
 
-    /// So many more were read. What is left, as far as others have reported theirs.
+    /// Subtracts `count` records that were read. Returns the remainder, based on what all threads have
+    /// reported so far.
     fn report(&self, count: i64) -> i64 {
         self.0.fetch_sub(count, Ordering::AcqRel) - count
     }
 }
 
-/// The records of one thread.
+/// Record handling state of one consumer thread.
 pub struct Intake {
     run: Arc<Run>,
-    /// None for the member of a group.
+    /// `None` for a consumer group member.
     unread: Option<Arc<Unread>>,
-    /// Reported when the thread is idle, so that threads do not share a counter for each record.
+    /// Records read since the last report. The thread reports them when it is idle, to avoid updating a
+    /// shared counter for every record.
     unreported_count: i64,
     checker: Option<Checker>,
     measuring: Option<(Window, Recorder)>,
@@ -53,8 +56,8 @@ pub struct Intake {
 }
 
 impl Intake {
-    /// An intake that has seen nothing, of a topic that all threads together are to read so far. Checks
-    /// records if `validate` says so.
+    /// Creates an empty intake. `unread` counts the records that all threads together have to read. Records
+    /// are validated if `validate` is set.
     pub fn new(run: &Arc<Run>, validate: bool, unread: Option<Arc<Unread>>) -> Self {
         Self {
             run: Arc::clone(run),
@@ -66,10 +69,10 @@ impl Intake {
         }
     }
 
-    /// A record was received at `now_ns`. False if the run is over: the record does not count.
+    /// Handles a record received at `now_ns`. Returns false, without counting the record, if the run is over.
     pub fn record(&mut self, now_ns: u64, partition: i32, timestamp_ms: i64, value: &[u8]) -> bool {
         let (window, recorder) = measuring(&self.run, &mut self.measuring, &mut self.last_ns);
-        // If the window began just now it began with this record, which belongs to it.
+        // If this record has just opened the window, it must fall inside the window.
         let now_ns = now_ns.max(self.last_ns);
         recorder.advance(now_ns);
         if !self.run.admit(*window, now_ns) {
@@ -86,13 +89,13 @@ impl Intake {
         true
     }
 
-    /// Nothing has come up to now. False if the run is over.
+    /// Handles a poll that returned no records. Returns false if the run is over.
     pub fn idle(&mut self, now_ns: u64) -> Result<bool> {
         let idle_end_ns = self.report();
         if !self.run.has_begun() {
             if now_ns > FIRST_RECORD_TIMEOUT_NS {
                 let seconds = FIRST_RECORD_TIMEOUT_NS / 1_000_000_000;
-                bail!("no record came within {seconds} s: is the topic empty?");
+                bail!("no record was received within {seconds} s: is the topic empty?");
             }
             self.last_ns = now_ns;
             return Ok(true);
@@ -103,14 +106,14 @@ impl Intake {
             return Ok(false);
         }
         if now_ns.saturating_sub(self.last_ns) > idle_end_ns {
-            // Others may still have records; the run ends when all have stopped.
+            // Other threads may still have records to read. The run ends when all threads have stopped.
             self.run.end_at_last_record();
             return Ok(false);
         }
         Ok(true)
     }
 
-    /// Reports what was read. How much silence is the end of the topic now.
+    /// Reports the records read so far. Returns the idle time after which the topic counts as finished.
     fn report(&mut self) -> u64 {
         let count = std::mem::take(&mut self.unreported_count);
         match self.unread.as_ref().map(|unread| unread.report(count)) {
@@ -120,7 +123,7 @@ impl Intake {
         }
     }
 
-    /// Hands the measurements over; what the checker saw.
+    /// Submits the measurements and returns the checker.
     pub fn finish(self) -> Option<Checker> {
         if let Some((_, recorder)) = self.measuring {
             recorder.finish();
@@ -129,8 +132,8 @@ impl Intake {
     }
 }
 
-/// The age of a record that has come: since its intended time if this tool sent it, else since its
-/// timestamp.
+/// Returns the age of a received record. The age is measured from the record's intended time if this tool
+/// sent the record, and from its timestamp otherwise.
 pub fn age_ns(run: &Run, header: Option<Header>, timestamp_ms: i64, now_ns: u64) -> u64 {
     let sent_wall_ns = match header {
         Some(header) => header.intended_wall_ns,
@@ -139,7 +142,7 @@ pub fn age_ns(run: &Run, header: Option<Header>, timestamp_ms: i64, now_ns: u64)
     run.clock.wall_ns(now_ns).saturating_sub(sent_wall_ns)
 }
 
-/// The window and the recorder, which begin now if they have not.
+/// Returns the window and the recorder, starting both on first use.
 fn measuring<'a>(
     run: &Run,
     measuring: &'a mut Option<(Window, Recorder)>,
@@ -168,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_record_begins_the_run_and_silence_ends_it() {
+    fn first_record_starts_the_run_and_idle_timeout_ends_it() {
         let (run, events) = run("chronik-bench -w 0s -d 60s");
         let mut intake = Intake::new(&run, true, None);
         let early_ns = run.clock.now_ns();
@@ -186,16 +189,16 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_waits_longer_while_others_have_not_read_what_is_there() {
+    fn idle_timeout_is_longer_while_records_remain_unread() {
         let (run, _events) = run("chronik-bench -w 0s -d 60s");
         let unread = Unread::new(3);
         let intake = || Intake::new(&run, false, Some(Arc::clone(&unread)));
         let (mut one, mut two, mut three) = (intake(), intake(), intake());
         let now_ns = run.clock.now_ns();
         assert!(one.record(now_ns, 0, 0, b"") && two.record(now_ns, 1, 0, b""));
-        // It may have seen its first moment only now.
+        // The idle time of an intake may have started as late as this.
         let began_ns = run.clock.now_ns();
-        assert!(one.idle(began_ns + 2 * IDLE_END_NS).unwrap(), "two are unread as far as it knows");
+        assert!(one.idle(began_ns + 2 * IDLE_END_NS).unwrap(), "this intake still counts two records as unread");
         assert!(two.record(now_ns, 1, 0, b"") && two.idle(began_ns).unwrap(), "all has been read");
         assert!(!one.idle(began_ns + 2 * IDLE_END_NS).unwrap());
         unread.report(-1);
@@ -203,7 +206,7 @@ mod tests {
         assert!(three.idle(began_ns + UNREAD_END_NS).unwrap());
         assert!(
             !three.idle(run.clock.now_ns() + 2 * UNREAD_END_NS).unwrap(),
-            "what does not come was compacted"
+            "records that never arrive are assumed to be compacted"
         );
     }
 
@@ -212,7 +215,7 @@ mod tests {
         let (run, _events) = run("chronik-bench -w 0s -d 60s -n 2");
         let mut intake = Intake::new(&run, false, None);
         let now_ns = run.clock.now_ns();
-        // The first of them begins the window, and all belong to it.
+        // The first record opens the window, and all records fall inside it.
         let taken = (0..4).filter(|_| intake.record(now_ns, 0, 0, b"")).count();
         assert_eq!(taken, 2);
     }

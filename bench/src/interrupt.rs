@@ -1,7 +1,10 @@
-//! Ctrl-C and SIGTERM. Before anything is measured they end this program at once, as ever. From then on the
-//! first signal only sets a flag, which the run looks at: the run comes to its end, and the results are
-//! written. Once the flag was noticed the next signal ends the program at once; not before, because `timeout`
-//! sends each signal twice. A thread notices the flag also between two runs, where no other code looks at it.
+//! Handling of Ctrl-C and SIGTERM.
+//!
+//! Before the measurement starts, a signal terminates the program immediately, as usual. After that, the
+//! first signal only sets a flag that the run polls, so the run finishes and its results are written. Once
+//! the flag has been noticed, the next signal terminates the program immediately. An earlier signal does not,
+//! because `timeout` sends each signal twice. A background thread also polls the flag, because no other code
+//! does so between two runs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,21 +15,21 @@ use anyhow::{Context, Result};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-/// How late a signal is noticed between two runs.
+/// Maximum delay before a signal is noticed between two runs.
 const NOTICED_WITHIN: Duration = Duration::from_millis(100);
 
-/// The exit code of an interrupted program, as shells have it.
+/// Exit code of an interrupted program, by shell convention.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
 struct Interrupt {
     asked: Arc<AtomicBool>,
-    /// The next signal ends this program.
+    /// Whether the next signal terminates the program.
     kills: Arc<AtomicBool>,
 }
 
 static INTERRUPT: OnceLock<Interrupt> = OnceLock::new();
 
-/// From now on the first signal is kept for [`asked`].
+/// Installs the signal handlers. From then on the first signal only sets the flag that [`asked`] returns.
 pub fn expect() -> Result<()> {
     if INTERRUPT.get().is_some() {
         return Ok(());
@@ -36,9 +39,9 @@ pub fn expect() -> Result<()> {
     for signal in [SIGINT, SIGTERM] {
         flag::register_conditional_default(signal, Arc::clone(&interrupt.kills))
             .and_then(|_| flag::register(signal, Arc::clone(&interrupt.asked)))
-            .context("cannot watch for signals")?;
+            .context("cannot install signal handlers")?;
     }
-    // If another thread was faster, both hear of every signal.
+    // If another thread won the race, both sets of handlers receive every signal.
     let _ = INTERRUPT.set(interrupt);
     let notice = || {
         while !asked() {
@@ -49,12 +52,13 @@ pub fn expect() -> Result<()> {
     Ok(())
 }
 
-/// Whether a signal has asked for the end. A caller that gets true has noticed it: the next signal ends this
+/// Returns whether a signal has requested a stop. Once this has returned true, the next signal terminates the
 /// program.
 pub fn asked() -> bool {
     INTERRUPT.get().is_some_and(|interrupt| {
         let asked = interrupt.asked.load(Ordering::Acquire);
-        // Never lowered: a caller that looked just before the signal must not undo what another has noticed.
+        // Never cleared: a caller that read the flag just before the signal must not undo another caller's
+        // update.
         interrupt.kills.fetch_or(asked, Ordering::Release);
         asked
     })

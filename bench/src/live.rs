@@ -1,5 +1,5 @@
-//! Metrics of the run while it lasts, for Prometheus: `--prometheus-port`. The reporter adds each thread's
-//! sample as it comes; a thread of its own answers `GET /metrics` on all addresses of the host.
+//! Prometheus metrics of the run in progress (`--prometheus-port`). The reporter adds each thread's sample as
+//! it arrives. A dedicated thread serves `GET /metrics` on all addresses of the host.
 
 use std::sync::atomic::AtomicU64;
 use std::thread;
@@ -20,20 +20,20 @@ const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset
 /// Percentiles of the last interval's latency.
 const QUANTILES: [(&str, f64); 4] = [("0.5", 0.5), ("0.9", 0.9), ("0.99", 0.99), ("0.999", 0.999)];
 
-/// Which messages a counter counts.
+/// Labels of the counters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Counted {
     phase: &'static str,
     part: &'static str,
 }
 
-/// A percentile.
+/// Label of the latency gauge.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Quantile {
     quantile: &'static str,
 }
 
-/// What `/metrics` shows.
+/// The metrics served at `/metrics`.
 #[derive(Debug, Default)]
 pub struct Live {
     messages: Family<Counted, Counter>,
@@ -44,7 +44,7 @@ pub struct Live {
 }
 
 impl Live {
-    /// Metrics that are served on `port`.
+    /// Creates the metrics and serves them on `port`.
     pub fn serve(port: u16) -> Result<Self> {
         let live = Self::default();
         let registry = live.registry();
@@ -52,7 +52,7 @@ impl Live {
             .map_err(|error| anyhow!("cannot listen on port {port} for Prometheus: {error}"))?;
         thread::spawn(move || {
             for request in server.incoming_requests() {
-                // A client that does not wait for the answer is no error.
+                // A client that disconnects before the response is not an error.
                 let _ = answer(request, &registry);
             }
         });
@@ -62,16 +62,16 @@ impl Live {
     fn registry(&self) -> Registry {
         let mut registry = Registry::with_prefix("chronik_bench");
         registry.register("messages", "Messages completed", self.messages.clone());
-        registry.register("bytes", "Bytes of their values", self.bytes.clone());
+        registry.register("bytes", "Value bytes of completed messages", self.bytes.clone());
         registry.register("failures", "Messages that failed", self.failures.clone());
         let rate = self.messages_per_second.clone();
-        registry.register("messages_per_second", "Messages a second in the last interval", rate);
+        registry.register("messages_per_second", "Messages per second in the last interval", rate);
         let latency = self.latency_seconds.clone();
         registry.register("latency_seconds", "Latency in the last interval", latency);
         registry
     }
 
-    /// A thread's sample.
+    /// Adds a thread's sample to the counters.
     pub fn add(&self, sample: &Sample) {
         let phase = match sample.phase {
             Phase::Warmup => "warm-up",
@@ -88,7 +88,7 @@ impl Live {
         self.failures.get_or_create(&counted).inc_by(sample.failure_count);
     }
 
-    /// An interval is complete.
+    /// Updates the gauges from a completed interval.
     pub fn interval(&self, span: Span, sample: &Sample) {
         self.messages_per_second.set(sample.message_count as f64 / span.seconds());
         for (name, quantile) in QUANTILES {

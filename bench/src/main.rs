@@ -1,16 +1,32 @@
 //! chronik-bench: load generator for Kafka-compatible brokers.
 //!
-//! Files in reading order: `cli` (flags), `access` (the way into secured clusters), `schedule` (when messages
-//! are meant to be sent, what is measured), `payload` (values with a header that can be checked), `stats`
-//! (histograms, one a thread), `run` (clock, window, reporter), `interrupt` (Ctrl-C), `message` (what a client
-//! sends), `intake` (what a consumer does with records), `source` (where these come from), `outbox` (sending,
-//! pacing), `topic` (made, looked at, deleted), `produce`, `transact`, `consume`, `round_trip`, `follow`,
-//! `topics`, `metadata` (what threads do, over librdkafka), `native` (the same over our own client), `modes`
-//! (which of it a mode is made of), `scenario`, `validation`, `proc`, `broker_process`, `mounts`, `host` (what
-//! `/proc` says), `progress`, `live`, `notes` (how to take the figures), `report`, `outputs`.
+//! Modules in reading order:
 //!
-//! Invariants: latency counts from the intended time; no thread shares a histogram; the warm-up
-//! is never part of a result; the elapsed time is that of the window, not of the reporter.
+//! - `cli`: flags
+//! - `access`: settings for secured clusters
+//! - `schedule`: intended send times and the measurement window
+//! - `payload`: values with a verifiable header
+//! - `stats`: histograms, one per thread
+//! - `run`: clock, window, reporter
+//! - `interrupt`: Ctrl-C
+//! - `message`: the messages that a client sends
+//! - `intake`: record handling in consumers
+//! - `source`: the clients that consumers read from
+//! - `outbox`: sending and pacing
+//! - `topic`: creating, describing and deleting the topic
+//! - `produce`, `transact`, `consume`, `round_trip`, `follow`, `topics`, `metadata`: worker threads that use
+//!   librdkafka
+//! - `native`: worker threads that use this tool's own client
+//! - `modes`: the workers that each mode starts
+//! - `scenario`, `validation`: scenario files and record validation
+//! - `proc`, `broker_process`, `mounts`, `host`: information from `/proc`
+//! - `progress`, `live`: output during a run
+//! - `notes`: hints for interpreting the results
+//! - `report`, `outputs`: output after a run
+//!
+//! Invariants: latency is measured from the intended send time. Threads never share a histogram. The warm-up
+//! is never part of a result. The elapsed time is the length of the window, not the running time of the
+//! reporter.
 
 mod access;
 mod broker_process;
@@ -57,7 +73,7 @@ use crate::cli::Options;
 use crate::live::Live;
 use crate::outputs::Outputs;
 
-/// Exit code when messages failed, nothing was measured or the validation found something wrong.
+/// Exit code when messages failed, nothing was measured, or validation found a problem.
 const EXIT_UNCLEAN: u8 = 2;
 
 fn main() -> ExitCode {
@@ -78,7 +94,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// True when nothing failed and nothing was found wrong.
+/// Runs the benchmark. Returns true if nothing failed and validation found no problem.
 fn bench(mut options: Options, command_line: &ArgMatches) -> Result<bool> {
     options.check()?;
     options.find_access(command_line)?;
@@ -103,7 +119,7 @@ fn bench(mut options: Options, command_line: &ArgMatches) -> Result<bool> {
             break;
         }
     }
-    // What was measured before an error is written all the same.
+    // Results measured before an error are still written.
     let is_clean = outputs.finish()?;
     outcome.map(|()| is_clean)
 }

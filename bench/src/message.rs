@@ -1,29 +1,29 @@
-//! The messages of one client in their order: values, keys and sequence numbers, for whichever
-//! library sends them.
+//! Generates the messages of one client in order: values, keys and sequence numbers. Independent of the
+//! client library.
 
 use crate::cli::Options;
 use crate::payload::{Keys, Payloads};
 use crate::run::Run;
 
-/// What one client has to send.
+/// Message generator of one client.
 pub struct Messages {
     payloads: Payloads,
     keys: Keys,
     next_sequence: u64,
 }
 
-/// One message, its bytes still where they were made.
+/// One message. Its bytes are borrowed from the generator.
 pub struct Message<'a> {
-    /// Its number within the client, from 0.
+    /// Sequence number within the client, starting at 0.
     pub sequence: u64,
-    /// Its key, if the run has keys.
+    /// The key, if the run uses keys.
     pub key: Option<&'a [u8]>,
-    /// Its value, with a header where it fits.
+    /// The value, which starts with a header if it is large enough.
     pub value: &'a [u8],
 }
 
 impl Messages {
-    /// The messages of client `client`; everything random is made now.
+    /// Creates the generator for client `client`. All random data is generated here, in advance.
     pub fn new(options: &Options, run: &Run, client: u32) -> Self {
         Self {
             payloads: Payloads::new(options.payload_pattern, options.message_size, run.id, client),
@@ -32,7 +32,8 @@ impl Messages {
         }
     }
 
-    /// The next message, meant for `intended_wall_ns`. It stays the next one until it is taken.
+    /// Returns the next message, with the intended time `intended_wall_ns`. The sequence number does not
+    /// advance until `take` is called.
     pub fn next(&mut self, intended_wall_ns: u64) -> Message<'_> {
         let sequence = self.next_sequence;
         Message {
@@ -42,7 +43,7 @@ impl Messages {
         }
     }
 
-    /// The message given last is on its way.
+    /// Marks the message last returned by `next` as sent.
     pub fn take(&mut self) {
         self.next_sequence += 1;
     }

@@ -1,6 +1,6 @@
-//! Metadata mode over librdkafka: threads ask for the topic's metadata again and again (or along
-//! the schedule), each waiting for its answer. librdkafka's call blocks, so a task is a thread,
-//! and there are at most 64.
+//! Metadata mode with librdkafka: threads request the topic's metadata repeatedly, or on a schedule, and wait
+//! for each response. librdkafka's call blocks, so each task needs a thread, and there are at most 64
+//! threads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::run::{Event, Run, spawn};
 use crate::schedule::{Pacing, Window};
 use crate::stats::Part;
 
-/// Threads at most; more would measure the machine's scheduler.
+/// Maximum number of threads. With more, the run would measure the operating system's scheduler.
 pub const THREADS_MAX: u32 = 64;
 
 /// Starts the tasks' threads; each reports to the run when it is done.
@@ -41,7 +41,7 @@ pub fn start(options: &Options, run: &Arc<Run>) -> Result<Vec<JoinHandle<Outcome
     (0..thread_count).map(begin).collect()
 }
 
-/// Asks until the window is over. The distinct errors.
+/// Sends requests until the window ends. Returns the distinct errors.
 fn ask(
     options: &Options,
     run: &Run,

@@ -1,5 +1,5 @@
-//! What each mode does: prepares the topic, starts the threads of a run or of two in turn, waits, and makes
-//! the report.
+//! The steps of each mode: prepare the topic, start the threads of one run (or of two consecutive runs), wait
+//! for them, and build the report.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -24,25 +24,25 @@ use crate::topics::Step;
 use crate::validation::{Checker, SequenceSet};
 use crate::{consume, follow, metadata, native, produce, round_trip, topic, topics, transact};
 
-/// The second half of a mode that has two is not ended by `--duration`, but by being done; or after this
-/// long.
+/// Time limit for the second phase of a two-phase mode. That phase ignores `--duration` and runs until its
+/// work is done.
 const SECOND_HALF_MAX: Duration = Duration::from_secs(3_600);
 
-/// Without a rate each connection of connections mode sends a request once in so many seconds.
+/// Seconds between the requests of each connection in connections mode, if no rate is given.
 const SECONDS_A_REQUEST: u64 = 10;
 
-/// Open files of this process that are no connections of connections mode.
+/// Number of file descriptors reserved for purposes other than the connections of connections mode.
 const FILES_BESIDE: u64 = 200;
 
-/// Carries out one run, from the making of its topic to its deletion.
+/// Executes one run, from creating its topic to deleting it.
 pub fn carry_out(options: &Options, live: Option<&Live>) -> Result<Report> {
     options.check()?;
     if let Some(process_id) = options.broker_pid {
         Usage::read(process_id)
-            .with_context(|| format!("--broker-pid {process_id} is no process that can be read"))?;
+            .with_context(|| format!("--broker-pid {process_id}: cannot read this process"))?;
     }
     if let Some(text) = notes::before(options) {
-        // A closed standard error is no reason not to measure.
+        // Measure even if standard error is closed.
         let _ =
             writeln!(std::io::stderr(), "chronik-bench: {}", chronik_text::terminal::printable_lines(&text));
     }
@@ -64,13 +64,13 @@ pub fn carry_out(options: &Options, live: Option<&Live>) -> Result<Report> {
     if options.delete_topic_after
         && let Err(error) = topic::delete(options)
     {
-        // The failure does not replace the result, or the error of the measurement.
+        // A failed deletion must not replace the result or the error of the measurement.
         return measured.map(|report| report.with_failure(format!("{error:#}")));
     }
     measured
 }
 
-/// A run and the two ends of what its threads tell.
+/// A run, the channel on which its threads send events, and the reporter that receives them.
 struct Started<'a> {
     run: Arc<Run>,
     events: mpsc::Receiver<Event>,
@@ -102,7 +102,7 @@ fn produced(options: &Options, partitions: i32, live: Option<&Live>) -> Result<R
     let measurement = started.wait(threads.len())?;
     let Outcomes { acknowledged, errors, .. } = outcomes(threads);
     let findings = match options.validate {
-        // After an interruption the run ends at once, without a check of part of the records.
+        // An interrupted run ends immediately, without validating a subset of its records.
         true if !measurement.is_interrupted => follow::read_back(options, run.id, &starts)?
             .map(|checker| checker.against_acknowledged(run.id, &acknowledged)),
         _ => None,
@@ -110,7 +110,7 @@ fn produced(options: &Options, partitions: i32, live: Option<&Live>) -> Result<R
     Ok(Report::new(options, partitions, &measurement, Vec::new(), findings, errors))
 }
 
-/// Starts producers over the client that the flags name.
+/// Starts the producers, using the client selected by the flags.
 fn start_producers(
     options: &Options,
     run: &Arc<Run>,
@@ -157,7 +157,7 @@ fn asked(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Repo
     Ok(Report::new(options, partitions, &measurement, Vec::new(), None, errors))
 }
 
-/// Holds a connection for each task, which asks for the topic's metadata now and then.
+/// Holds one connection per task. Each connection periodically requests the topic's metadata.
 fn connections(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let rate =
         options.rate_limit.unwrap_or_else(|| (u64::from(options.concurrency) / SECONDS_A_REQUEST).max(1));
@@ -171,7 +171,7 @@ fn connections(options: &Options, partitions: i32, live: Option<&Live>) -> Resul
     Ok(Report::new(&paced, partitions, &measurement, vec![beside], None, errors))
 }
 
-/// Makes connections, one after the other for each task.
+/// Each task opens connections one after another.
 fn handshakes(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let ours = Options { client: Client::Native, ..options.clone() };
     allow_open_files(u64::from(options.concurrency) + FILES_BESIDE)?;
@@ -182,7 +182,8 @@ fn handshakes(options: &Options, partitions: i32, live: Option<&Live>) -> Result
     Ok(Report::new(&ours, partitions, &measurement, Vec::new(), None, errors))
 }
 
-/// Raises this process's limit of open files as far as it needs and may.
+/// Raises this process's open file limit to `count`, if it is lower. Fails if the hard limit does not allow
+/// that.
 fn allow_open_files(count: u64) -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= count) {
@@ -191,14 +192,16 @@ fn allow_open_files(count: u64) -> Result<()> {
     if limit.maximum.is_some_and(|maximum| maximum < count) {
         let maximum = limit.maximum.unwrap_or_default();
         bail!(
-            "--concurrency needs {count} open files and {maximum} are allowed: raise `ulimit -n` or ask for fewer"
+            "--concurrency needs {count} open files, but the limit is {maximum}: raise `ulimit -n` or lower \
+             --concurrency"
         );
     }
     setrlimit(Resource::Nofile, Rlimit { current: Some(count), ..limit })
-        .context("cannot allow more open files")
+        .context("cannot raise the open file limit")
 }
 
-/// Consumers are there before the first message is sent, and read on until all is read that was acknowledged.
+/// Consumers connect before the first message is sent, and continue until they have read every acknowledged
+/// message.
 fn end_to_end(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let started = Started::new(options, live);
     let run = Arc::clone(&started.run);
@@ -219,7 +222,8 @@ fn end_to_end(options: &Options, partitions: i32, live: Option<&Live>) -> Result
     Ok(Report::new(options, partitions, &measurement, beside, findings, errors))
 }
 
-/// First the backlog is written, as fast as it goes, then it is read; with a rate, more is written meanwhile.
+/// Writes the backlog as fast as possible, then reads it. If a rate is given, producers continue to write at
+/// that rate during the read.
 fn backlog(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let starts = topic::next_offsets(options, partitions)?;
     let filling = Options { rate_limit: None, warmup_duration: Duration::ZERO, ..options.clone() };
@@ -248,7 +252,7 @@ fn backlog(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Re
         .collect::<Result<Vec<_>>>()?;
     let measurement = started.wait(producers.len() + consumers.len())?;
     errors.extend(outcomes(producers).errors);
-    // What was not read because of an interruption is not lost.
+    // Records left unread because of an interruption do not count as lost.
     let checked = merged(consumers.into_iter().filter_map(joined)).filter(|_| !measurement.is_interrupted);
     let findings = checked.map(|checker| checker.against_acknowledged(id, &acknowledged));
     let mut beside = vec![Beside::of_step("written before", &fill)];
@@ -288,12 +292,12 @@ fn many_topics(options: &Options, live: Option<&Live>) -> Result<Report> {
     Ok(report)
 }
 
-/// What producers and askers learned together.
+/// Combined outcomes of the threads that produce or send other requests.
 struct Outcomes {
-    /// What was acknowledged, in the order of the clients.
+    /// Acknowledged sequence numbers, in client order.
     acknowledged: Vec<SequenceSet>,
     checkers: Vec<Checker>,
-    /// Why they failed, each text once.
+    /// Distinct error messages.
     errors: Vec<String>,
 }
 
@@ -316,14 +320,14 @@ fn done_to(threads: Vec<JoinHandle<topics::Outcome>>) -> (Vec<String>, Vec<Strin
     (all.topics, all.errors)
 }
 
-/// What several checked together, if they did.
+/// Merges the checkers. Returns `None` if there are none.
 fn merged(mut checkers: impl Iterator<Item = Checker>) -> Option<Checker> {
     let mut all = checkers.next()?;
     checkers.for_each(|other| all.merge(other));
     Some(all)
 }
 
-/// A thread's result. Panics abort the process, so there always is one.
+/// Returns a thread's result. A panic aborts the process, so the result always exists.
 fn joined<T>(thread: JoinHandle<T>) -> T {
     thread.join().unwrap_or_else(|_| unreachable!("a panic aborts"))
 }

@@ -1,13 +1,13 @@
-//! Which file system a path lies on, from the text of `/proc/<pid>/mountinfo`. Pure.
+//! Finds the file system of a path from the text of `/proc/<pid>/mountinfo`. Pure.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// The type of the file system that holds `path`, such as `ext4`. The path must be absolute, as
-/// the process sees it whose mounts these are.
+/// Returns the type of the file system that holds `path`, such as `ext4`. The path must be absolute and in
+/// the mount namespace that `mountinfo` describes.
 pub fn file_system_of(mountinfo: &str, path: &Path) -> Option<String> {
-    // Of two mounts at the same place the later one hides the earlier: max_by_key takes the last.
+    // A later mount hides an earlier one at the same mount point, and `max_by_key` returns the last maximum.
     let holder = mountinfo
         .lines()
         .filter_map(parse)
@@ -61,7 +61,7 @@ mod tests {
         assert_eq!(of("/home/x").as_deref(), Some("ext4"));
         assert_eq!(of("/data/kafka/0.log").as_deref(), Some("xfs"));
         assert_eq!(of("/data").as_deref(), Some("xfs"));
-        assert_eq!(of("/database/0.log").as_deref(), Some("ext4"), "a name is not a path's part");
+        assert_eq!(of("/database/0.log").as_deref(), Some("ext4"), "mount points match whole path components");
     }
 
     #[test]
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_mountinfo_gives_nothing() {
+    fn malformed_mountinfo_gives_none() {
         assert_eq!(file_system_of("nonsense\n\n - \n1 2 3 - x", Path::new("/")), None);
         assert_eq!(file_system_of("", Path::new("/")), None);
     }

@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use crate::cli::{Mode, Options};
 
-/// The share of a rate at which it counts as kept.
+/// Fraction of the target rate at which the rate counts as reached.
 const RATE_REACHED: f64 = 0.95;
 
 /// How a measurement ended.
 #[derive(Clone, Copy, Debug)]
 pub struct Ending {
-    /// Messages that were completed in it.
+    /// Number of messages completed during the measurement.
     pub messages: u64,
-    /// Its length.
+    /// Duration of the measurement in seconds.
     pub elapsed_seconds: f64,
-    /// A signal ended it.
+    /// Whether a signal ended the measurement.
     pub is_interrupted: bool,
 }
 
-/// What can be said before a run: its tasks cannot reach its rate.
+/// Returns a warning, before the run starts, if its tasks cannot reach the target rate.
 pub fn before(options: &Options) -> Option<String> {
     let rate = options.rate_limit?;
     let ceiling = linger_ceiling(options).filter(|ceiling| *ceiling < rate)?;
@@ -30,7 +30,7 @@ pub fn before(options: &Options) -> Option<String> {
     ))
 }
 
-/// What there is to say of a run that is over.
+/// Returns the notes for a finished run.
 pub fn after(options: &Options, ending: Ending) -> Vec<String> {
     let interrupted = ending
         .is_interrupted
@@ -42,10 +42,10 @@ pub fn after(options: &Options, ending: Ending) -> Vec<String> {
     interrupted.into_iter().chain(nothing.or_else(|| behind(options, ending))).collect()
 }
 
-/// An open loop fell behind its schedule: the latency counts from the intended times then, and grows without
-/// end.
+/// Returns a note if an open-loop run fell behind its schedule. Latency is measured from the intended times,
+/// so it then grows without bound.
 fn behind(options: &Options, ending: Ending) -> Option<String> {
-    // The rate of a backlog is that of what is written meanwhile.
+    // In backlog mode the rate applies to the concurrent producers, not to the measured read.
     let rate = options.rate_limit.filter(|_| options.mode != Mode::Backlog)?;
     let reached = ending.messages as f64 / ending.elapsed_seconds.max(1e-9);
     if reached >= RATE_REACHED * rate as f64 || options.message_count.is_some() {
@@ -70,8 +70,8 @@ fn instead(options: &Options, rate: u64) -> String {
     format!("raise --concurrency above {needed}, or lower --linger-ms")
 }
 
-/// Messages a second at most, where each task's message waits for the linger: where all tasks together do not
-/// fill a batch.
+/// Returns the maximum number of messages per second if every message waits for the linger time. That is the
+/// case when the tasks of a client together do not fill a batch.
 fn linger_ceiling(options: &Options) -> Option<u64> {
     let sends = matches!(options.mode, Mode::Produce | Mode::EndToEnd | Mode::RoundTrip);
     let tasks = u64::from(options.concurrency);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn too_few_tasks_for_linger_and_rate_are_told_before_and_after() {
+    fn warns_before_and_after_a_run_with_too_few_tasks_for_linger_and_rate() {
         let line = "-c 64 --linger-ms 5 --rate-limit 20000";
         let before_it = before(&options(line)).unwrap();
         let after_it = after_a_second(line, 12_000).concat();
@@ -128,13 +128,13 @@ mod tests {
     }
 
     #[test]
-    fn a_count_or_a_backlog_is_not_behind() {
+    fn runs_with_a_message_count_or_backlog_are_not_reported_as_behind() {
         assert!(after_a_second("-n 10 --rate-limit 20000", 10).is_empty());
         assert!(after_a_second("-m backlog --rate-limit 20000", 10).is_empty());
     }
 
     #[test]
-    fn nothing_and_an_interruption_are_told() {
+    fn notes_empty_and_interrupted_runs() {
         assert_eq!(after_a_second("-d 5s -w 0", 0), ["nothing was measured"]);
         let warm = after_a_second("-d 5s -w 3s", 0);
         assert_eq!(warm, ["nothing was measured after the --warmup-duration of 3s"]);

@@ -1,8 +1,8 @@
-//! Sending: one producer with the values, keys and sequence of one client, and the pacer that
-//! follows an open schedule.
+//! Sending with librdkafka: a producer with the values, keys and sequence numbers of one client, and the
+//! pacer that follows an open-loop schedule.
 //!
-//! A message's intended time travels as the delivery's opaque number, so no table of what is
-//! outstanding is kept.
+//! A message's intended time is passed as the delivery's opaque value, so no table of outstanding messages is
+//! needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -18,9 +18,9 @@ use crate::message::Messages;
 use crate::run::Run;
 use crate::schedule::{LATE_MAX_NS, Schedule, Window};
 
-/// The longest the pacer sleeps before it looks whether the run was stopped.
+/// Maximum time that the pacer sleeps before it checks whether the run was stopped.
 const PACER_SLEEP_MAX: Duration = Duration::from_millis(20);
-/// How long a full client queue is left alone.
+/// Time to wait before retrying when the client's queue is full.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(1);
 
 /// One client's sending side.
@@ -31,19 +31,19 @@ pub struct Outbox {
     messages: Messages,
 }
 
-/// What became of an attempt to send.
+/// Result of an attempt to send a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// The client has it and will report its delivery.
+    /// The client has queued the message and will report its delivery.
     Queued,
     /// The client's queue is full: try again later.
     Full,
-    /// The client refuses it for good.
+    /// The client rejected the message permanently.
     Refused,
 }
 
 impl Outbox {
-    /// The sending side of client `client`.
+    /// Creates the sending side of client `client`.
     pub fn new(
         producer: Arc<BaseProducer<Deliveries>>,
         run: Arc<Run>,
@@ -53,7 +53,7 @@ impl Outbox {
         Self { producer, topic: options.topic.clone(), messages: Messages::new(options, &run, client), run }
     }
 
-    /// Sends the next message, which is meant for `intended_ns`.
+    /// Sends the next message, whose intended time is `intended_ns`.
     pub fn send(&mut self, intended_ns: u64) -> Sent {
         let message = self.messages.next(self.run.clock.wall_ns(intended_ns));
         let mut record = BaseRecord::with_opaque_to(&self.topic, intended_ns as usize).payload(message.value);
@@ -71,7 +71,7 @@ impl Outbox {
     }
 }
 
-/// How many messages of a client may be outstanding, shared by pacer and completions.
+/// Limits the number of outstanding messages of a client. Shared by the pacer and the delivery callbacks.
 pub struct Permits {
     free: AtomicU32,
     total: u32,
@@ -80,7 +80,7 @@ pub struct Permits {
 }
 
 impl Permits {
-    /// `total` permits, all free.
+    /// Creates `total` permits, all free.
     pub fn new(total: u32) -> Arc<Self> {
         Arc::new(Self {
             free: AtomicU32::new(total),
@@ -90,7 +90,7 @@ impl Permits {
         })
     }
 
-    /// Takes one if there is one. Only the pacer takes.
+    /// Takes a permit if one is free. Only the pacer calls this.
     pub fn take(&self) -> bool {
         let free = self.free.load(Ordering::Acquire);
         if free > 0 {
@@ -99,7 +99,7 @@ impl Permits {
         free > 0
     }
 
-    /// Gives one back and wakes the pacer if it waits.
+    /// Returns a permit and wakes the pacer if it is waiting.
     pub fn give_back(&self) {
         self.free.fetch_add(1, Ordering::AcqRel);
         if self.waiting.swap(false, Ordering::AcqRel)
@@ -109,7 +109,7 @@ impl Permits {
         }
     }
 
-    /// How many are taken.
+    /// Returns the number of permits in use.
     pub fn taken_count(&self) -> u32 {
         self.total - self.free.load(Ordering::Acquire)
     }
@@ -117,8 +117,8 @@ impl Permits {
     fn wait(&self) {
         self.pacer.get_or_init(thread::current);
         self.waiting.store(true, Ordering::Release);
-        // A permit given back before `waiting` was set is seen here; one given back after it
-        // unparks. The bound on the sleep only serves a run that is stopped.
+        // A permit returned before `waiting` was set is seen here. A permit returned later unparks this
+        // thread. The timeout is needed only to notice a stopped run.
         if self.free.load(Ordering::Acquire) == 0 {
             thread::park_timeout(PACER_SLEEP_MAX);
         }
@@ -126,8 +126,8 @@ impl Permits {
     }
 }
 
-/// Sends along the schedule until the window ends. A message whose permit comes late is sent
-/// late and keeps its intended time.
+/// Sends messages on the schedule until the window ends. A message that has to wait for a permit is sent late
+/// but keeps its intended time.
 pub fn pace(outbox: &mut Outbox, schedule: &mut Schedule, window: Window, permits: &Permits) -> u64 {
     let run = Arc::clone(&outbox.run);
     let mut refused = 0;
@@ -155,7 +155,7 @@ pub fn pace(outbox: &mut Outbox, schedule: &mut Schedule, window: Window, permit
     refused
 }
 
-/// Sends one message, waiting while the client's queue is full. True if it was refused.
+/// Sends one message, waiting while the client's queue is full. Returns true if the message was rejected.
 fn send_patiently(outbox: &mut Outbox, run: &Run, intended_ns: u64, permits: &Permits) -> bool {
     loop {
         match outbox.send(intended_ns) {
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permits_bound_what_is_outstanding_and_wake_the_pacer() {
+    fn permits_limit_outstanding_messages_and_wake_the_pacer() {
         let permits = Permits::new(2);
         assert!(permits.take() && permits.take() && !permits.take());
         let given = Arc::clone(&permits);

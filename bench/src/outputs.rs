@@ -1,8 +1,8 @@
-//! Where results go: standard output, and the files that flags name. For one run, or for the runs
-//! of a scenario.
+//! Writes results to standard output and to the files given by flags, for a single run or for the runs of a
+//! scenario.
 //!
-//! Invariant: what is wrong with a file shows before anything is measured, as far as that can be
-//! known; what was measured is written although a later run fails.
+//! Invariants: problems with an output file are reported before the measurement starts, as far as they can be
+//! detected. Results are written even if a later run fails.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -26,7 +26,7 @@ pub struct Outputs<'a> {
 }
 
 impl<'a> Outputs<'a> {
-    /// Looks at the files before the run, or before a scenario's runs.
+    /// Checks the output files before the run, or before the first run of a scenario.
     pub fn prepare(options: &'a Options, scenario: Option<&[scenario::Planned]>) -> Result<Self> {
         for path in [&options.csv_output, &options.json_output, &options.report].into_iter().flatten() {
             check_writable(path)?;
@@ -40,7 +40,7 @@ impl<'a> Outputs<'a> {
         Ok(Self { options, is_scenario, earlier, runs: Vec::new(), comparisons: Vec::new() })
     }
 
-    /// A run is over. Its name is empty outside of a scenario.
+    /// Adds the result of a finished run. `name` is empty outside a scenario.
     pub fn add(&mut self, name: String, report: Report) -> Result<()> {
         let mut text = if self.is_scenario { format!("== {name}\n") } else { String::new() };
         text.push_str(&table::render(&report));
@@ -65,7 +65,8 @@ impl<'a> Outputs<'a> {
         Ok(())
     }
 
-    /// Nothing more will come. True when nothing failed and nothing was found wrong.
+    /// Writes the remaining outputs after the last run. Returns true if nothing failed and validation found
+    /// no problem.
     pub fn finish(self) -> Result<bool> {
         if self.is_scenario {
             std::io::stdout().write_all(printable_lines(&table::overview(&self.runs)).as_bytes())?;
@@ -89,11 +90,12 @@ impl<'a> Outputs<'a> {
     }
 }
 
-/// Opens a file for writing as it is, or makes it and takes it away again.
+/// Checks that `path` is writable: opens an existing file without changing it, or creates the file and
+/// removes it again.
 fn check_writable(path: &Path) -> Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     if path.is_dir() || !parent.unwrap_or(Path::new(".")).is_dir() {
-        bail!("cannot write {}: name a file in a directory that exists", path.display());
+        bail!("cannot write {}: the path must be a file in an existing directory", path.display());
     }
     let opened = match OpenOptions::new().write(true).create_new(true).open(path) {
         Ok(_) => fs::remove_file(path),

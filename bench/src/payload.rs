@@ -1,18 +1,18 @@
-//! Values and keys of messages. Everything random is made before the run; the hot loop only
-//! writes the header of 48 bytes.
+//! Message values and keys. All random data is generated before the run. The hot loop only writes the header
+//! of 48 bytes.
 //!
 //! ```text
 //! 0   magic        u32  "CHRB"
-//! 4   size         u32  of the whole value
-//! 8   run          u64  a random number for each run
-//! 16  sequence     u64  from 0, for each client
-//! 24  intended     u64  wall-clock nanoseconds since 1970 at which it was meant to be sent
+//! 4   size         u32  size of the whole value
+//! 8   run          u64  random id of the run
+//! 16  sequence     u64  per client, starting at 0
+//! 24  intended     u64  intended send time, in wall-clock nanoseconds since 1970
 //! 32  client       u32
-//! 36  body crc     u32  CRC-32C of everything behind the header
+//! 36  body crc     u32  CRC-32C of everything after the header
 //! 40  reserved     u32  zero
 //! 44  header crc   u32  CRC-32C of bytes 0 to 43
 //! ```
-//! All little-endian. A value too small for it carries no header.
+//! All fields are little-endian. A value that is smaller than the header has no header.
 
 use clap::ValueEnum;
 use rand::rngs::SmallRng;
@@ -21,14 +21,15 @@ use serde::Serialize;
 
 use crate::cli::KeyPattern;
 
-/// Bytes of the header.
+/// Size of the header in bytes.
 pub const HEADER_BYTES: usize = 48;
 const MAGIC: u32 = u32::from_le_bytes(*b"CHRB");
-/// Bodies that differ, so that a broker's or a client's compression sees more than one value.
+/// Maximum number of distinct bodies per client. Bodies vary so that compression in the client or broker does
+/// not see one repeated value.
 const POOL_COUNT_MAX: usize = 256;
-/// Memory for all bodies of one client.
+/// Maximum total size of one client's bodies, in bytes.
 const POOL_BYTES_MAX: usize = 16 << 20;
-/// Keys made in advance by `random`.
+/// Number of keys generated in advance for the `random` key pattern.
 const KEY_COUNT: usize = 1 << 16;
 const KEY_BYTES: usize = 16;
 const WORDS: &[&str] = &[
@@ -54,7 +55,7 @@ const WORDS: &[&str] = &[
     "ring",
 ];
 
-/// What values consist of.
+/// Contents of message values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum PayloadPattern {
@@ -66,27 +67,27 @@ pub enum PayloadPattern {
     Text,
 }
 
-/// A header read back.
+/// A decoded header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Number of the run that sent it.
+    /// Id of the run that sent the message.
     pub run: u64,
     /// Client within the run.
     pub client: u32,
-    /// Sequence within the client.
+    /// Sequence number within the client.
     pub sequence: u64,
     /// Intended time, wall-clock nanoseconds.
     pub intended_wall_ns: u64,
 }
 
-/// Why a value is not what was sent.
+/// The reason why a received value is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// Too short, or another magic number: not written by this tool.
+    /// The value is too short or has the wrong magic number, so this tool did not write it.
     Foreign,
     /// The header's checksum is wrong.
     Header,
-    /// The value's size is not the one it was sent with.
+    /// The value's size differs from the size in its header.
     Size,
     /// The body's checksum is wrong.
     Body,
@@ -101,7 +102,7 @@ pub struct Payloads {
 }
 
 impl Payloads {
-    /// Makes the pool of values of `size` bytes for a client.
+    /// Creates a client's pool of values of `size` bytes.
     pub fn new(pattern: PayloadPattern, size: usize, run: u64, client: u32) -> Self {
         let count = (POOL_BYTES_MAX / size.max(1)).clamp(1, POOL_COUNT_MAX);
         let mut random = SmallRng::seed_from_u64(run ^ u64::from(client));
@@ -111,7 +112,7 @@ impl Payloads {
         Self { pool, body_crcs, run, client }
     }
 
-    /// The value of message `sequence`, with its header written if it fits.
+    /// Returns the value of message `sequence`, with its header written if it fits.
     pub fn value(&mut self, sequence: u64, intended_wall_ns: u64) -> &[u8] {
         let slot = (sequence % self.pool.len() as u64) as usize;
         let value = &mut self.pool[slot];
@@ -154,7 +155,7 @@ fn write_header(value: &mut [u8], header: &Header, body_crc: u32) {
     value[44..48].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Reads a header without checking the body: for latency.
+/// Reads a header without checking the body, which is enough to measure latency.
 pub fn read_header(value: &[u8]) -> Result<Header, Damage> {
     let Some(header) = value.first_chunk::<HEADER_BYTES>() else { return Err(Damage::Foreign) };
     if u32_at(header, 0) != MAGIC {
@@ -199,7 +200,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Makes the keys in advance.
+    /// Generates the keys in advance.
     pub fn new(pattern: Option<KeyPattern>, run: u64, client: u32) -> Self {
         let mut random = SmallRng::seed_from_u64(run.rotate_left(17) ^ u64::from(client));
         let count = if pattern == Some(KeyPattern::Random) { KEY_COUNT } else { 0 };
@@ -207,7 +208,7 @@ impl Keys {
         Self { pattern, pool, current: hexadecimal(0) }
     }
 
-    /// The key of message `sequence`.
+    /// Returns the key of message `sequence`.
     pub fn key(&mut self, sequence: u64) -> Option<&[u8]> {
         match self.pattern? {
             KeyPattern::Random => return Some(&self.pool[(sequence % KEY_COUNT as u64) as usize]),

@@ -1,4 +1,4 @@
-//! A broker's use of the machine, from `/proc`.
+//! Reads a broker's CPU and memory usage from `/proc`.
 
 use std::fs;
 use std::io;
@@ -12,26 +12,27 @@ pub struct Usage {
     pub cpu_ticks: u64,
     /// Resident memory in bytes.
     pub resident_bytes: u64,
-    /// Of it, memory of its own: not the pages of mapped files, which the kernel takes back at will.
+    /// Anonymous resident memory in bytes. Excludes pages of mapped files, which the kernel can reclaim at
+    /// any time.
     pub anonymous_bytes: u64,
-    /// Greatest resident memory so far, in bytes.
+    /// Peak resident memory so far, in bytes.
     pub resident_peak_bytes: u64,
 }
 
-/// What a run cost the broker.
+/// The broker's resource usage during a run.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Cost {
-    /// CPU seconds of the broker while measuring.
+    /// CPU seconds that the broker used during the measurement.
     pub cpu_seconds: f64,
-    /// CPU seconds for 10^9 bytes of values.
+    /// CPU seconds per 10^9 bytes of values.
     pub cpu_seconds_per_gb: f64,
-    /// CPU seconds for 10^6 messages, which is microseconds for one.
+    /// CPU seconds per 10^6 messages, which equals microseconds per message.
     pub cpu_seconds_per_million: f64,
-    /// Resident memory at the end.
+    /// Resident memory at the end of the run, in bytes.
     pub resident_bytes: u64,
-    /// Of it, memory of the broker's own, without mapped files.
+    /// Anonymous resident memory at the end of the run, in bytes. Excludes mapped files.
     pub anonymous_bytes: u64,
-    /// Greatest resident memory of the process so far.
+    /// Peak resident memory of the process so far, in bytes.
     pub resident_peak_bytes: u64,
 }
 
@@ -40,10 +41,10 @@ impl Usage {
     pub fn read(pid: u32) -> io::Result<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-        parse(&stat, &status).ok_or_else(|| io::Error::other("unexpected form of /proc/<pid>/stat"))
+        parse(&stat, &status).ok_or_else(|| io::Error::other("unexpected format of /proc/<pid>/stat"))
     }
 
-    /// What was used between this instant and a later one.
+    /// Returns the resources used between this reading and the later reading `end`.
     pub fn cost_until(&self, end: &Usage, byte_count: u64, message_count: u64) -> Cost {
         let cpu_seconds = end.cpu_ticks.saturating_sub(self.cpu_ticks) as f64 / ticks_per_second();
         Cost {
@@ -88,7 +89,7 @@ mod tests {
     const STATUS: &str = "Name:\tx\nVmHWM:\t  2048 kB\nVmRSS:\t  1024 kB\nRssAnon:\t  512 kB\n";
 
     #[test]
-    fn the_fields_are_the_right_ones() {
+    fn parses_cpu_and_memory_fields() {
         let usage = parse(STAT, STATUS).unwrap();
         let expected = Usage {
             cpu_ticks: 1_000,
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn cost_is_by_gigabyte_and_by_message() {
+    fn computes_cpu_per_gigabyte_and_per_message() {
         let start = parse(STAT, STATUS).unwrap();
         let end = Usage { cpu_ticks: start.cpu_ticks + ticks_per_second() as u64 * 2, ..start };
         let cost = start.cost_until(&end, 500_000_000, 4_000_000);

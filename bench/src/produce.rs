@@ -1,9 +1,9 @@
-//! Produce mode. Each client is one librdkafka producer and one thread that receives its
-//! deliveries. Without a rate the thread answers each delivery with that task's next message;
-//! with a rate a pacer thread sends along the schedule.
+//! Produce mode. Each client consists of one librdkafka producer and one thread that receives its delivery
+//! reports. Without a rate, the thread sends a task's next message as soon as the previous one is delivered.
+//! With a rate, a pacer thread sends messages on the schedule.
 //!
-//! The thread's state lives in a thread-local that the delivery callback finds: librdkafka calls
-//! it on the thread that polls, so there is no lock and nothing is shared.
+//! The thread's state is in a thread-local, where the delivery callback accesses it. librdkafka runs the
+//! callback on the polling thread, so no lock is needed and nothing is shared.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -25,18 +25,18 @@ use crate::schedule::{Schedule, Window};
 use crate::stats::{Part, Recorder};
 use crate::validation::{Checker, SequenceSet};
 
-/// How long one poll for deliveries lasts; callbacks run at once, this only bounds how late the
-/// end of the run is noticed.
+/// Timeout of one poll for deliveries. Callbacks run immediately, so this only limits how late the end of the
+/// run is noticed.
 const POLL: Duration = Duration::from_millis(20);
 
-/// What one client learned from its deliveries, or from its messages that came back.
+/// Result of one client, collected from its delivery reports or from the messages that it consumed back.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Sequences that were acknowledged, with `--validate`.
+    /// Acknowledged sequence numbers. Set only with `--validate`.
     pub acknowledged: Option<SequenceSet>,
-    /// What came back, with `--validate`.
+    /// Checker of the messages consumed back. Set only with `--validate`.
     pub checker: Option<Checker>,
-    /// Error texts, each once.
+    /// Distinct error messages.
     pub errors: BTreeSet<String>,
 }
 
@@ -44,11 +44,11 @@ thread_local! {
     static CLIENT: RefCell<Option<Client>> = const { RefCell::new(None) };
 }
 
-/// How a client's next message comes about.
+/// The trigger for a client's next message.
 enum Sending {
-    /// At once when a task is free.
+    /// Closed loop: send as soon as a task is idle.
     Closed { outbox: Outbox, idle: u32, outstanding: u32 },
-    /// By the pacer.
+    /// Open loop: the pacer sends on the schedule.
     Open(Arc<Permits>),
 }
 
@@ -121,21 +121,21 @@ impl Client {
         }
     }
 
-    /// What is outstanding `timeout` after the last message was sent has failed, though librdkafka has not
-    /// said so.
+    /// Counts as failed all messages that are still outstanding `timeout` after the last send, although
+    /// librdkafka has not reported them.
     fn give_up(&mut self, timeout: Duration) {
         let (count, now_ns) = (self.outstanding_count(), self.run.clock.now_ns());
         (0..count).for_each(|_| self.recorder.fail(now_ns));
         self.errors.insert(format!("messages were neither delivered nor refused within {timeout:?}"));
     }
 
-    /// No message will be sent any more.
+    /// Returns whether sending has ended.
     fn ended(&self) -> bool {
         self.run.ended(self.window)
     }
 }
 
-/// Hands a delivery to the client of this thread.
+/// Passes a delivery report to the client of this thread.
 fn delivered(result: &DeliveryResult<'_>, intended_ns: u64) {
     CLIENT.with_borrow_mut(|client| {
         if let Some(client) = client {
@@ -144,12 +144,12 @@ fn delivered(result: &DeliveryResult<'_>, intended_ns: u64) {
     });
 }
 
-/// A producer that has its metadata, so that connecting is not part of what is measured.
+/// Creates a producer and fetches its metadata, so that connecting is not part of the measurement.
 pub fn connected_producer(options: &Options, context: Deliveries) -> Result<Arc<BaseProducer<Deliveries>>> {
     connected(&producer_config(options), options, context)
 }
 
-/// As [`connected_producer`], of this configuration.
+/// Like [`connected_producer`], with the given configuration.
 pub fn connected(
     config: &ClientConfig,
     options: &Options,
@@ -161,13 +161,13 @@ pub fn connected(
     Ok(Arc::new(producer))
 }
 
-/// Tasks of client `client` when `options.concurrency` are shared out.
+/// Returns the number of tasks of client `client`, which is its share of `options.concurrency`.
 pub fn tasks_of(options: &Options, client: u32) -> u32 {
     options.concurrency / options.clients + u32::from(client < options.concurrency % options.clients)
 }
 
-/// Starts the run's producers; each reports to the run when it is done. What they measure is `part` of the
-/// run.
+/// Starts the run's producers. Each records its measurements under `part` and reports to the run when it is
+/// done.
 pub fn start(options: &Options, run: &Arc<Run>, part: Part) -> Result<Vec<thread::JoinHandle<Outcome>>> {
     let producers: Vec<_> = (0..options.clients)
         .map(|client| Ok((client, connected_producer(options, Deliveries::new(delivered))?)))
@@ -220,7 +220,8 @@ fn produce(
     Outcome { acknowledged: state.acknowledged, checker: None, errors: state.errors }
 }
 
-/// A thread that sends along the schedule and returns how many messages the client refused.
+/// Spawns a thread that sends on the schedule. The thread returns the number of messages that the client
+/// rejected.
 pub fn spawn_pacer(
     mut outbox: Outbox,
     mut schedule: Schedule,
@@ -231,7 +232,7 @@ pub fn spawn_pacer(
     thread::spawn(move || pace(&mut outbox, &mut schedule, window, &permits))
 }
 
-/// Polls until nothing is outstanding any more, or the messages' own timeout has passed.
+/// Polls until no message is outstanding or the message timeout has passed.
 fn receive_deliveries(
     options: &Options,
     producer: &BaseProducer<Deliveries>,
@@ -280,7 +281,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn what_is_never_delivered_has_failed() {
+    fn messages_without_a_delivery_report_count_as_failed() {
         let options = Options::parse_from(["chronik-bench", "-w", "0", "--message-timeout-ms", "1"]);
         let (sender, events) = mpsc::channel();
         let run = Run::new(&options, sender);
@@ -297,7 +298,7 @@ mod tests {
         };
         CLIENT.set(Some(client));
         run.stop();
-        // It has sent nothing, so nothing is ever heard of the two.
+        // This producer has sent nothing, so the two outstanding messages never get a delivery report.
         let producer: BaseProducer<Deliveries> =
             ClientConfig::new().create_with_context(Deliveries::new(delivered)).unwrap();
         receive_deliveries(&options, &producer, None);

@@ -1,5 +1,5 @@
-//! Progress while a run lasts: one line that changes on a terminal, plain lines otherwise, both
-//! on standard error so that standard output holds nothing but the result.
+//! Progress output during a run: one updating line on a terminal, and plain lines otherwise. Both go to
+//! standard error, so that standard output contains only the result.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -18,12 +18,12 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Progress of a run with these settings.
+    /// Creates the progress display for a run with these options.
     pub fn new(options: &Options) -> Self {
         let total_s = (options.warmup_duration + options.duration).as_secs();
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(total_s.max(1));
-            // These end when they are done, whenever that is.
+            // These modes have no fixed duration, so they get no bar.
             let template = match options.mode {
                 Mode::Backlog | Mode::Topics => "{spinner:.cyan} {pos}s {msg}",
                 _ => "{spinner:.cyan} [{bar:30.cyan/blue}] {pos}/{len}s {msg}",
@@ -37,7 +37,7 @@ impl Progress {
         Self { bar, warmup_ns: options.warmup_duration.as_nanos() as i64 }
     }
 
-    /// An interval is complete.
+    /// Shows a completed interval.
     pub fn interval(&self, span: Span, sample: &Sample) {
         let line = line(span, sample);
         match &self.bar {
@@ -49,17 +49,17 @@ impl Progress {
         }
     }
 
-    /// Shows a line that stays.
+    /// Prints a line that the progress bar does not overwrite.
     pub fn say(&self, line: &str) {
         let line = printable(line);
         match &self.bar {
             Some(bar) => bar.println(line),
-            // A closed standard error is no reason to stop measuring.
+            // Keep measuring even if standard error is closed.
             None => drop(writeln!(std::io::stderr(), "{line}")),
         }
     }
 
-    /// The run is over.
+    /// Removes the progress bar at the end of the run.
     pub fn finish(&self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
@@ -70,7 +70,7 @@ impl Progress {
 fn line(span: Span, sample: &Sample) -> String {
     let seconds = span.seconds();
     let phase = if span.start_ns < 0 { "warm-up " } else { "" };
-    // A whole interval ends with a whole second.
+    // A full-length interval ends on a whole second.
     let decimals = if span.end_ns % 1_000_000_000 == 0 { 0 } else { 2 };
     let failures = match sample.failure_count {
         0 => String::new(),

@@ -1,9 +1,9 @@
-//! Round-trip mode. A task's message counts when a consumer has received it; only then does the
-//! task send its next one (without a rate), or is its permit free again (with a rate).
+//! Round-trip mode. A task's message is complete when a consumer has received it. Only then does the task
+//! send its next message (without a rate) or release its permit (with a rate).
 //!
-//! For each client two threads: one polls the producer, only to learn of failures, and one
-//! receives all partitions, records and sends. A client receives the other clients' messages too
-//! and leaves them alone.
+//! Each client has two threads. One polls the producer, only to detect failures. The other consumes all
+//! partitions, records the measurements and sends. A client also receives the other clients' messages and
+//! ignores them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ struct Client {
     sending: Sending,
     outstanding_max: u32,
     checker: Option<Checker>,
-    /// Why deliveries failed, one text for each.
+    /// One error message per failed delivery.
     failures: Receiver<String>,
     errors: BTreeSet<String>,
 }
@@ -55,7 +55,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
         let (failed, failures) = mpsc::channel();
         let note_failure = move |result: &DeliveryResult<'_>, _intended_ns| {
             if let Err((error, _)) = result {
-                // The receiver is gone once the client has ended.
+                // The receiver is dropped when the client finishes.
                 let _ = failed.send(error.to_string());
             }
         };
@@ -78,7 +78,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
     clients.into_iter().map(begin).collect()
 }
 
-/// The error of a client whose messages do not come back.
+/// Returns the error for a client whose sent messages are not received in time.
 pub fn not_back_within(timeout: Duration) -> anyhow::Error {
     anyhow!("messages that were sent did not come back within {timeout:?}")
 }
@@ -151,7 +151,7 @@ impl Client {
             }
         };
         if result.is_err() {
-            // The pacer of this client must not go on.
+            // Stop this client's pacer.
             self.run.stop();
         }
         self.recorder.finish();

@@ -1,4 +1,4 @@
-//! Scenario mode: the runs of a TOML file, one after another.
+//! Scenario mode: executes the runs of a TOML file, one after another.
 //!
 //! ```toml
 //! [defaults]                  # flags by their long names, for all runs
@@ -12,8 +12,9 @@
 //! mode = "backlog"
 //! validate = true
 //! ```
-//! Flags of the command line win over a run's, a run's over the defaults. Outputs are of the whole scenario
-//! and belong on the command line. All runs are read and checked before the first begins.
+//! Command-line flags override a run's settings, which override the defaults. Output flags apply to the whole
+//! scenario and must be given on the command line. All runs are parsed and checked before the first one
+//! starts.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -26,7 +27,7 @@ use toml::{Table, Value};
 
 use crate::cli::{Mode, Options};
 
-/// Flags that are of the whole scenario, by their ids.
+/// Ids of the flags that apply to the whole scenario.
 const OF_THE_WHOLE: [&str; 7] =
     ["scenario", "json_output", "csv_output", "report", "compare", "prometheus_port", "mode"];
 
@@ -39,7 +40,7 @@ pub struct Planned {
     pub options: Options,
 }
 
-/// The runs of a file, with what the command line says instead.
+/// Reads the runs of a scenario file and applies the command-line overrides.
 pub fn read(path: &Path, command_line: &ArgMatches) -> Result<Vec<Planned>> {
     let text =
         file::read(path, Latin1::InComments).with_context(|| format!("cannot read {}", path.display()))?;
@@ -51,19 +52,19 @@ fn plan(text: &str, command_line: &ArgMatches) -> Result<Vec<Planned>> {
     let defaults = match file.remove("defaults") {
         None => Table::new(),
         Some(Value::Table(table)) => table,
-        Some(_) => bail!("`defaults` is a table of flags: [defaults]"),
+        Some(_) => bail!("`defaults` must be a table of flags: write [defaults]"),
     };
     let runs = match file.remove("run") {
         Some(Value::Array(runs)) if !runs.is_empty() => runs,
-        _ => bail!("no run: write a [[run]] table for each"),
+        _ => bail!("no runs are defined: write a [[run]] table for each run"),
     };
     if let Some(key) = file.keys().next() {
-        bail!("unknown key `{key}`: there are [defaults] and [[run]]");
+        bail!("unknown key `{key}`: only [defaults] and [[run]] are allowed");
     }
     let overrides = given(command_line);
     let mut planned: Vec<Planned> = Vec::new();
     for (at, run) in (1..).zip(runs) {
-        let Value::Table(mut run) = run else { bail!("run {at} is no table: write [[run]]") };
+        let Value::Table(mut run) = run else { bail!("run {at} is not a table: write [[run]]") };
         let name = match run.remove("name") {
             Some(Value::String(name)) if !name.is_empty() => name,
             _ => bail!("run {at} has no name: write name = \"…\""),
@@ -92,7 +93,8 @@ fn options_of(defaults: &Table, run: &Table, overrides: &[OsString]) -> Result<O
     line.extend(overrides.iter().cloned());
     let matches = Options::command().no_binary_name(false).try_get_matches_from(line);
     let read = matches.and_then(|matches| Ok((Options::from_arg_matches(&matches)?, matches)));
-    // Clap's text has the usage behind its first paragraph, which is no help for a file.
+    // Keep only the first paragraph of clap's error. The rest is command-line usage, which does not help with
+    // a file.
     let (mut options, matches) = read.map_err(|error| {
         let text = error.to_string();
         let first = text.split("\n\n").next().unwrap_or_default();
@@ -103,7 +105,7 @@ fn options_of(defaults: &Table, run: &Table, overrides: &[OsString]) -> Result<O
     Ok(options)
 }
 
-/// A key of the file as a flag.
+/// Converts a key and value from the file into a flag.
 fn flag(key: &str, value: &Value) -> Result<Option<OsString>> {
     let command = Options::command();
     let known = command.get_arguments().find(|argument| argument.get_long() == Some(key));
@@ -118,10 +120,10 @@ fn flag(key: &str, value: &Value) -> Result<Option<OsString>> {
             return Ok(yes.then(|| format!("--{key}").into()));
         }
         Value::Boolean(yes) => yes.to_string(),
-        _ => bail!("`{key}` is text, a number, true or false"),
+        _ => bail!("`{key}` must be a string, a number, true or false"),
     };
-    ensure!(key != "mode" || text != Mode::Scenario.name(), "a scenario within a scenario");
-    ensure!(!takes_no_value(argument.get_action()), "`{key}` is true or false");
+    ensure!(key != "mode" || text != Mode::Scenario.name(), "a run cannot use scenario mode: scenarios cannot be nested");
+    ensure!(!takes_no_value(argument.get_action()), "`{key}` must be true or false");
     Ok(Some(format!("--{key}={text}").into()))
 }
 
@@ -135,7 +137,7 @@ fn takes_no_value(action: &ArgAction) -> bool {
     !action.takes_values()
 }
 
-/// What the command line itself says, but for what is of the whole scenario.
+/// Returns the flags given explicitly on the command line, except those that apply to the whole scenario.
 fn given(command_line: &ArgMatches) -> Vec<OsString> {
     let mut flags = Vec::new();
     for argument in Options::command().get_arguments() {
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_problem() {
         let said = |text: &str| format!("{:#}", plan_with(text, LINE).unwrap_err());
         assert!(said("").contains("[[run]]"));
         assert!(said("[[run]]\nacks = 1").contains("run 1 has no name"));

@@ -1,15 +1,15 @@
-//! When each message is meant to be sent. Pure arithmetic on nanoseconds since the run's base.
+//! Computes the intended send time of each message. Pure arithmetic on nanoseconds since the run's base.
 //!
-//! Invariant: the intended time of message `k` depends on `k` and the rate alone, never on how
-//! late an earlier message was. Latency counted from it shows what a user of a slow broker would
-//! have waited (no coordinated omission).
+//! Invariant: the intended time of message `k` depends only on `k` and the rate, never on how late an earlier
+//! message was. Latency measured from that time shows how long a user of a slow broker would have waited (no
+//! coordinated omission).
 
 use std::ops::Range;
 
 use crate::cli::Options;
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
-/// How long after the window's end messages that were due in it are still sent.
+/// Time after the end of the window during which overdue messages from the window are still sent.
 pub const LATE_MAX_NS: u64 = 10_000_000_000;
 
 /// An open-loop schedule of one client.
@@ -23,15 +23,16 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The schedule of client `client` of `client_count`, which together send `rate_per_second`
-    /// messages from `start_ns` on. The clients take turns, so that their sum is even.
+    /// Creates the schedule of client `client` out of `client_count`. Together the clients send
+    /// `rate_per_second` messages per second, starting at `start_ns`. Their send times are interleaved, so
+    /// that the combined load is evenly spaced.
     pub fn new(start_ns: u64, rate_per_second: u64, client: u32, client_count: u32) -> Self {
         assert!(rate_per_second > 0 && client < client_count);
         Self { start_ns, rate_per_second, client: client.into(), client_count: client_count.into(), next: 0 }
     }
 
-    /// The schedule that `--rate-limit` asks of client `client` of `client_count`; it begins with
-    /// the warm-up. None without a rate.
+    /// Returns the schedule that `--rate-limit` sets for client `client` out of `client_count`, or `None`
+    /// without a rate. The schedule starts with the warm-up.
     pub fn of(options: &Options, window: Window, client: u32, client_count: u32) -> Option<Self> {
         let start_ns = window.start_ns - options.warmup_duration.as_nanos() as u64;
         Some(Self::new(start_ns, options.rate_limit?, client, client_count))
@@ -43,7 +44,7 @@ impl Schedule {
         self.start_ns + (global * NANOS_PER_SECOND / u128::from(self.rate_per_second)) as u64
     }
 
-    /// Takes the next message if its time has come.
+    /// Takes the next message if it is due, and returns its intended time.
     pub fn take_due(&mut self, now_ns: u64) -> Option<u64> {
         let intended_ns = self.next_ns();
         if intended_ns > now_ns {
@@ -63,19 +64,19 @@ pub struct Window {
     pub end_ns: u64,
 }
 
-/// Where an instant lies in a run.
+/// Phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Before the measurement.
     Warmup,
-    /// In it.
+    /// During the measurement.
     Measured,
-    /// After it: only stragglers, whose latency counts and whose number does not.
+    /// After the measurement. Late completions count toward latency but not toward throughput.
     Drain,
 }
 
 impl Window {
-    /// The phase of an instant. The start belongs to the measurement, the end does not.
+    /// Returns the phase of an instant. The measurement includes its start and excludes its end.
     pub fn phase(&self, at_ns: u64) -> Phase {
         if at_ns < self.start_ns {
             Phase::Warmup
@@ -86,40 +87,42 @@ impl Window {
         }
     }
 
-    /// Number of the report interval an instant lies in, counted from the start of the
-    /// measurement; the warm-up's are negative.
+    /// Returns the number of the report interval that contains an instant. Intervals are counted from the
+    /// start of the measurement, so those of the warm-up are negative.
     pub fn interval(&self, at_ns: u64, interval_ns: u64) -> i64 {
         (at_ns as i64 - self.start_ns as i64).div_euclid(interval_ns as i64)
     }
 }
 
-/// The time of a run that its report intervals share out. The first and the last of them may be short.
+/// The time range of a run, divided into report intervals. The first and the last interval may be shorter
+/// than the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
     /// Length of the warm-up.
     pub warmup_ns: u64,
-    /// Its end, counted from the start of the measurement; negative if the run ended in its warm-up.
+    /// End of the run, relative to the start of the measurement. Negative if the run ended during its
+    /// warm-up.
     pub end_ns: i64,
     /// Length of a whole interval.
     pub interval_ns: u64,
 }
 
-/// A report interval as it was: in nanoseconds since the start of the measurement.
+/// The actual time range of a report interval, in nanoseconds since the start of the measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Its start, negative in the warm-up.
+    /// Start of the interval. Negative during the warm-up.
     pub start_ns: i64,
-    /// Its end.
+    /// End of the interval.
     pub end_ns: i64,
 }
 
 impl Extent {
-    /// Length of the measurement, none if the run did not come to it.
+    /// Returns the length of the measurement, or zero if the run ended before it.
     pub fn elapsed_ns(&self) -> u64 {
         self.end_ns.max(0) as u64
     }
 
-    /// The intervals that took place, the first and the last at least in part.
+    /// Returns the numbers of the intervals that the run covered, including a partial first and last one.
     pub fn numbers(&self) -> Range<i64> {
         let (begin_ns, interval_ns) = (-(self.warmup_ns as i64), self.interval_ns as i64);
         let first = begin_ns.div_euclid(interval_ns);
@@ -130,37 +133,38 @@ impl Extent {
         }
     }
 
-    /// Interval `number`, counted as [`Window::interval`] does.
+    /// Returns the time range of interval `number`, numbered as in [`Window::interval`].
     pub fn span(&self, number: i64) -> Span {
         let whole_ns = number * self.interval_ns as i64;
         let whole = Span { start_ns: whole_ns, end_ns: whole_ns + self.interval_ns as i64 };
         let start_ns = whole.start_ns.max(-(self.warmup_ns as i64));
         let end_ns = whole.end_ns.min(self.end_ns);
-        // A sample may lie outside of both, if all it holds are failures after the last message.
+        // A sample may lie entirely outside the run's time range if it holds only failures that occurred
+        // after the last message.
         if end_ns > start_ns { Span { start_ns, end_ns } } else { whole }
     }
 }
 
 impl Span {
-    /// Its length in seconds.
+    /// Returns the length in seconds.
     pub fn seconds(&self) -> f64 {
         (self.end_ns - self.start_ns) as f64 / 1e9
     }
 }
 
-/// When the next message of a client comes: at once when a task is free, or along a schedule.
+/// Decides when a client sends its next message: as soon as a task is idle, or on a schedule.
 pub struct Pacing {
     schedule: Option<Schedule>,
     window: Window,
 }
 
 impl Pacing {
-    /// What the flags ask of client `client` of `client_count`.
+    /// Creates the pacing that the flags set for client `client` out of `client_count`.
     pub fn new(options: &Options, window: Window, client: u32, client_count: u32) -> Self {
         Self { schedule: Schedule::of(options, window, client, client_count), window }
     }
 
-    /// Takes the next message if there is one for now: when it was meant to be sent.
+    /// Takes the next message if one is due, and returns its intended time.
     pub fn take_due(&mut self, now_ns: u64) -> Option<u64> {
         if self.is_over(now_ns) {
             return None;
@@ -172,13 +176,13 @@ impl Pacing {
         }
     }
 
-    /// When the next message is meant to be sent, if that is settled.
+    /// Returns the intended time of the next message, or `None` without a schedule.
     pub fn next_ns(&self) -> Option<u64> {
         self.schedule.as_ref().map(Schedule::next_ns)
     }
 
-    /// Whether the window has no message left. Those that were due in it and could not be sent
-    /// are for a while.
+    /// Returns whether the window has no messages left to send. Overdue messages from the window are still
+    /// sent for `LATE_MAX_NS` after its end.
     pub fn is_over(&self, now_ns: u64) -> bool {
         let is_behind = self.next_ns().is_some_and(|next_ns| next_ns < self.window.end_ns);
         now_ns >= self.window.end_ns + if is_behind { LATE_MAX_NS } else { 0 }
@@ -235,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_and_the_last_interval_are_as_long_as_they_were() {
+    fn first_and_last_intervals_have_their_actual_length() {
         let extent = Extent { warmup_ns: 250, end_ns: 2_500, interval_ns: 1_000 };
         let spans = [-1, 0, 1, 2].map(|number| extent.span(number)).map(|span| (span.start_ns, span.end_ns));
         assert_eq!(spans, [(-250, 0), (0, 1_000), (1_000, 2_000), (2_000, 2_500)]);
@@ -249,13 +253,13 @@ mod tests {
         let ended = |end_ns| Extent { warmup_ns: 4_500, end_ns, interval_ns: 1_000 };
         assert_eq!((ended(-2_750).numbers(), ended(-2_750).elapsed_ns()), (-5..-2, 0));
         assert_eq!(ended(-2_750).span(-3), Span { start_ns: -3_000, end_ns: -2_750 });
-        // The end belongs to no interval.
+        // The end instant is not part of any interval.
         assert_eq!([ended(-4_000), ended(-3_999)].map(|extent| extent.numbers()), [-5..-4, -5..-3]);
         assert!(ended(-4_500).numbers().is_empty() && ended(-6_000).numbers().is_empty());
     }
 
     #[test]
-    fn what_was_due_in_the_window_is_sent_after_it() {
+    fn overdue_messages_are_sent_after_the_window() {
         let window = Window { start_ns: 1_000_000_000, end_ns: 2_000_000_000 };
         let options = Options::parse_from(["chronik-bench", "-w", "1s", "--rate-limit", "4"]);
         let mut pacing = Pacing::new(&options, window, 0, 1);

@@ -1,5 +1,4 @@
-//! Where a consumer's records come from: librdkafka, or our own client. What is done with them does not
-//! depend on it.
+//! The source of a consumer's records: librdkafka or the native client. Record handling is the same for both.
 
 use std::time::Duration;
 
@@ -13,13 +12,13 @@ use crate::client::{Log, assign, consumer};
 use crate::native::fetch::{Fetcher, lanes};
 use crate::run::Clock;
 
-/// How long one look for records lasts; they are given at once, this only bounds how late the end of the run
-/// is noticed.
+/// Timeout of one poll. Records are returned immediately, so this only limits how late the end of the run is
+/// noticed.
 const POLL: Duration = Duration::from_millis(20);
 
 /// A record that was received.
 pub struct Received<'a> {
-    /// When, nanoseconds since the clock's base.
+    /// Time of receipt, in nanoseconds since the clock's base.
     pub now_ns: u64,
     /// Its partition.
     pub partition: i32,
@@ -27,22 +26,22 @@ pub struct Received<'a> {
     pub offset: i64,
     /// Its timestamp.
     pub timestamp_ms: i64,
-    /// Its value; empty where it has none.
+    /// The record's value, or empty if the value is null.
     pub value: &'a [u8],
 }
 
-/// What one look for records found.
+/// Result of one poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Polled {
-    /// Nothing has come.
+    /// No record arrived.
     Nothing,
-    /// Records, and all were taken.
+    /// Records arrived, and the callback accepted all of them.
     Taken,
-    /// A record that was not taken: no more are wanted.
+    /// The callback rejected a record, which means that it wants no more.
     Refused,
 }
 
-/// One thread's records.
+/// The record source of one thread.
 pub struct Source {
     clock: Clock,
     client: Reading,
@@ -54,16 +53,16 @@ enum Reading {
 }
 
 impl Source {
-    /// A member of the consumer group, which is given its partitions.
+    /// Creates a member of the consumer group. The group assigns its partitions.
     pub fn member(options: &Options, clock: Clock) -> Result<Self> {
         let consumer = consumer(options)?;
         consumer.subscribe(&[&options.topic]).context("cannot subscribe")?;
         Ok(Self { clock, client: Reading::Librdkafka(consumer) })
     }
 
-    /// `consumer_count` consumers that share the partitions of `starts` and read each from there. With
-    /// librdkafka each has a thread; with our own client so do `thread_count` at most, which share out the
-    /// consumers.
+    /// Creates `consumer_count` consumers that divide the partitions among them and start at the offsets in
+    /// `starts`. Returns one source per thread. With librdkafka each consumer has its own thread. With the
+    /// native client the consumers are divided among at most `thread_count` threads.
     pub fn shared(
         options: &Options,
         clock: Clock,
@@ -85,13 +84,13 @@ impl Source {
         (0..thread_count).map(source).collect()
     }
 
-    /// One consumer that reads all partitions of `starts`, each from there.
+    /// Creates one consumer that reads all partitions, starting at the offsets in `starts`.
     pub fn of_all(options: &Options, clock: Clock, starts: &[i64]) -> Result<Self> {
         let only = Self::shared(options, clock, starts, (1, 1))?.pop();
-        only.context("one consumer was asked for")
+        only.context("expected one consumer")
     }
 
-    /// Gives the records that have come to `each` until it answers false; waits a moment for the first.
+    /// Passes the available records to `each` until it returns false. Waits briefly for the first record.
     pub fn poll(&mut self, mut each: impl FnMut(Received<'_>) -> bool) -> Result<Polled> {
         let consumer = match &mut self.client {
             Reading::Native(fetcher) => return fetcher.poll(POLL.as_nanos() as u64, &mut each),
@@ -111,7 +110,7 @@ impl Source {
     }
 }
 
-/// A consumer with the partitions that have a lane.
+/// Creates a consumer that is assigned every partition whose entry in `lanes` is set.
 fn assigned(options: &Options, lanes: &[Option<usize>], starts: &[i64]) -> Result<BaseConsumer<Log>> {
     let consumer = consumer(options)?;
     let partitions = (0..).zip(lanes.iter().zip(starts));

@@ -1,6 +1,6 @@
-//! What was measured. Each thread owns one [`Recorder`] and shares nothing: at the end of every
-//! report interval it hands the interval's [`Sample`] over and begins an empty one. The reporter
-//! merges samples into [`Totals`]. No lock, no dropped value, no clock in here.
+//! Collects measurements. Each thread owns one [`Recorder`] and shares nothing. At the end of every report
+//! interval the recorder sends that interval's [`Sample`] and starts an empty one. The reporter merges the
+//! samples into [`Totals`]. This module takes no locks, drops no values and reads no clock.
 
 use std::collections::BTreeMap;
 
@@ -13,40 +13,40 @@ const LATENCY_US_MAX: u64 = 3_600_000_000;
 /// Three significant digits: an error of at most one in a thousand.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// An empty histogram of microseconds.
+/// Creates an empty histogram of microseconds.
 pub fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS).expect("constant bounds are valid")
 }
 
-/// What a recorder measures.
+/// The part of a run that a recorder measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// What the mode is about.
+    /// The mode's main measurement.
     Main,
-    /// What goes on beside it and is reported on its own: the acknowledgements while end-to-end latency is
-    /// measured, deletions, connects.
+    /// A secondary measurement that is reported separately: acknowledgements in end-to-end mode, topic
+    /// deletions, or connection setup.
     Beside,
 }
 
-/// What one thread saw in one report interval.
+/// The measurements of one thread in one report interval.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// What it measures.
+    /// Part of the run that the sample measures.
     pub part: Part,
-    /// Phase of the completions in it.
+    /// Phase in which the messages completed.
     pub phase: Phase,
     /// Interval, counted from the start of the measurement.
     pub interval: i64,
-    /// Completions.
+    /// Number of completed messages.
     pub message_count: u64,
-    /// Bytes of their values.
+    /// Value bytes of the completed messages.
     pub byte_count: u64,
-    /// Messages that failed.
+    /// Number of failed messages.
     pub failure_count: u64,
     /// Instant of the last completion, nanoseconds since the run's base.
     pub last_ns: u64,
-    /// Latencies in microseconds, of messages whose intended time is not in an earlier phase
-    /// than the sample's (the drain takes those of the measurement).
+    /// Latencies in microseconds. After the warm-up, messages whose intended time was in the warm-up are
+    /// excluded. A drain sample includes messages whose intended time was in the measurement.
     pub latency_us: Histogram<u64>,
 }
 
@@ -86,7 +86,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// A recorder of `part` that hands finished samples to `send`.
+    /// Creates a recorder for `part` that passes finished samples to `send`.
     pub fn new(
         part: Part,
         window: Window,
@@ -97,12 +97,12 @@ impl Recorder {
         Self { window, interval_ns, current, send: Box::new(send) }
     }
 
-    /// A message that was meant for `intended_ns` is complete at `now_ns`.
+    /// Records that a message with the intended time `intended_ns` completed at `now_ns`.
     pub fn complete(&mut self, now_ns: u64, intended_ns: u64, byte_count: usize) {
         self.complete_with_latency(now_ns, intended_ns, now_ns.saturating_sub(intended_ns), byte_count);
     }
 
-    /// As [`Recorder::complete`], with a latency measured on another clock.
+    /// Like [`Recorder::complete`], with a latency measured on another clock.
     pub fn complete_with_latency(
         &mut self,
         now_ns: u64,
@@ -123,13 +123,13 @@ impl Recorder {
         }
     }
 
-    /// A message failed at `now_ns`.
+    /// Records that a message failed at `now_ns`.
     pub fn fail(&mut self, now_ns: u64) {
         self.advance(now_ns);
         self.current.failure_count += 1;
     }
 
-    /// Time passes: a finished interval is handed over.
+    /// Advances to `now_ns`, and sends the current sample if its interval or phase has ended.
     pub fn advance(&mut self, now_ns: u64) {
         let phase = self.window.phase(now_ns);
         let interval = self.window.interval(now_ns, self.interval_ns);
@@ -141,7 +141,7 @@ impl Recorder {
         self.hand_over(finished);
     }
 
-    /// Hands the last sample over.
+    /// Sends the last sample.
     pub fn finish(mut self) {
         let empty = Sample::new(self.current.part, Phase::Drain, 0);
         let last = std::mem::replace(&mut self.current, empty);
@@ -159,13 +159,13 @@ impl Recorder {
 pub struct Totals {
     /// The measured phase; latencies include those of the drain.
     pub measured: Sample,
-    /// The same of what goes on beside it. Empty in modes that have no such thing.
+    /// The measured phase of the secondary measurement. Empty in modes that have none.
     pub beside: Sample,
-    /// Completions after the end of the measurement, which throughput leaves out.
+    /// Number of completions after the end of the measurement. Throughput excludes them.
     pub drained_count: u64,
     /// Failures in any phase.
     pub failure_count: u64,
-    /// Measured intervals for the time line.
+    /// Samples per report interval, for the timeline.
     pub intervals: BTreeMap<i64, Sample>,
 }
 
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_on_beside_is_counted_on_its_own() {
+    fn secondary_measurement_is_counted_separately() {
         let (sender, receiver) = mpsc::channel();
         record(Part::Main, sender.clone(), &[(1_500_000, 1_400_000)]);
         record(Part::Beside, sender, &[(1_500_000, 1_000_000), (9_000_000, 1_000_000)]);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_recorded_as_the_longest() {
+    fn latency_above_the_maximum_is_clamped() {
         let (_, totals) = run(&[(u64::MAX / 4, 1_500_000)]);
         assert_eq!(totals.measured.latency_us.len(), 1);
     }

@@ -1,5 +1,7 @@
-//! The topic of a run: made if it is missing, its offsets, deleted at the end. librdkafka asks, whatever loads the
-//! broker; only where it does not get in, our own client does.
+//! Manages the topic of a run: creates it if it is missing, queries its offsets, and deletes it at the end.
+//!
+//! These requests use librdkafka, regardless of which client generates the load. The native client sends them
+//! only on a secured cluster, to which librdkafka may be unable to connect.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -14,12 +16,12 @@ use crate::native::offsets::{Offsets, Place};
 use crate::run::Clock;
 use crate::topic_config::{self, Described};
 
-/// How long a new topic may take to have leaders everywhere.
+/// Maximum time to wait until every partition of a new topic has a leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for a new topic to reach the broker that is asked for its configs.
+/// Maximum time to wait until the broker that is queried for a new topic's configs knows the topic.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who makes topics and looks at them.
+/// The client that creates and describes topics.
 enum Administrator {
     Librdkafka(BaseConsumer<Log>),
     Native(Box<Admin>),
@@ -33,7 +35,8 @@ impl Administrator {
         })
     }
 
-    /// The number of the topic's partitions, 0 as long as some have no leader; none if there is no such topic.
+    /// Returns the topic's partition count, 0 while some partition has no leader, or `None` if the topic does
+    /// not exist.
     fn partition_count(&mut self, options: &Options) -> Result<Option<i32>> {
         match self {
             Self::Librdkafka(consumer) => client::partition_count(consumer, options),
@@ -48,7 +51,7 @@ impl Administrator {
         }
     }
 
-    /// The topic's configs; empty while the broker does not know the topic.
+    /// Returns the topic's configs. The result is empty while the broker does not know the topic.
     fn configs(&mut self, options: &Options) -> Result<Described> {
         match self {
             Self::Librdkafka(_) => client::topic_configs(options),
@@ -73,8 +76,8 @@ impl Administrator {
     }
 }
 
-/// Makes sure that the topic is there, all its partitions have leaders and their number and the topic's configs
-/// are those asked for. Returns the number of partitions.
+/// Ensures that the topic exists, that all its partitions have leaders, and that its partition count and
+/// configs match the flags. Returns the partition count.
 pub fn prepare(options: &Options) -> Result<i32> {
     let mut administrator = Administrator::connect(options)?;
     let topic = options.topic.as_str();
@@ -111,7 +114,7 @@ pub fn delete(options: &Options) -> Result<()> {
     }
 }
 
-/// Who is asked for the topic's offsets. It stays connected, so that answers are quick.
+/// Queries the topic's offsets. Stays connected, so that queries are fast.
 pub struct Watermarks {
     topic: String,
     partitions: i32,
@@ -124,7 +127,7 @@ enum Asked {
 }
 
 impl Watermarks {
-    /// Of a topic with so many partitions.
+    /// Creates a client for the run's topic, which has `partitions` partitions.
     pub fn of(options: &Options, partitions: i32) -> Result<Self> {
         let asked = match options.asks_natively() {
             true => Asked::Native(Box::new(Mutex::new(Offsets::connect(options, partitions)?))),
@@ -133,17 +136,17 @@ impl Watermarks {
         Ok(Self { topic: options.topic.clone(), partitions, asked })
     }
 
-    /// First and next offset of each partition.
+    /// Returns the log start offset and the end offset of each partition.
     pub fn all(&self) -> Result<Vec<(i64, i64)>> {
         (0..self.partitions).map(|partition| self.both(partition)).collect()
     }
 
-    /// The next offset of a partition.
+    /// Returns the end offset of a partition.
     pub fn next(&self, partition: i32) -> Result<i64> {
         match &self.asked {
             Asked::Librdkafka(_) => Ok(self.both(partition)?.1),
             Asked::Native(offsets) => {
-                offsets.lock().expect("no thread panics with it").ask(partition, Place::Next)
+                offsets.lock().expect("no thread panics while holding the lock").ask(partition, Place::Next)
             }
         }
     }
@@ -152,14 +155,14 @@ impl Watermarks {
         match &self.asked {
             Asked::Librdkafka(consumer) => client::watermarks(consumer, &self.topic, partition),
             Asked::Native(offsets) => {
-                let mut offsets = offsets.lock().expect("no thread panics with it");
+                let mut offsets = offsets.lock().expect("no thread panics while holding the lock");
                 Ok((offsets.ask(partition, Place::First)?, offsets.ask(partition, Place::Next)?))
             }
         }
     }
 }
 
-/// The next offset of each partition of the topic.
+/// Returns the end offset of each partition of the topic.
 pub fn next_offsets(options: &Options, partitions: i32) -> Result<Vec<i64>> {
     let watermarks = Watermarks::of(options, partitions)?;
     (0..partitions).map(|partition| watermarks.next(partition)).collect()

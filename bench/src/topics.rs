@@ -1,6 +1,6 @@
-//! Topics mode: makes `--message-count` topics with `--concurrency` requests at a time, one topic each, then
-//! deletes them the same way. A topic counts when the broker has answered that it is made; what it costs to
-//! have them (idle CPU, memory) is seen with `--keep-topics`.
+//! Topics mode: creates `--message-count` topics with `--concurrency` concurrent requests of one topic each,
+//! then deletes them the same way. A topic counts when the broker has confirmed its creation. Use
+//! `--keep-topics` to measure the cost of idle topics (CPU and memory).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,28 +18,28 @@ use crate::run::{Event, Run, spawn};
 use crate::stats::Part;
 use crate::topic_config;
 
-/// Topics unless `--message-count` says otherwise.
+/// Number of topics if `--message-count` is not given.
 pub const TOPICS_DEFAULT: u64 = 1_000;
 
-/// What is done to the topics.
+/// The operation applied to the topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// They are made.
+    /// Create the topics.
     Create,
-    /// They are deleted.
+    /// Delete the topics.
     Delete,
 }
 
-/// What a step left.
+/// Result of a step.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// The topics that the step was done to.
+    /// The topics for which the step succeeded.
     pub topics: Vec<String>,
-    /// Error texts, each once.
+    /// Distinct error messages.
     pub errors: Vec<String>,
 }
 
-/// Names of the topics that a run makes.
+/// Returns the names of the topics that a run creates.
 pub fn names(options: &Options, run: &Run) -> Vec<String> {
     let count = options.message_count.unwrap_or(TOPICS_DEFAULT);
     (0..count).map(|number| format!("{}-{:08x}-{number}", options.topic, run.id as u32)).collect()
@@ -53,10 +53,10 @@ pub fn start(
     topics: Vec<String>,
 ) -> Result<Vec<JoinHandle<Outcome>>> {
     let count = (u64::from(options.concurrency)).min(topics.len() as u64).max(1) as usize;
-    // Connecting is not part of what is measured.
+    // Connecting is not part of the measurement.
     let admins = admins(options, run, count)?;
     let work = Arc::new(Work { topics, next: AtomicU64::new(0), failed: Mutex::default() });
-    // The time of the step ends with its last topic.
+    // The step's elapsed time ends when its last topic completes.
     run.end_at_last_record();
     let window = run.begin();
     admins
@@ -95,12 +95,12 @@ pub fn start(
 struct Work {
     topics: Vec<String>,
     next: AtomicU64,
-    /// Error texts so far. Off the hot path: only failures come here.
+    /// Error messages so far. The lock is not on the hot path, because only failures take it.
     failed: Mutex<Vec<String>>,
 }
 
 impl Work {
-    /// The next topic, unless there is none or the run's time is over.
+    /// Returns the next topic, or `None` if none is left or the run is over.
     fn take(&self, run: &Run, end_ns: u64) -> Option<&String> {
         if run.stopped() || run.clock.now_ns() >= end_ns {
             return None;
@@ -108,9 +108,9 @@ impl Work {
         self.topics.get(self.next.fetch_add(1, Ordering::Relaxed) as usize)
     }
 
-    /// Keeps an error text that no thread has kept yet.
+    /// Adds an error message to `errors` unless some thread has already recorded it.
     fn note(&self, errors: &mut Vec<String>, text: String) {
-        let mut known = self.failed.lock().expect("no thread panics with it");
+        let mut known = self.failed.lock().expect("no thread panics while holding the lock");
         if !known.contains(&text) && known.len() < ERRORS_MAX {
             known.push(text.clone());
             errors.push(text);
@@ -118,17 +118,17 @@ impl Work {
     }
 }
 
-/// Distinct errors that are shown.
+/// Maximum number of distinct errors that are shown.
 const ERRORS_MAX: usize = 20;
 
-/// What one task asks with.
+/// The admin client of one task.
 enum Admin {
     /// Shared by the tasks of a client.
     Librdkafka(Arc<AdminClient<Log>>),
     Native(Box<native::admin::Admin>),
 }
 
-/// One for each task, connected.
+/// Creates one connected admin client per task.
 fn admins(options: &Options, run: &Run, count: usize) -> Result<Vec<Admin>> {
     if options.client == Client::Native {
         let admin =
@@ -168,7 +168,7 @@ fn carry_out(admin: &AdminClient<Log>, options: &Options, step: Step, topic: &st
             results.into_iter().next()
         }
     };
-    match answer.context("the broker's answer does not name the topic")? {
+    match answer.context("the broker's response does not include the topic")? {
         Ok(_) => Ok(()),
         Err((_, code)) => Err(anyhow::anyhow!("{code}")),
     }

@@ -1,9 +1,9 @@
-//! Producing in transactions: each client sends `--transaction-size` messages, commits, and begins anew. A
-//! message counts when its transaction is committed; its latency lasts until then.
+//! Transactional producing: each client sends `--transaction-size` messages, commits, and starts the next
+//! transaction. A message is complete when its transaction commits, and its latency includes the commit.
 //!
-//! A thread for each client sends, waits for the deliveries, and commits; another one takes the deliveries as
-//! they come. librdkafka would wait for them in the commit as well, but looks for their end ten times a second
-//! only.
+//! Each client has one thread that sends, waits for the deliveries and commits, and a second thread that
+//! polls for deliveries. librdkafka's commit would also wait for the deliveries, but it checks for their
+//! completion only ten times per second.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,11 +24,12 @@ use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder};
 use crate::validation::SequenceSet;
 
-/// How long the coordinator may take to be found.
+/// Timeout for finding the transaction coordinator.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long one try to end a transaction may take; it is tried again for `--message-timeout-ms`.
+/// Timeout of one attempt to end a transaction. A commit is retried for up to `--message-timeout-ms`.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one poll for deliveries lasts. They are told at once; this bounds how late the end is noticed.
+/// Timeout of one poll for deliveries. Deliveries are reported immediately, so this only limits how late the
+/// end of the run is noticed.
 const POLL: Duration = Duration::from_millis(50);
 
 /// One client.
@@ -45,7 +46,7 @@ struct Client {
     outcome: Outcome,
 }
 
-/// What a client knows of its deliveries.
+/// Delivery progress of a client.
 #[derive(Default)]
 struct Delivered {
     progress: Mutex<Progress>,
@@ -55,7 +56,7 @@ struct Delivered {
 #[derive(Default)]
 struct Progress {
     count: u64,
-    /// The client sleeps until there are so many.
+    /// Number of deliveries that the client is waiting for.
     awaited: u64,
     failures: BTreeSet<String>,
 }
@@ -70,7 +71,7 @@ impl Delivered {
         }
     }
 
-    /// Waits until there are `awaited` deliveries in all; gives why some have failed.
+    /// Waits until the total number of deliveries reaches `awaited`. Returns the errors of failed deliveries.
     fn wait_for(&self, awaited: u64, timeout: Duration) -> BTreeSet<String> {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         progress.awaited = awaited;
@@ -81,7 +82,7 @@ impl Delivered {
     }
 }
 
-/// A client's number, its producer, and what is known of its deliveries.
+/// A client's number, producer and delivery progress.
 type Prepared = (u32, Arc<BaseProducer<Deliveries>>, Arc<Delivered>);
 
 fn prepare(options: &Options, run: &Run, client: u32) -> Result<Prepared> {
@@ -93,13 +94,13 @@ fn prepare(options: &Options, run: &Run, client: u32) -> Result<Prepared> {
     let mut config = producer_config(options);
     config.set("transactional.id", format!("chronik-bench-{:x}-{client}", run.id));
     let producer = connected(&config, options, Deliveries::new(note))?;
-    producer.init_transactions(INIT_TIMEOUT).context("the broker begins no transactions")?;
+    producer.init_transactions(INIT_TIMEOUT).context("cannot initialize transactions")?;
     Ok((client, producer, delivered))
 }
 
 /// Starts the run's producers, as [`crate::produce::start`] does.
 pub fn start(options: &Options, run: &Arc<Run>, size: usize, part: Part) -> Result<Vec<JoinHandle<Outcome>>> {
-    // Each takes half a second to find its coordinator.
+    // Prepare the producers in parallel, because each takes half a second to find its coordinator.
     let producers: Vec<_> = thread::scope(|scope| {
         let prepare = |client| scope.spawn(move || prepare(options, run, client));
         let preparing: Vec<_> = (0..options.clients).map(prepare).collect();
@@ -158,7 +159,7 @@ impl Client {
         self.outcome
     }
 
-    /// One transaction. False when the run is over.
+    /// Runs one transaction. Returns false when the run is over.
     fn transact(&mut self, size: usize) -> Result<bool> {
         self.producer.begin_transaction().context("cannot begin a transaction")?;
         let first = self.sent_count;
@@ -214,7 +215,8 @@ impl Client {
         let timeout = Duration::from_millis(self.options.message_timeout_ms.into());
         let deadline = Instant::now() + timeout;
         self.outcome.errors.extend(self.delivered.wait_for(self.sent_count, timeout));
-        // librdkafka forgets the last delivery just after it has told it. A commit before that waits for long.
+        // librdkafka counts the last message as in flight until just after its delivery callback. A commit
+        // that starts before then waits a long time.
         while self.producer.in_flight_count() > 0 && Instant::now() < deadline {
             thread::sleep(Duration::from_micros(1));
         }
@@ -229,7 +231,7 @@ impl Client {
     fn abort(&self) -> Result<()> {
         match self.producer.abort_transaction(END_TIMEOUT) {
             Err(KafkaError::Transaction(error)) if error.is_fatal() => {
-                bail!("the transactions of a client have ended: {error}")
+                bail!("fatal error in a transactional producer: {error}")
             }
             result => result.context("cannot abort a transaction"),
         }

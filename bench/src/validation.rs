@@ -1,7 +1,7 @@
-//! Checks every record: contents, order, duplicates, loss. Pure; the caller reads the topic.
+//! Validates every record: contents, order, duplicates and loss. Pure; the caller reads the topic.
 //!
-//! Order means: within one partition the sequences of one client of one run only rise. A client
-//! that retries without idempotence may break it, and that is shown.
+//! Records are in order if, within one partition, the sequence numbers of each client of a run only increase.
+//! A client that retries without idempotence may violate this, and the violation is reported.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub struct SequenceSet {
 }
 
 impl SequenceSet {
-    /// Adds a number; false if it was there.
+    /// Adds a number. Returns false if it was already present.
     pub fn insert(&mut self, sequence: u64) -> bool {
         let word = (sequence / 64) as usize;
         if word >= self.words.len() {
@@ -30,12 +30,12 @@ impl SequenceSet {
         fresh
     }
 
-    /// How many numbers it holds.
+    /// Returns the size of the set.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Adds another set; returns how many numbers both had.
+    /// Adds another set. Returns the size of the intersection.
     pub fn union(&mut self, other: &SequenceSet) -> u64 {
         let both = other.len - other.missing_from(self);
         if self.words.len() < other.words.len() {
@@ -46,35 +46,35 @@ impl SequenceSet {
         both
     }
 
-    /// How many numbers of this set are missing from `other`.
+    /// Returns how many numbers of this set are missing from `other`.
     pub fn missing_from(&self, other: &SequenceSet) -> u64 {
         let other_word = |at: usize| other.words.get(at).copied().unwrap_or(0);
         self.words.iter().enumerate().map(|(at, word)| u64::from((word & !other_word(at)).count_ones())).sum()
     }
 }
 
-/// What was wrong, in numbers of records.
+/// Validation results, as record counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Findings {
     /// Records that were checked and belong to the run.
     pub checked: u64,
     /// Records whose contents are not what was sent, or that this tool did not write.
     pub damaged: u64,
-    /// Records behind one with a higher sequence of the same client in the same partition.
+    /// Records that follow a higher sequence number of the same client in the same partition.
     pub out_of_order: u64,
-    /// Records that were there already.
+    /// Duplicate records.
     pub duplicated: u64,
     /// Acknowledged records that were not found.
     pub lost: u64,
 }
 
 impl Findings {
-    /// Nothing was wrong.
+    /// Returns whether validation found no problem.
     pub fn is_clean(&self) -> bool {
         self.damaged + self.out_of_order + self.duplicated + self.lost == 0
     }
 
-    /// Adds another part of the topic.
+    /// Adds the findings for another part of the topic.
     pub fn add(&mut self, other: &Findings) {
         self.checked += other.checked;
         self.damaged += other.damaged;
@@ -84,10 +84,11 @@ impl Findings {
     }
 }
 
-/// The records seen so far.
+/// Validates records and remembers those seen so far.
 #[derive(Debug, Default)]
 pub struct Checker {
-    /// Only these records are checked for anything but damage; `None` takes all.
+    /// The run whose records are fully validated. Records of other runs are checked only for corruption.
+    /// `None` selects all runs.
     run: Option<u64>,
     client: Option<u32>,
     seen: BTreeMap<(u64, u32), SequenceSet>,
@@ -96,17 +97,17 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A checker of one run's records, or of all runs'.
+    /// Creates a checker for the records of one run, or of all runs if `run` is `None`.
     pub fn new(run: Option<u64>) -> Self {
         Self { run, ..Self::default() }
     }
 
-    /// A checker of the records of one client of a run.
+    /// Creates a checker for the records of one client of a run.
     pub fn of_client(run: u64, client: u32) -> Self {
         Self { run: Some(run), client: Some(client), ..Self::default() }
     }
 
-    /// Adds what another checker saw in other partitions.
+    /// Merges a checker that has read other partitions.
     pub fn merge(&mut self, other: Checker) {
         for (source, set) in other.seen {
             let mine = self.seen.entry(source).or_default();
@@ -115,7 +116,8 @@ impl Checker {
         self.findings.add(&other.findings);
     }
 
-    /// Checks a record. Returns its header if its contents are right.
+    /// Checks a record. Returns its header if the record is valid, belongs to the selected run and client,
+    /// and is not a duplicate.
     pub fn record(&mut self, partition: i32, value: &[u8]) -> Option<Header> {
         let Ok(header) = read_checked(value) else {
             self.findings.damaged += 1;
@@ -140,7 +142,7 @@ impl Checker {
         Some(header)
     }
 
-    /// What was wrong, given the sequences that each client of the run had acknowledged.
+    /// Returns the findings, given the acknowledged sequence numbers of each client of the run.
     pub fn against_acknowledged(mut self, run: u64, acknowledged: &[SequenceSet]) -> Findings {
         let none = SequenceSet::default();
         for (client, set) in acknowledged.iter().enumerate() {
@@ -150,8 +152,8 @@ impl Checker {
         self.findings
     }
 
-    /// What was wrong, when nothing but the records is known: a gap between a client's first and
-    /// last sequence counts as loss.
+    /// Returns the findings when the acknowledgements are unknown. Any gap between a client's first and last
+    /// sequence number counts as loss.
     pub fn against_gaps(mut self) -> Findings {
         for set in self.seen.values() {
             let first = set.words.iter().position(|word| *word != 0);
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_of_different_partitions_are_one_reader() {
+    fn merges_checkers_of_different_partitions() {
         let (mut one, mut two) = (Checker::new(None), Checker::new(None));
         [0, 2, 4].iter().for_each(|s| assert!(one.record(0, &value(0, *s)).is_some()));
         [1, 3, 4, 200].iter().for_each(|s| assert!(two.record(1, &value(0, *s)).is_some()));
@@ -240,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn other_runs_are_left_alone_and_gaps_are_loss() {
+    fn ignores_other_runs_and_counts_gaps_as_loss() {
         let mut other = Checker::new(Some(2));
         assert_eq!(other.record(0, &value(0, 5)), None);
         assert_eq!(other.against_acknowledged(2, &[]), Findings::default());

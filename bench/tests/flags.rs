@@ -1,5 +1,5 @@
-//! Flags as a user gives them, right and wrong: what is wrong is told in one line, with an exit code that is
-//! not 0.
+//! Tests of valid and invalid flags, run against the binary. An invalid flag must give a one-line error and
+//! an exit code other than 0.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::{TcpListener, TcpStream};
@@ -24,7 +24,7 @@ fn command(servers: &str, line: &str) -> Command {
     command
 }
 
-/// What a run that must succeed reports.
+/// Executes a run that must succeed and returns its JSON report.
 #[track_caller]
 fn report(servers: &str, line: &str) -> Value {
     let directory = tempfile::tempdir().unwrap();
@@ -38,7 +38,7 @@ fn read(path: &Path) -> Value {
     serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
 }
 
-/// What a run that cannot begin says: one line.
+/// Executes a run that must fail to start and returns its one-line error.
 #[track_caller]
 fn refusal(servers: &str, line: &str) -> String {
     let output = command(servers, line).output().unwrap();
@@ -54,7 +54,7 @@ fn interrupt(run: &Child) {
     assert!(sent.success());
 }
 
-/// A signal in the middle: the summary and the files are of what was measured until then.
+/// After a signal in the middle of a run, the summary and the files cover what was measured until then.
 #[test]
 fn an_interrupted_run_reports_what_it_measured() {
     for client in ["librdkafka", "native"] {
@@ -86,13 +86,13 @@ fn an_interrupted_run_reports_what_it_measured() {
     }
 }
 
-/// Carries what comes for a listener, `first` included, to `server` and back.
+/// Proxies `first` and all later connections of the listener to `server`.
 fn forward(first: TcpStream, listener: TcpListener, server: String) {
     let carry = move |client: TcpStream| {
         let broker = TcpStream::connect(&server).unwrap();
         let ways = [(client.try_clone().unwrap(), broker.try_clone().unwrap()), (broker, client)];
         for (mut from, mut to) in ways {
-            // The end of a connection, from either side, is no failure.
+            // Either side may close the connection, which is not a failure.
             std::thread::spawn(move || drop(std::io::copy(&mut from, &mut to)));
         }
     };
@@ -102,9 +102,9 @@ fn forward(first: TcpStream, listener: TcpListener, server: String) {
     });
 }
 
-/// A signal while nothing is measured: the second run's broker has been asked and does not answer yet.
+/// Sends a signal while nothing is being measured: the second run is waiting for its broker to respond.
 #[test]
-fn between_two_runs_the_first_signal_is_kept_and_the_next_one_ends_all() {
+fn between_runs_first_signal_is_deferred_and_second_terminates() {
     for once_more in [false, true] {
         let (cluster, directory) = (cluster(), tempfile::tempdir().unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -146,7 +146,7 @@ fn between_two_runs_the_first_signal_is_kept_and_the_next_one_ends_all() {
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_named_in_one_line() {
+fn unreachable_broker_is_named_in_a_one_line_error() {
     std::thread::scope(|scope| {
         for mode in ["produce", "consume --client native", "connections", "topics"] {
             scope.spawn(move || {
@@ -160,15 +160,15 @@ fn a_node_that_does_not_answer_is_named_in_one_line() {
 }
 
 #[test]
-fn what_is_taken_or_missing_is_refused_before_the_run() {
-    // No broker is there: a run that began would report that instead.
+fn unusable_port_process_or_file_is_rejected_before_the_run() {
+    // No broker listens here, so a run that started would report a connection error instead.
     let refusal = |line: &str| refusal("127.0.0.1:1", line);
     let taken = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let said = refusal(&format!("--prometheus-port {port}"));
     assert!(said.contains(&format!("cannot listen on port {port}")), "{said}");
     let said = refusal("--broker-pid 4194305");
-    assert!(said.contains("--broker-pid 4194305 is no process"), "{said}");
+    assert!(said.contains("--broker-pid 4194305: cannot read this process"), "{said}");
     let directory = tempfile::tempdir().unwrap();
     let here = directory.path().display();
     for flag in ["--csv-output", "--json-output", "--report"] {
@@ -180,12 +180,12 @@ fn what_is_taken_or_missing_is_refused_before_the_run() {
     let foreign = directory.path().join("foreign.csv");
     std::fs::write(&foreign, "a,b\n1,2\n").unwrap();
     let said = refusal(&format!("--csv-output {}", foreign.display()));
-    assert!(said.contains("its columns are not those of this version"), "{said}");
-    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "what was tried is taken away again");
+    assert!(said.contains("its columns differ from those of this version"), "{said}");
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "the writability check leaves no file behind");
 }
 
 #[test]
-fn a_report_of_another_mode_is_no_comparison() {
+fn report_of_another_mode_cannot_be_compared() {
     let (cluster, directory) = (cluster(), tempfile::tempdir().unwrap());
     let path = directory.path().join("then.json");
     let servers = cluster.bootstrap_servers();
@@ -196,7 +196,7 @@ fn a_report_of_another_mode_is_no_comparison() {
 }
 
 #[test]
-fn every_compression_key_and_payload_is_carried_and_read_back_whole() {
+fn every_compression_key_and_payload_setting_passes_validation() {
     let cluster = cluster();
     let servers = cluster.bootstrap_servers();
     for line in [
@@ -220,7 +220,7 @@ fn every_compression_key_and_payload_is_carried_and_read_back_whole() {
 }
 
 #[test]
-fn the_grain_of_the_time_line_is_that_of_the_flag() {
+fn report_interval_sets_the_timeline_resolution() {
     let cluster = cluster();
     let report = report(&cluster.bootstrap_servers(), "-c 4 -d 2500ms --report-interval-secs 2");
     let lengths: Vec<_> = report["time_line"].as_array().unwrap().iter().map(|at| &at["seconds"]).collect();
@@ -242,15 +242,15 @@ fn brokers_come_from_the_environment_and_the_clients_log_is_shown_on_request() {
 }
 
 #[test]
-fn a_topic_that_may_not_be_made_is_missed() {
+fn missing_topic_is_an_error_if_creation_is_disabled() {
     let cluster = cluster();
     let said = refusal(&cluster.bootstrap_servers(), "-t none --create-topic false -d 1s");
     assert!(said.contains("there is no topic none"), "{said}");
 }
 
-/// The summary says what to do where --linger-ms, --concurrency and --rate-limit cannot go together.
+/// The summary gives advice if --linger-ms, --concurrency and --rate-limit are incompatible.
 #[test]
-fn too_few_tasks_for_a_linger_are_warned_of() {
+fn warns_of_too_few_tasks_for_the_linger_time() {
     let (cluster, directory) = (cluster(), tempfile::tempdir().unwrap());
     let path = directory.path().join("run.json");
     let line = format!("-c 2 --linger-ms 50 --rate-limit 2000 -d 1s --json-output {}", path.display());
@@ -262,7 +262,7 @@ fn too_few_tasks_for_a_linger_are_warned_of() {
     }
 }
 
-/// The name of the run also shows that results reach the terminal as text.
+/// The run's name also checks that control characters are escaped in terminal output.
 #[test]
 fn files_saved_on_windows_are_read_from_the_home_directory() {
     let (cluster, home) = (cluster(), tempfile::tempdir().unwrap());

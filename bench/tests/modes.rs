@@ -1,4 +1,4 @@
-//! The binary from end to end, against the mock cluster that librdkafka carries in itself.
+//! End-to-end tests of the binary against librdkafka's built-in mock cluster.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -9,7 +9,7 @@ use rdkafka::config::FromClientConfig;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext, Producer};
 
-/// Both clients keep to the same rules.
+/// Both clients must behave the same.
 const CLIENTS: [&str; 2] = ["--client librdkafka", "--client native"];
 
 fn cluster(topic: &str, partitions: i32) -> MockCluster<'static, DefaultProducerContext> {
@@ -26,7 +26,7 @@ fn bench(cluster: &MockCluster<'_, DefaultProducerContext>, arguments: &str) -> 
         .unwrap()
 }
 
-/// What a run that must succeed reports.
+/// Executes a run that must succeed and returns its JSON report.
 fn report(cluster: &MockCluster<'_, DefaultProducerContext>, arguments: &str) -> serde_json::Value {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
@@ -61,7 +61,7 @@ fn produce_validates_and_writes_every_output() {
     assert_eq!(report["settings"]["acks"], "all");
     assert_eq!(report["failures"], 0);
     let (messages, checked) = (&report["messages"], &report["validation"]["checked"]);
-    // The warm-up is checked and not counted.
+    // Warm-up messages are validated but not counted.
     assert!(messages.as_u64() > Some(0) && checked.as_u64() > messages.as_u64(), "{report}");
     assert!(report["latency"]["count"].as_u64() > Some(0));
     let csv = std::fs::read_to_string(&csv_path).unwrap();
@@ -69,9 +69,9 @@ fn produce_validates_and_writes_every_output() {
     assert_eq!(csv.lines().filter(|line| line.starts_with("finished_at,")).count(), 1);
 }
 
-/// The mock keeps 5 MiB of a partition: the records that it dropped must be reported as lost.
+/// The mock retains 5 MiB per partition. The records that it dropped must be reported as lost.
 #[test]
-fn what_the_broker_lost_is_found() {
+fn records_lost_by_the_broker_are_detected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
     let cluster = cluster("t", 1);
@@ -85,7 +85,7 @@ fn what_the_broker_lost_is_found() {
 }
 
 #[test]
-fn the_rate_and_the_message_count_are_kept() {
+fn rate_limit_and_message_count_are_respected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
     let cluster = cluster("t", 1);
@@ -95,12 +95,12 @@ fn the_rate_and_the_message_count_are_kept() {
     );
     assert!(rated.status.success(), "{rated:?}");
     let rated = json(&path);
-    // Each message of the second, those answered after its end as well; what is left of the warm-up may be
-    // answered in it.
+    // Latency covers every message scheduled in the measured second, even if it completes later. Throughput
+    // may also include warm-up messages that complete during that second.
     assert_eq!(rated["latency"]["count"], 500, "{rated}");
     let answered = rated["messages"].as_u64().unwrap() + rated["stragglers"].as_u64().unwrap();
     assert!((500..=600).contains(&answered), "{rated}");
-    // A single task cannot keep this rate: the summary says so.
+    // A single task cannot reach this rate, and the summary reports that.
     let behind = bench(&cluster, "-t t -c 1 -d 1s -w 0 --rate-limit 1000000");
     assert!(
         String::from_utf8_lossy(&behind.stdout).contains("of 1000000 a second were reached"),
@@ -113,7 +113,7 @@ fn the_rate_and_the_message_count_are_kept() {
 }
 
 #[test]
-fn consume_reads_what_is_there_and_finds_a_record_that_is_not_ours() {
+fn consume_reads_existing_records_and_detects_a_foreign_record() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
     let cluster = cluster("t", 2);
@@ -145,7 +145,7 @@ fn round_trips_come_back_clean() {
             let report = report(&cluster, &format!("{client} {line}"));
             assert!(report["messages"].as_u64() > Some(0), "{report}");
             assert_eq!(report["validation"]["lost"], 0);
-            // Also those of the warm-up came back, and nothing else was taken for ours.
+            // Warm-up messages were received too, and no other records were mistaken for this client's.
             assert!(report["validation"]["checked"].as_u64() > report["messages"].as_u64(), "{report}");
         }
     }
@@ -159,7 +159,7 @@ fn latency_is_measured_end_to_end_while_producing() {
         let report = report(&cluster, &format!("{client} {line}"));
         let beside = &report["beside"][0];
         let (received, acknowledged) = (&report["latency"]["count"], &beside["latency"]["count"]);
-        // Both count the messages that were meant for the measurement: the same ones.
+        // Both counts cover the same messages: those scheduled during the measurement.
         assert_eq!(received, acknowledged, "{report}");
         assert_eq!(received, 500, "{report}");
         assert_eq!((&beside["name"], &report["validation"]["lost"]), (&"acknowledged".into(), &0.into()));
@@ -173,7 +173,7 @@ fn a_backlog_is_written_and_then_read_to_its_end() {
         for (rate, parts) in [("", 1), (" --rate-limit 300", 2)] {
             let line = format!("-t t -m backlog -c 32 -s 100 -n 3000 --consumers 2 --validate{rate}");
             let report = report(&cluster, &format!("{client} {line}"));
-            // What comes while it is read may be read with it.
+            // Records written during the read may be read along with the backlog.
             assert!(report["messages"].as_u64() >= Some(3_000), "{report}");
             assert_eq!(report["beside"][0]["messages"], 3_000);
             assert_eq!(report["beside"].as_array().map(Vec::len), Some(parts));
@@ -183,7 +183,7 @@ fn a_backlog_is_written_and_then_read_to_its_end() {
 }
 
 #[test]
-fn a_scenario_is_its_runs_in_turn() {
+fn scenario_executes_its_runs_in_order() {
     let directory = tempfile::tempdir().unwrap();
     let (path, file) = (directory.path().join("runs.json"), directory.path().join("runs.toml"));
     let cluster = cluster("t", 1);
@@ -208,7 +208,7 @@ fn a_scenario_is_its_runs_in_turn() {
 }
 
 #[test]
-fn prometheus_sees_the_run_while_it_lasts() {
+fn serves_prometheus_metrics_during_the_run() {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let cluster = cluster("t", 1);
     let mut run = Command::new(env!("CARGO_BIN_EXE_chronik-bench"))
@@ -247,13 +247,13 @@ fn prometheus_sees_the_run_while_it_lasts() {
 }
 
 #[test]
-fn connections_are_made_and_held_and_ask_now_and_then() {
+fn connections_mode_holds_connections_and_sends_periodic_requests() {
     let cluster = cluster("t", 1);
     let report = report(&cluster, "-t t -m connections -c 300 --clients 2 -d 1s -w 0 --rate-limit 200");
     let made = &report["beside"][0];
     assert_eq!((&made["name"], &made["messages"]), (&"connected".into(), &300.into()));
     assert_eq!(made["latency"]["count"], 300);
-    // Each answer is to a request of the schedule.
+    // Every response belongs to a scheduled request.
     assert!((100..=200).contains(&report["latency"]["count"].as_u64().unwrap()), "{report}");
     let refused = bench(&cluster, "-t t -m connections -c 4 -d 1s --validate");
     assert_eq!(refused.status.code(), Some(1));
@@ -271,9 +271,9 @@ fn a_wrong_number_of_partitions_is_refused_with_one_line() {
     );
 }
 
-/// The mock is not our broker: it speaks the protocol as librdkafka's authors read it.
+/// The mock is an independent implementation of the protocol, by librdkafka's authors.
 #[test]
-fn the_native_client_serves_another_broker_too() {
+fn native_client_works_with_another_broker() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
     let cluster = cluster("t", 3);

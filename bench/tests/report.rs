@@ -1,4 +1,4 @@
-//! The page, the comparison and what is said of host and broker, from the built binary.
+//! Tests of the HTML report, the comparison, and the host and broker information, run against the binary.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -85,12 +85,12 @@ fn a_scenario_has_one_page_and_is_compared_by_names() {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_shows_before_the_run() {
+fn file_problems_are_reported_before_the_run() {
     let directory = tempfile::tempdir().unwrap();
     let [other, page] = ["other.json", "none/page.html"].map(|name| directory.path().join(name));
     let [other, page] = [&other, &page].map(|path| path.to_str().unwrap());
     std::fs::write(other, "{}").unwrap();
-    // No broker is there: a run that began would report that instead.
+    // No broker listens here, so a run that started would report a connection error instead.
     let refusal = |arguments: &[&str]| {
         let output = bench("127.0.0.1:1", arguments);
         assert_eq!(output.status.code(), Some(1), "{output:?}");
@@ -99,7 +99,7 @@ fn what_is_wrong_with_a_file_shows_before_the_run() {
     let said = refusal(&["--compare", other]);
     assert!(said.contains(other) && said.contains("not a report that chronik-bench wrote"), "{said}");
     let said = refusal(&["--report", page]);
-    assert!(said.contains(page) && said.contains("a directory that exists"), "{said}");
+    assert!(said.contains(page) && said.contains("an existing directory"), "{said}");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn host_and_time_line_are_in_the_json() {
         .iter()
         .map(|at| at["messages_per_second"].as_f64().unwrap() * at["seconds"].as_f64().unwrap())
         .sum();
-    // Rates by interval are over the intervals' true lengths: together they are all messages.
+    // Interval rates use the actual interval lengths, so they add up to the total message count.
     assert_eq!(messages.round() as u64, report["messages"].as_u64().unwrap(), "{report}");
     let curve = report["latency"]["curve"].as_array().unwrap();
     assert_eq!(curve.last().unwrap()[0], 100.0);

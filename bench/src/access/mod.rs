@@ -1,9 +1,10 @@
-//! The way into a secured cluster: what `-X` and `--command-config` say, for either client.
+//! Settings for connecting to a secured cluster, read from `-X` and `--command-config`, for both clients.
 //!
-//! Our own client speaks TLS and logs in by itself. librdkafka is built without TLS, so that it only logs in by PLAIN
-//! over an open line; whatever else is asked of it is refused before the run.
+//! The native client implements TLS and SASL itself. librdkafka is built without TLS, so it supports only
+//! SASL PLAIN over a plaintext connection. Any other security setting for librdkafka is rejected before the
+//! run.
 //!
-//! Invariant: passwords, tokens and keys show neither in `Debug` nor in an error.
+//! Invariant: passwords, tokens and keys never appear in `Debug` output or in errors.
 
 mod property;
 mod sessions;
@@ -23,16 +24,16 @@ pub use self::property::Property;
 pub use self::sessions::{Sessions, TlsUsed};
 use crate::cli::{Client, Mode, Options};
 
-/// Sessions that a client keeps to go on with: a server gives a few in each handshake.
+/// Number of TLS sessions that a client caches for resumption. A server issues several in each handshake.
 const SESSIONS_KEPT: usize = 8;
 const INSTEAD: &str = "librdkafka is built without TLS here: use --client native";
 
-/// How both clients get in. Cheap to clone.
+/// Security settings of both clients. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Access {
     tls: Option<Arc<ClientConfig>>,
     login: Option<ClientLogin>,
-    /// For librdkafka, by its own names.
+    /// Configuration properties for librdkafka, under librdkafka's names.
     properties: Vec<(String, String)>,
     sessions: Arc<Sessions>,
 }
@@ -45,7 +46,7 @@ impl fmt::Debug for Access {
 }
 
 impl Access {
-    /// What the flags say, with the files that they name.
+    /// Builds the settings from the flags and from the files that they refer to.
     pub fn of(options: &Options) -> Result<Self> {
         let (of_security, others): (Vec<_>, Vec<_>) =
             options.property.iter().cloned().partition(Property::is_of_security);
@@ -56,12 +57,12 @@ impl Access {
         }
         if let Some(other) = others.first() {
             bail!(
-                "-X {}: the native client has no such setting, only security.protocol, sasl.* and ssl.*",
+                "-X {}: the native client supports only security.protocol, sasl.* and ssl.*",
                 other.key
             );
         }
         let tls = match security.protocol.has_tls() {
-            true => Some(client_of(&security).context("TLS cannot be set up")?),
+            true => Some(client_of(&security).context("cannot set up TLS")?),
             false => None,
         };
         let goes_on = options.mode != Mode::Handshakes || options.resume_sessions;
@@ -73,7 +74,7 @@ impl Access {
         Ok(access)
     }
 
-    /// The same way for a client that shares no sessions with others.
+    /// Returns a copy with its own TLS session cache.
     pub fn of_its_own(&self) -> Self {
         let mut access = self.clone();
         access.set_resumption(Resumption::in_memory_sessions(SESSIONS_KEPT));
@@ -86,33 +87,33 @@ impl Access {
         }
     }
 
-    /// Whether listeners ask for something that librdkafka may not have.
+    /// Returns whether the native client is configured for TLS or SASL, which librdkafka may not support.
     pub fn is_secured(&self) -> bool {
         self.tls.is_some() || self.login.is_some()
     }
 
-    /// Some where listeners speak TLS.
+    /// Returns the TLS configuration if the listeners use TLS.
     pub fn tls(&self) -> Option<&Arc<ClientConfig>> {
         self.tls.as_ref()
     }
 
-    /// What to log in with, if anything.
+    /// Returns the SASL credentials, if any.
     pub fn login(&self) -> Option<&ClientLogin> {
         self.login.as_ref()
     }
 
-    /// librdkafka's settings.
+    /// Returns librdkafka's settings.
     pub fn properties(&self) -> &[(String, String)] {
         &self.properties
     }
 
-    /// Where handshakes are counted.
+    /// Returns the TLS handshake counters.
     pub fn sessions(&self) -> &Arc<Sessions> {
         &self.sessions
     }
 }
 
-/// The addresses that the file names, if it does.
+/// Returns the `bootstrap.servers` property of the file, if it is set.
 pub fn bootstrap_servers(file: &Path) -> Result<Option<String>> {
     property(&read(file)?, "bootstrap.servers").map_err(|error| anyhow!("{}: {error}", file.display()))
 }
@@ -122,9 +123,10 @@ fn read(file: &Path) -> Result<String> {
         .with_context(|| format!("cannot read --command-config {}", file.display()))
 }
 
-/// The file's settings, and those of the command line, which win.
+/// Merges the file's security settings with those of the command line, which take precedence.
 fn security(file: Option<&Path>, properties: &[Property]) -> Result<ClientSecurity> {
-    // Each by itself at first: only then is it certain that an unknown one came from the command line.
+    // Check each command-line property on its own first, so that an unknown key is attributed to `-X` and not
+    // to the file.
     for Property { key, value } in properties {
         let alone = [(key.clone(), value.clone()), ("security.protocol".to_owned(), "PLAINTEXT".to_owned())];
         ClientSecurity::from_pairs(alone.into_iter()).map_err(|error| anyhow!("-X {error}"))?;
@@ -135,7 +137,7 @@ fn security(file: Option<&Path>, properties: &[Property]) -> Result<ClientSecuri
     };
     let mut text = read(file)?;
     let line_count = text.lines().count();
-    // The last one counts. An empty line ends what the file's own last line may have left open.
+    // The last value of a key wins. The empty line terminates a line continuation at the end of the file.
     text.push_str("\n\n");
     for Property { key, value } in properties {
         text.push_str(&format!("{}={}\n", escaped(key), escaped(value)));
@@ -148,7 +150,7 @@ fn security(file: Option<&Path>, properties: &[Property]) -> Result<ClientSecuri
     })
 }
 
-/// As a properties file has it, whatever is in it.
+/// Escapes arbitrary text for a properties file.
 fn escaped(text: &str) -> String {
     text.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect()
 }
@@ -167,11 +169,11 @@ fn for_librdkafka(security: &ClientSecurity, others: Vec<Property>) -> Result<Ve
             ("sasl.password", password),
         ],
         Some(ClientLogin::Password { mechanism, .. }) => {
-            bail!("sasl.mechanism={mechanism} needs TLS's library, and {INSTEAD}")
+            bail!("sasl.mechanism={mechanism} needs the TLS library, and {INSTEAD}")
         }
-        Some(ClientLogin::Delegated { .. }) => bail!("a delegation token needs TLS's library, and {INSTEAD}"),
+        Some(ClientLogin::Delegated { .. }) => bail!("a delegation token needs the TLS library, and {INSTEAD}"),
         Some(ClientLogin::Bearer { .. }) => {
-            bail!("sasl.mechanism=OAUTHBEARER needs TLS's library, and {INSTEAD}")
+            bail!("sasl.mechanism=OAUTHBEARER needs the TLS library, and {INSTEAD}")
         }
     };
     properties.extend(of_login.map(|(key, value)| (key.to_owned(), value.to_owned())));

@@ -1,11 +1,11 @@
-//! `-X KEY=VALUE`: a setting by librdkafka's name. Its value shows in no report, log or error unless it is known to be
-//! no secret.
+//! `-X KEY=VALUE`: a client setting under its librdkafka name. The value is hidden in reports, logs and
+//! errors unless it is known not to be secret.
 
 use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-/// Settings of security whose values tell nothing that others may not know.
+/// Security settings whose values are not secret.
 const OPEN: [&str; 13] = [
     "enable.ssl.certificate.verification",
     "sasl.mechanism",
@@ -25,9 +25,9 @@ const OPEN: [&str; 13] = [
 /// One setting of the client.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Property {
-    /// librdkafka's name for it, or Kafka's.
+    /// The setting's name in librdkafka or in Kafka.
     pub key: String,
-    /// What it is set to.
+    /// The setting's value.
     pub value: String,
 }
 
@@ -42,7 +42,7 @@ impl Property {
         }
     }
 
-    /// Whether it is about the way into a cluster, and so known to both clients.
+    /// Returns whether this is a security setting. Both clients support those.
     pub fn is_of_security(&self) -> bool {
         let key = self.key.as_str();
         ["sasl.", "ssl.", "security.protocol"].iter().any(|family| key.starts_with(family))
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pair_is_refused() {
+    fn rejects_text_that_is_not_a_key_value_pair() {
         for text in ["security.protocol", "=SSL", ""] {
             assert!(Property::parse(text).unwrap_err().contains("KEY=VALUE"));
         }

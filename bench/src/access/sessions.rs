@@ -1,4 +1,4 @@
-//! What was agreed on in the TLS handshakes of a run.
+//! Statistics of the TLS handshakes of a run.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rustls::{CommonState, HandshakeKind};
 use serde::{Deserialize, Serialize};
 
-/// Counted by all threads of a run; no more than a few thousand times a second.
+/// Handshake counters shared by all threads of a run. They are updated at most a few thousand times per
+/// second.
 #[derive(Debug, Default)]
 pub struct Sessions {
     /// Version and cipher suite, which are the same for all connections to a cluster.
@@ -15,21 +16,21 @@ pub struct Sessions {
     resumed_count: AtomicU64,
 }
 
-/// The same for the report.
+/// The TLS statistics as they appear in the report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsUsed {
     /// Version of the protocol.
     pub version: String,
     /// Cipher suite.
     pub cipher: String,
-    /// Handshakes in which the broker proved who it is.
+    /// Number of full handshakes, in which the broker presented its certificate.
     pub full_handshakes: u64,
-    /// Handshakes that went on with an earlier session.
+    /// Number of handshakes that resumed an earlier session.
     pub resumed_handshakes: u64,
 }
 
 impl Sessions {
-    /// Another handshake has ended.
+    /// Counts a completed handshake.
     pub fn count(&self, state: &CommonState) {
         let count = match state.handshake_kind() {
             Some(HandshakeKind::Resumed) => &self.resumed_count,
@@ -39,7 +40,7 @@ impl Sessions {
         self.agreed.get_or_init(|| {
             let version = state.protocol_version().map(|version| format!("{version:?}"));
             let cipher = state.negotiated_cipher_suite().map(|suite| format!("{:?}", suite.suite()));
-            // As everybody else writes them.
+            // Convert rustls's names to the conventional spelling.
             (
                 version.unwrap_or_default().replace('_', "."),
                 cipher.unwrap_or_default().replace("TLS13_", "TLS_"),
@@ -47,7 +48,7 @@ impl Sessions {
         });
     }
 
-    /// What was agreed on; none without a handshake.
+    /// Returns the statistics, or `None` if there was no handshake.
     pub fn used(&self) -> Option<TlsUsed> {
         let (version, cipher) = self.agreed.get()?.clone();
         Some(TlsUsed {

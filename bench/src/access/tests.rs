@@ -1,4 +1,4 @@
-//! What gets in, and what is refused by name before the run.
+//! Tests of which security settings are accepted, and which are rejected by name before the run.
 
 use clap::Parser;
 
@@ -22,7 +22,7 @@ fn refusal(line: &str) -> String {
 }
 
 #[test]
-fn the_native_client_logs_in_by_what_the_flags_say() {
+fn native_client_takes_credentials_from_the_flags() {
     let access = access(&format!("--client native {SCRAM}")).unwrap();
     assert!(access.is_secured() && access.tls().is_none() && access.properties().is_empty());
     let Some(ClientLogin::Password { mechanism, user, password }) = access.login() else {
@@ -33,7 +33,7 @@ fn the_native_client_logs_in_by_what_the_flags_say() {
 }
 
 #[test]
-fn without_flags_there_is_nothing_to_show() {
+fn no_security_is_configured_by_default() {
     for line in ["", "--client native", "-m connections"] {
         let access = access(line).unwrap();
         assert!(!access.is_secured() && access.properties().is_empty());
@@ -68,7 +68,7 @@ fn unknown_settings_are_refused_by_name() {
 }
 
 #[test]
-fn flags_win_over_the_file_whose_lines_are_named() {
+fn flags_override_the_file_and_file_errors_name_the_line() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("client.properties");
     let file = format!("--client native --command-config {}", path.display());

@@ -1,10 +1,10 @@
-//! Checks what clap cannot: combinations of flags.
+//! Validates combinations of flags that clap cannot check.
 
 use super::{Client, Compression, Mode, Options};
 use crate::payload::HEADER_BYTES;
 
 impl Options {
-    /// Refuses flags that do not go together.
+    /// Rejects incompatible flags.
     pub fn check(&self) -> anyhow::Result<()> {
         let has_header = matches!(self.mode, Mode::RoundTrip | Mode::EndToEnd);
         let sends = matches!(self.mode, Mode::Produce | Mode::Backlog);
@@ -20,7 +20,7 @@ impl Options {
         }
         if self.consumer_group.is_some() && self.mode != Mode::Consume {
             anyhow::bail!(
-                "--consumer-group is for consume mode: the consumers of {} mode read given partitions",
+                "--consumer-group is for consume mode: {} mode does not use consumer groups",
                 self.mode.name()
             );
         }
@@ -36,11 +36,12 @@ impl Options {
         }
         if self.keep_topics && self.mode != Mode::Topics {
             anyhow::bail!(
-                "--keep-topics is for topics mode; other modes keep theirs unless --delete-topic-after is given"
+                "--keep-topics is for topics mode; other modes keep their topic unless --delete-topic-after \
+                 is given"
             );
         }
         if self.scenario.is_some() && self.mode != Mode::Scenario {
-            anyhow::bail!("a file of runs is for scenario mode: add -m scenario");
+            anyhow::bail!("a scenario file requires scenario mode: add -m scenario");
         }
         if self.duration.is_zero() {
             anyhow::bail!("--duration must be longer than zero");
@@ -49,7 +50,7 @@ impl Options {
             && matches!(self.mode, Mode::Metadata | Mode::Connections | Mode::Handshakes | Mode::Topics)
         {
             anyhow::bail!(
-                "--validate checks records, and --mode {} has none: leave it out",
+                "--validate checks records, but --mode {} has none: omit --validate",
                 self.mode.name()
             );
         }
@@ -75,20 +76,20 @@ impl Options {
         Ok(())
     }
 
-    /// Refuses what our own client does not know.
+    /// Rejects flags that the native client does not support.
     fn check_native(&self) -> anyhow::Result<()> {
         let instead = "use --client librdkafka";
         if self.compression != Compression::None {
             anyhow::bail!(
-                "--client native does not know --compression {}: {instead}, or leave it out",
+                "--client native does not support --compression {}: {instead}, or omit --compression",
                 self.compression.name()
             );
         }
         if self.transaction_size.is_some() {
-            anyhow::bail!("--client native does not know --transaction-size: {instead}, or leave it out");
+            anyhow::bail!("--client native does not support --transaction-size: {instead}, or omit --transaction-size");
         }
         if self.consumer_group.is_some() {
-            anyhow::bail!("--client native does not know --consumer-group: {instead}, or leave it out");
+            anyhow::bail!("--client native does not support --consumer-group: {instead}, or omit --consumer-group");
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! The command line: every flag that works, and nothing else. Names and defaults are those that
-//! users know from the earlier tool.
+//! The command line. Every flag listed here is implemented. Names and defaults match those of the earlier
+//! benchmark tool.
 
 mod check;
 
@@ -17,38 +17,39 @@ use crate::access::{self, Access, Property};
 use crate::payload::PayloadPattern;
 use crate::topic_config::TopicConfig;
 
-/// Tasks at once at most; more would only measure the client's queue.
+/// Maximum number of concurrent tasks. With more, a run would only measure the client's queue.
 const CONCURRENCY_MAX: u32 = 1_000_000;
 
-/// Bytes of a message at most, as librdkafka has it.
+/// Maximum message size in bytes, equal to librdkafka's limit.
 const MESSAGE_BYTES_MAX: u64 = 1_000_000_000;
-/// The longest of the flags in milliseconds, as librdkafka has it.
+/// Maximum value of the flags that are given in milliseconds, equal to librdkafka's limit.
 const MILLISECONDS_MAX: i64 = 900_000;
-/// The longest warm-up and the longest measurement: a year.
+/// Maximum duration of the warm-up and of the measurement: one year.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// Load generator for any Kafka-compatible broker.
 #[derive(Clone, Debug, Parser, Serialize)]
 #[command(name = "chronik-bench", version, about, max_term_width = 100, args_override_self = true)]
 pub struct Options {
-    /// Brokers to start from, `host:port` separated by commas.
+    /// Bootstrap brokers, as a comma-separated list of `host:port`.
     #[arg(short = 'b', long, visible_aliases = ["bootstrap", "bootstrap-server"], env = "KAFKA_BOOTSTRAP_SERVERS", default_value = "127.0.0.1:9092")]
     pub bootstrap_servers: String,
 
-    /// Setting of the client by librdkafka's name, such as `security.protocol=SSL`. May be repeated. The native
-    /// client knows those of security; librdkafka knows all of its own, but no TLS.
+    /// Client setting under its librdkafka name, such as `security.protocol=SSL`. May be repeated. The native
+    /// client supports only the security settings. librdkafka supports all its settings except TLS.
     #[arg(short = 'X', long, value_name = "KEY=VALUE", value_parser = Property::parse)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub property: Vec<Property>,
 
-    /// The properties file by which Kafka's own tools get into the cluster. `-X` wins over it; so does
-    /// `--bootstrap-servers`.
+    /// Properties file with client security settings, as used by Kafka's command-line tools. `-X` and
+    /// `--bootstrap-servers` override the file.
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub command_config: Option<PathBuf>,
 
-    /// What these two come to, once [`Options::find_access`] has read the files.
+    /// Security settings from `-X` and `--command-config`. Set by [`Options::find_access`], which reads the
+    /// files.
     #[arg(skip)]
     #[serde(skip)]
     pub access: Access,
@@ -57,80 +58,79 @@ pub struct Options {
     #[arg(short = 't', long, default_value = "chronik-bench")]
     pub topic: String,
 
-    /// What to measure.
+    /// Workload to measure.
     #[arg(short = 'm', long, value_enum, default_value_t = Mode::Produce)]
     pub mode: Mode,
 
-    /// The file of scenario mode: `[[run]]` tables, each with a `name` and flags by their long names;
-    /// `[defaults]` holds for all of them. Flags of the command line win.
+    /// Scenario file for scenario mode. Each `[[run]]` table has a `name` and flags under their long names.
+    /// `[defaults]` applies to all runs. Command-line flags override the file.
     #[arg(value_name = "FILE.toml", required_if_eq("mode", "scenario"))]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub scenario: Option<PathBuf>,
 
-    /// Messages outstanding at once, one for each task. In consume mode: consumers, at most one
-    /// for each partition. In topics mode: requests at a time. In metadata mode: requests
-    /// outstanding at once; with librdkafka each is a thread that waits, at most 64, with native a
-    /// connection.
+    /// Number of tasks, each with one outstanding message. In consume mode: number of consumers, at most one
+    /// per partition. In topics and metadata mode: number of concurrent requests. A metadata task is a thread
+    /// with librdkafka (at most 64) and a connection with the native client.
     #[arg(short = 'c', long, default_value_t = 64,
         value_parser = clap::value_parser!(u32).range(1..=CONCURRENCY_MAX as i64))]
     pub concurrency: u32,
 
-    /// What talks to the broker. `native` is light enough to load a broker from one core; it
-    /// knows all modes, no compression and no consumer groups.
-    /// It keeps up to five requests on a connection and is not idempotent: a batch that is sent
-    /// again may come behind a younger one, or twice. With --validate one request at a time is
-    /// outstanding for each partition, and with acks=all too it is idempotent.
+    /// Kafka client to use. `native` is efficient enough to load a broker from one core. It supports all
+    /// modes, but not compression or consumer groups. It keeps up to five requests in flight per connection
+    /// and is not idempotent, so a retried batch may be reordered or duplicated. With --validate it keeps one
+    /// request in flight per partition, and with --validate and acks=all it is idempotent.
     #[arg(long, value_enum, default_value_t = Client::Librdkafka)]
     pub client: Client,
 
-    /// Client instances that share the tasks. With native each is a thread, in consume mode too.
+    /// Number of client instances that share the tasks. Each native client is one thread, including in
+    /// consume mode.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub clients: u32,
 
-    /// Consumers that read while others write (end-to-end and backlog), at most one for each partition; as
-    /// many as clients without it.
+    /// Number of consumers in end-to-end and backlog mode, at most one per partition. Defaults to the value
+    /// of --clients.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub consumers: Option<u32>,
 
-    /// Bytes of a message's value.
+    /// Size of a message's value in bytes.
     #[arg(short = 's', long, default_value_t = 1024,
         value_parser = RangedU64ValueParser::<usize>::new().range(0..=MESSAGE_BYTES_MAX))]
     pub message_size: usize,
 
-    /// How long to measure, after the warm-up: `500ms`, `10s`, `2m`; a bare number is seconds.
+    /// Duration of the measurement, after the warm-up: `500ms`, `10s`, `2m`. A bare number means seconds.
     #[arg(short = 'd', long, default_value = "60s", value_parser = parse_duration)]
     pub duration: Duration,
 
-    /// How long to run before measuring.
+    /// Duration of the warm-up before the measurement.
     #[arg(short = 'w', long, default_value = "5s", value_parser = parse_duration)]
     pub warmup_duration: Duration,
 
-    /// Stop after this many measured messages if they come before the end of the duration. In backlog mode:
-    /// the backlog. In topics mode: topics, 1000 without it.
+    /// Stop after this many measured messages, unless --duration ends first. In backlog mode: size of the
+    /// backlog. In topics mode: number of topics (default 1000).
     #[arg(short = 'n', long, value_parser = clap::value_parser!(u64).range(1..))]
     pub message_count: Option<u64>,
 
-    /// Messages a second, all clients together. The schedule is open: each message has an intended time and
-    /// its latency counts from then, however late it could be sent. In backlog mode: what is written while
-    /// the backlog is read, nothing without it.
+    /// Target rate in messages per second, across all clients. The schedule is open-loop: each message has an
+    /// intended send time, and its latency is measured from that time even if it is sent late. In backlog
+    /// mode: the rate of writes while the backlog is read (default: no writes).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub rate_limit: Option<u64>,
 
-    /// Compression by the client.
+    /// Compression codec used by the client.
     #[arg(long, value_enum, default_value_t = Compression::None)]
     pub compression: Compression,
 
-    /// Partitions of a topic that is created. A topic that exists must have as many.
+    /// Number of partitions of a new topic. An existing topic must have this number of partitions.
     #[arg(short = 'p', long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
     pub partitions: Option<u32>,
 
-    /// Replicas of a topic that is created.
+    /// Replication factor of a new topic.
     #[arg(short = 'r', long, default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=i16::MAX as i64))]
     pub replication_factor: u32,
 
-    /// Config of a topic that is created, as `NAME=VALUE`, such as `retention.ms=60000`. May be repeated. An
-    /// existing topic must already have this value.
+    /// Config of a new topic, as `NAME=VALUE`, such as `retention.ms=60000`. May be repeated. An existing
+    /// topic must already have this value.
     #[arg(long, value_name = "NAME=VALUE", value_parser = TopicConfig::parse)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topic_config: Vec<TopicConfig>,
@@ -144,26 +144,26 @@ pub struct Options {
     #[arg(long)]
     pub delete_topic_after: bool,
 
-    /// In handshakes mode: go on with earlier TLS sessions, as clients do that come again. Without it each
-    /// handshake is a full one.
+    /// In handshakes mode: resume earlier TLS sessions, as reconnecting clients do. By default every
+    /// handshake is a full handshake.
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub resume_sessions: bool,
 
-    /// Leave the topics of topics mode in place, to see what it costs to have them.
+    /// In topics mode: keep the created topics, so that the cost of idle topics can be measured.
     #[arg(long)]
     pub keep_topics: bool,
 
-    /// Acknowledgements a message needs.
+    /// Acknowledgements required for each message (the producer's `acks` setting).
     #[arg(long, default_value = "all", allow_hyphen_values = true, value_parser = ["0", "1", "-1", "all"])]
     pub acks: String,
 
-    /// Send in transactions of so many messages each, one at a time for each client: a message counts when
-    /// its transaction is committed. For produce, end-to-end and backlog mode.
+    /// Send messages in transactions of N messages, one transaction at a time per client. A message is
+    /// complete when its transaction commits. For produce, end-to-end and backlog mode.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub transaction_size: Option<u32>,
 
-    /// Which records consumers are given. The native client reads uncommitted ones as well.
+    /// Isolation level of consumers. The native client always reads uncommitted records too.
     #[arg(long, value_enum, default_value_t = Isolation::ReadCommitted)]
     pub isolation: Isolation,
 
@@ -171,12 +171,12 @@ pub struct Options {
     #[arg(long, default_value_t = 0, value_parser = milliseconds(0))]
     pub linger_ms: u32,
 
-    /// Greatest batch of the client, in bytes.
+    /// Maximum size of a batch, in bytes.
     #[arg(long, default_value_t = 1_000_000,
         value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
     pub batch_size: u32,
 
-    /// How long the broker may take for a request, in milliseconds.
+    /// Request timeout, in milliseconds.
     #[arg(long, default_value_t = 30_000, value_parser = milliseconds(1))]
     pub request_timeout_ms: u32,
 
@@ -184,24 +184,24 @@ pub struct Options {
     #[arg(long, default_value_t = 60_000, value_parser = milliseconds(1))]
     pub message_timeout_ms: u32,
 
-    /// Keys of the messages; without it they have none and the client chooses partitions.
+    /// Pattern of message keys. By default messages have no key and the client chooses the partitions.
     #[arg(long, value_enum)]
     pub key_pattern: Option<KeyPattern>,
 
-    /// Contents of the messages' values, behind a header of 48 bytes where it fits.
+    /// Contents of message values. Each value starts with a header of 48 bytes if it is large enough.
     #[arg(long, value_enum, default_value_t = PayloadPattern::Random)]
     pub payload_pattern: PayloadPattern,
 
-    /// Check every record: order, loss, duplicates, contents. Produce mode reads the topic back
-    /// after the measurement. The exit code is 2 if anything is wrong.
+    /// Check every record for order, loss, duplicates and contents. Produce mode reads the topic back after
+    /// the measurement. The exit code is 2 if a check fails.
     #[arg(long)]
     pub validate: bool,
 
-    /// Consume as members of this group; without it all partitions are read from their start.
+    /// Consume as members of this consumer group. By default all partitions are read from the beginning.
     #[arg(long)]
     pub consumer_group: Option<String>,
 
-    /// The group's members commit no offsets by themselves.
+    /// Disable automatic offset commits in the consumer group.
     #[arg(long, requires = "consumer_group")]
     pub disable_auto_commit: bool,
 
@@ -209,70 +209,71 @@ pub struct Options {
     #[arg(long)]
     pub broker_pid: Option<u32>,
 
-    /// Seconds between lines of progress; also the grain of the time line in the JSON output.
+    /// Seconds between progress lines. Also the resolution of the timeline in the JSON output.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub report_interval_secs: u32,
 
-    /// Append the result to this CSV file, with a header if it is new.
+    /// Append the result to this CSV file. A new file gets a header row.
     #[arg(long)]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub csv_output: Option<PathBuf>,
 
-    /// Write result, settings and host to this JSON file.
+    /// Write the result, settings and host information to this JSON file.
     #[arg(long)]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub json_output: Option<PathBuf>,
 
-    /// Write the result as one page for a browser, with charts, to this HTML file.
+    /// Write the result to this HTML file, as a single page with charts.
     #[arg(long, value_name = "FILE.html")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub report: Option<PathBuf>,
 
-    /// Compare with an earlier run: a file that --json-output wrote. It is checked before the run.
+    /// Compare with an earlier run, given as a file written by --json-output. The file is checked before the
+    /// run starts.
     #[arg(long, value_name = "FILE.json")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub compare: Option<PathBuf>,
 
-    /// Show metrics of the run at `http://HOST:PORT/metrics` for Prometheus while it lasts.
+    /// Serve Prometheus metrics at `http://HOST:PORT/metrics` during the run.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub prometheus_port: Option<u16>,
 
-    /// Show the client's own log (twice: its debug log of brokers and messages).
+    /// Show the Kafka client's log. Give the flag twice for its debug log of brokers and messages.
     #[arg(short = 'v', long, action = clap::ArgAction::Count)]
     pub verbose: u8,
 }
 
-/// What a run measures.
+/// The workload that a run measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// Send, and wait for each acknowledgement.
+    /// Send messages and wait for each acknowledgement.
     Produce,
-    /// Read what is there and what comes.
+    /// Read existing and newly arriving records.
     Consume,
-    /// Send, and wait until a consumer has received each message before the next.
+    /// Send a message, and wait until a consumer has received it before sending the next.
     RoundTrip,
-    /// Ask for the topic's metadata again and again.
+    /// Request the topic's metadata repeatedly.
     Metadata,
-    /// Send as produce mode does while consumers read along: the latency from the intended time to the
+    /// Send as in produce mode while consumers read. Measures the latency from the intended send time to
     /// receipt.
     EndToEnd,
-    /// Write a backlog, then let consumers start and read it.
+    /// Write a backlog, then start consumers and read it.
     Backlog,
-    /// Hold as many connections as there are tasks; each asks for the topic's metadata once in ten seconds,
-    /// or all together along the rate. The connections are of our own client.
+    /// Hold one connection per task. Each connection requests the topic's metadata every ten seconds, unless
+    /// --rate-limit sets a total rate. Always uses the native client.
     Connections,
-    /// Connect, ask for the topic's metadata and hang up, again and again: what new connections cost, with their
-    /// TLS handshakes and logins. The connections are of our own client.
+    /// Repeatedly connect, request the topic's metadata and disconnect. Measures the cost of new connections,
+    /// including TLS handshakes and authentication. Always uses the native client.
     Handshakes,
-    /// Make topics, then delete them.
+    /// Create topics, then delete them.
     Topics,
-    /// Carry out the runs of a file.
+    /// Execute the runs of a scenario file.
     Scenario,
 }
 
 impl Mode {
-    /// The name as on the command line.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Mode::Produce => "produce",
@@ -288,24 +289,24 @@ impl Mode {
         }
     }
 
-    /// Whether it is always our own client that connects.
+    /// Returns whether this mode always uses the native client.
     pub fn is_native(self) -> bool {
         matches!(self, Mode::Connections | Mode::Handshakes)
     }
 }
 
-/// What talks to the broker.
+/// The Kafka client that generates the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Client {
-    /// The library that most programs use, in C.
+    /// The C library that most programs use.
     Librdkafka,
-    /// Our own, one thread for each client.
+    /// This tool's own client, with one thread per client instance.
     Native,
 }
 
 impl Client {
-    /// The name as on the command line.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Client::Librdkafka => "librdkafka",
@@ -327,7 +328,7 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// The name as on the command line and in librdkafka's `compression.type`.
+    /// Returns the name used on the command line and in librdkafka's `compression.type`.
     pub fn name(self) -> &'static str {
         match self {
             Compression::None => "none",
@@ -339,19 +340,19 @@ impl Compression {
     }
 }
 
-/// Which records a consumer is given.
+/// Isolation level of a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
 pub enum Isolation {
-    /// None of an open or aborted transaction: librdkafka's own default.
+    /// Exclude records of open and aborted transactions. This is librdkafka's default.
     ReadCommitted,
-    /// All.
+    /// Read all records.
     ReadUncommitted,
 }
 
 impl Isolation {
-    /// The name as on the command line and in librdkafka's `isolation.level`.
+    /// Returns the name used on the command line and in librdkafka's `isolation.level`.
     pub fn name(self) -> &'static str {
         match self {
             Isolation::ReadCommitted => "read_committed",
@@ -360,7 +361,7 @@ impl Isolation {
     }
 }
 
-/// How keys are chosen.
+/// Pattern of message keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum KeyPattern {
@@ -368,15 +369,16 @@ pub enum KeyPattern {
     Random,
     /// The message's sequence number in hexadecimal.
     Sequential,
-    /// The same key always: one partition.
+    /// The same key for every message, so all messages go to one partition.
     Fixed,
 }
 
 impl Options {
-    /// Reads the way into the cluster from the files that the flags name; `matches` is where the flags come from.
+    /// Loads the security settings from the flags and the files that they refer to. `matches` shows which
+    /// flags were given explicitly.
     pub fn find_access(&mut self, matches: &ArgMatches) -> anyhow::Result<()> {
         if self.mode == Mode::Scenario {
-            // Each run has its own.
+            // Each run of the scenario loads its own settings.
             return Ok(());
         }
         self.access = Access::of(self)?;
@@ -389,7 +391,8 @@ impl Options {
         Ok(())
     }
 
-    /// Whether our own client makes, looks at and deletes the topic too: librdkafka does where it gets in.
+    /// Returns whether the native client also creates, describes and deletes the topic. It does so on a
+    /// secured cluster. Otherwise librdkafka does.
     pub fn asks_natively(&self) -> bool {
         self.access.is_secured()
     }
@@ -400,7 +403,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let number: f64 =
-        number.parse().map_err(|_| format!("`{text}` is no duration: write 500ms, 10s or 2m"))?;
+        number.parse().map_err(|_| format!("`{text}` is not a duration: write 500ms, 10s or 2m"))?;
     let seconds = match unit {
         "ms" => number / 1000.0,
         "" | "s" => number,
@@ -415,7 +418,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Milliseconds from `least` on.
+/// Returns a parser for a number of milliseconds that is at least `least`.
 fn milliseconds(least: i64) -> RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(least..=MILLISECONDS_MAX)
 }

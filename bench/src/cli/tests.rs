@@ -1,4 +1,4 @@
-//! The command line: values, combinations, refusals.
+//! Tests of the command line: values, combinations of flags, and errors.
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn the_reference_workload_can_be_expressed() {
 }
 
 #[test]
-fn every_acknowledgement_level_can_be_written() {
+fn every_acks_value_is_accepted() {
     for acks in ["0", "1", "-1", "all"] {
         let options = Options::try_parse_from(["chronik-bench", "--acks", acks]).unwrap();
         assert_eq!(options.acks, acks);
@@ -92,7 +92,7 @@ fn values_out_of_range_are_refused_with_the_name_of_the_flag() {
 }
 
 #[test]
-fn what_the_native_client_lacks_is_refused_in_one_line() {
+fn flags_unsupported_by_the_native_client_give_a_one_line_error() {
     for (line, named) in
         [("--compression zstd", "--compression zstd"), ("-m consume --consumer-group g", "--consumer-group")]
     {
@@ -108,18 +108,18 @@ fn what_the_native_client_lacks_is_refused_in_one_line() {
 }
 
 #[test]
-fn the_definition_is_sound() {
+fn clap_definition_is_valid() {
     use clap::CommandFactory;
     Options::command().debug_assert();
 }
 
-/// A page of the manual.
+/// Reads a page of the manual.
 fn page(path: &str) -> String {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(path);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// All flags, as the manual lists them.
+/// Renders the manual's table of all flags.
 fn table_of_flags() -> String {
     use clap::CommandFactory;
     let mut table = "| flag | default | meaning |\n|---|---|---|\n".to_owned();
@@ -159,7 +159,7 @@ fn the_manual_lists_the_flags() {
 }
 
 #[test]
-fn what_the_manual_shows_can_be_run() {
+fn commands_in_the_manual_are_valid() {
     for path in ["../README.md", "docs/usage.md", "docs/README.md"] {
         let text = page(path).replace("\\\n", " ").replace("$(pidof chronik-server)", "1");
         let load =
@@ -177,7 +177,7 @@ fn what_the_manual_shows_can_be_run() {
 }
 
 #[test]
-fn the_bootstrap_flag_has_the_names_that_the_server_takes() {
+fn bootstrap_flag_has_the_same_aliases_as_the_server() {
     for flag in ["-b", "--bootstrap", "--bootstrap-server", "--bootstrap-servers"] {
         assert_eq!(Options::try_parse_from(["chronik-bench", flag, "h:1"]).unwrap().bootstrap_servers, "h:1");
     }

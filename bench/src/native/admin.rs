@@ -1,6 +1,8 @@
-//! Administration over our own client. In topics mode a task has a connection, to the brokers of the command line in
-//! turn, and makes and deletes topics on it, one at a time. CreateTopics 4, DeleteTopics 3 and DescribeConfigs 1 are
-//! written by hand: a few fields each, not in the flexible form.
+//! Admin requests with the native client.
+//!
+//! In topics mode each task has one connection, assigned round-robin to the bootstrap brokers, on which it
+//! creates and deletes topics one at a time. CreateTopics v4, DeleteTopics v3 and DescribeConfigs v1 are
+//! encoded by hand, because they have only a few fields and are not flexible versions.
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_net::codec::{
@@ -22,7 +24,7 @@ const DESCRIBE_CONFIGS_VERSION: i16 = 1;
 const TOPIC_RESOURCE: i8 = 2;
 /// Smallest config or synonym in a DescribeConfigs response: the lengths of name and value, and the source.
 const CONFIG_BYTES_MIN: usize = 5;
-/// What an answer says of one topic takes at least: its name's length and an error code.
+/// Minimum size of one topic's entry in a response: the length of its name and an error code.
 const ANSWER_BYTES_MIN: usize = 4;
 
 /// One task's connection.
@@ -37,21 +39,21 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// The connection of task `index`, which is made.
+    /// Opens the connection of task `index`.
     pub fn connect(options: &Options, clock: Clock, index: usize) -> Result<Self> {
         let addresses = bootstrap_addresses(options);
-        ensure!(!addresses.is_empty(), "--bootstrap-servers names no broker");
+        ensure!(!addresses.is_empty(), "--bootstrap-servers is empty");
         let address = &addresses[index % addresses.len()];
         let mut admin = Self {
             channel: Channel::new(0, address, &options.access, answer_timeout_ns(options))?,
-            poller: Poller::new().context("cannot create an epoll")?,
+            poller: Poller::new().context("cannot create an epoll instance")?,
             clock,
             timeout_ms: options.request_timeout_ms as i32,
             partitions: options.partitions.unwrap_or(1) as i32,
             replicas: options.replication_factor as i16,
             configs: topic_config::effective(&options.topic_config),
         };
-        // A name may have an address at which nobody listens.
+        // Try each address of the host name, because the broker may not listen on all of them.
         let mut reached = admin.reach();
         for _ in 1..admin.channel.socket_address_count() {
             if reached.is_ok() {
@@ -63,7 +65,7 @@ impl Admin {
         Ok(admin)
     }
 
-    /// A connection to the first of the brokers that takes one.
+    /// Connects to the first bootstrap broker that accepts a connection.
     pub fn connect_any(options: &Options, clock: Clock) -> Result<Self> {
         let mut first = Self::connect(options, clock, 0);
         for index in 1..bootstrap_addresses(options).len() {
@@ -75,13 +77,14 @@ impl Admin {
         first
     }
 
-    /// The number of a topic's partitions, 0 as long as some have no leader; none if there is no such topic.
+    /// Returns a topic's partition count, 0 while some partition has no leader, or `None` if the topic does
+    /// not exist.
     pub fn partition_count(&mut self, topic: &str) -> Result<Option<i32>> {
         let request = metadata_request(topic);
         let answer = self.ask((ApiKey::Metadata, METADATA_VERSION), |header| request.encode(header))?;
         let response = decode_metadata(answer)?;
         let listing = response.topics.iter().find(|listing| listing.name.as_deref() == Some(topic));
-        let listing = listing.context("the broker's answer does not name the topic")?;
+        let listing = listing.context("the broker's response does not include the topic")?;
         match listing.error {
             ErrorCode::None if listing.partitions.iter().any(|partition| partition.leader_id < 0) => {
                 Ok(Some(0))
@@ -89,11 +92,11 @@ impl Admin {
             ErrorCode::None => Ok(Some(listing.partitions.len() as i32)),
             ErrorCode::UnknownTopicOrPartition => Ok(None),
             ErrorCode::LeaderNotAvailable => Ok(Some(0)),
-            error => bail!("the broker refuses the topic {topic}: {error}"),
+            error => bail!("the broker returned an error for the topic {topic}: {error}"),
         }
     }
 
-    /// Makes a topic.
+    /// Creates a topic.
     pub fn create(&mut self, topic: &str) -> Result<()> {
         let shape = (self.partitions, self.replicas);
         let (configs, timeout_ms) = (self.configs.clone(), self.timeout_ms);
@@ -102,7 +105,7 @@ impl Admin {
         check(answer, topic, true)
     }
 
-    /// A topic's configs; empty if the broker does not know the topic.
+    /// Returns a topic's configs. The result is empty if the broker does not know the topic.
     pub fn configs(&mut self, topic: &str) -> Result<Described> {
         let encode = |header: &RequestHeader| encode_description(header, topic);
         decode_description(self.ask((ApiKey::DescribeConfigs, DESCRIBE_CONFIGS_VERSION), encode)?)
@@ -116,8 +119,8 @@ impl Admin {
         check(answer, topic, false)
     }
 
-    /// Sends a request and waits for its answer. A connection that fails is closed, and made again by the
-    /// next request.
+    /// Sends a request and waits for the response. A failed connection is closed, and the next request
+    /// reconnects.
     fn ask(
         &mut self,
         api: (ApiKey, i16),
@@ -136,13 +139,13 @@ impl Admin {
     fn answer(&mut self) -> Result<FrameReader> {
         loop {
             if let Some(Finished { answer, .. }) = self.channel.next_finished()? {
-                return answer.context("the broker answered nothing");
+                return answer.context("the broker sent no response");
             }
             self.wait()?;
         }
     }
 
-    /// Waits until the connection is made.
+    /// Waits until the connection is established.
     fn reach(&mut self) -> Result<()> {
         while !self.channel.is_up() {
             let now_ns = self.clock.now_ns();
@@ -158,21 +161,21 @@ impl Admin {
         Ok(())
     }
 
-    /// Waits until something happens on the socket, for a moment at most.
+    /// Waits briefly for an event on the socket.
     fn wait(&mut self) -> Result<()> {
         if !self.poller.wait(SLEEP_NS_MAX).context("epoll failed")?.is_empty() {
             self.channel.wake();
         }
         ensure!(
             !self.channel.is_overdue(self.clock.now_ns()),
-            "{}: no answer in time",
+            "{}: timed out waiting for a response",
             self.channel.address()
         );
         Ok(())
     }
 }
 
-/// A request for one topic, up to its name.
+/// Encodes the start of a request for one topic, up to and including the topic name.
 fn begun(header: &RequestHeader, topic: &str) -> Writer {
     let mut writer = Writer::new(false, 64 + topic.len());
     header.encode(&mut writer);
@@ -191,7 +194,7 @@ fn encode_creation(
     let mut writer = begun(header, topic);
     writer.i32(partitions);
     writer.i16(replicas);
-    // No assignment of replicas.
+    // No explicit replica assignment.
     writer.length(0);
     writer.length(configs.len());
     for config in configs {
@@ -252,18 +255,19 @@ fn decode_description(mut response: FrameReader) -> Result<Described> {
     }
 }
 
-/// The answer must be for the topic, without an error.
+/// Checks that the response includes the topic and reports no error for it.
 fn check(mut answer: FrameReader, topic: &str, has_message: bool) -> Result<()> {
-    let (error, message) = decode_answer(&mut answer, topic, has_message).context("an unreadable answer")?;
+    let (error, message) = decode_answer(&mut answer, topic, has_message).context("cannot decode the response")?;
     match (error, message) {
         (Some(ErrorCode::None), _) => Ok(()),
         (Some(error), Some(message)) => bail!("{error}: {message}"),
         (Some(error), None) => bail!("{error}"),
-        (None, _) => bail!("the broker's answer does not name the topic"),
+        (None, _) => bail!("the broker's response does not include the topic"),
     }
 }
 
-/// What an answer says of a topic. That to CreateTopics has words for its errors.
+/// Returns the error code and error message for a topic in a response. Only CreateTopics responses have a
+/// message.
 fn decode_answer(
     answer: &mut FrameReader,
     topic: &str,
@@ -315,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_codec_reads_a_creation_and_writes_the_answer() {
+    fn create_topics_encoding_matches_the_reference_codec() {
         let version = CREATE_TOPICS_VERSION;
         let mut bytes = body(ApiKey::CreateTopics, version, |header| {
             encode_creation(header, "made", (6, 3), &[TopicConfig::parse("a=1").unwrap()], 5_000).unwrap()
@@ -342,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_codec_reads_a_config_request_and_writes_the_response() {
+    fn describe_configs_encoding_matches_the_reference_codec() {
         let version = DESCRIBE_CONFIGS_VERSION;
         let mut bytes =
             body(ApiKey::DescribeConfigs, version, |header| encode_description(header, "t").unwrap());
@@ -372,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_codec_reads_a_deletion_and_writes_the_answer() {
+    fn delete_topics_encoding_matches_the_reference_codec() {
         let version = DELETE_TOPICS_VERSION;
         let mut bytes =
             body(ApiKey::DeleteTopics, version, |header| encode_deletion(header, "gone", 5_000).unwrap());

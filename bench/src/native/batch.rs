@@ -1,6 +1,6 @@
-//! Record batches: made in place in one buffer, with the checksum at the end, and read without a copy. Both
-//! are `chronik_wal`'s; this file adds what a client needs: the messages that wait for each record, and the
-//! formats that it cannot read.
+//! Record batches for the native client. `chronik_wal` builds a batch in place in one buffer, computes its
+//! checksum last, and reads batches without copying. This module adds what a client needs: tracking of the
+//! pending message behind each record, and errors for formats that the client cannot read.
 
 use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
@@ -11,19 +11,19 @@ use chronik_wal::records::{BatchBuilder, Records};
 use super::producer_id::ProducerId;
 use crate::message::Message;
 
-/// What a record takes at most beside its key and value: lengths, deltas and counts.
+/// Maximum size of a record apart from its key and value: lengths, deltas and counts.
 const RECORD_OVERHEAD_BYTES_MAX: usize = 32;
 
-/// A message on its way.
+/// Tracks one outstanding message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// When it was meant to be sent, nanoseconds since the run's base.
+    /// Intended send time, in nanoseconds since the run's base.
     pub intended_ns: u64,
-    /// Its number within the client.
+    /// Sequence number within the client.
     pub sequence: u64,
 }
 
-/// A batch that takes more records.
+/// A batch that still accepts records.
 pub struct OpenBatch {
     builder: BatchBuilder,
     stamps: Vec<Stamp>,
@@ -31,19 +31,19 @@ pub struct OpenBatch {
     record_bytes_max: usize,
 }
 
-/// A batch as it goes over the wire.
+/// A finished batch in wire format.
 #[derive(Debug)]
 pub struct Batch {
-    /// Its bytes.
+    /// The encoded batch.
     pub bytes: Bytes,
-    /// Its messages; none once they have all been given up.
+    /// The batch's messages. Empty once they have timed out.
     pub stamps: Vec<Stamp>,
-    /// When the first of them came.
+    /// Time at which the first message was added.
     pub first_ns: u64,
 }
 
 impl OpenBatch {
-    /// An empty batch.
+    /// Creates an empty batch.
     pub fn new(now_ns: u64) -> Self {
         Self { builder: BatchBuilder::new(), stamps: Vec::new(), first_ns: now_ns, record_bytes_max: 0 }
     }
@@ -57,18 +57,19 @@ impl OpenBatch {
         self.record_bytes_max = self.record_bytes_max.max(record_bytes);
     }
 
-    /// Whether another message like those in it would make it larger than `bytes_max`.
+    /// Returns whether another message as large as the largest so far would make the batch exceed
+    /// `bytes_max`.
     pub fn is_full(&self, bytes_max: usize) -> bool {
         self.builder.size_bytes() + self.record_bytes_max > bytes_max
     }
 
-    /// When its first message came.
+    /// Returns the time at which the first message was added.
     pub fn first_ns(&self) -> u64 {
         self.first_ns
     }
 
-    /// The finished batch, that of an idempotent producer if it is given with the number of the
-    /// first record.
+    /// Finishes the batch. For an idempotent producer, `numbered` holds the producer id and the base
+    /// sequence.
     pub fn close(self, numbered: Option<(ProducerId, i32)>) -> Result<Batch, BatchError> {
         let builder = match numbered {
             Some((producer, number)) => self.builder.producer(producer.id, producer.epoch, number),
@@ -78,21 +79,21 @@ impl OpenBatch {
         Ok(Batch { bytes, stamps: self.stamps, first_ns: self.first_ns })
     }
 
-    /// Its messages, when it is not to be sent any more.
+    /// Discards the batch and returns its messages.
     pub fn into_stamps(self) -> Vec<Stamp> {
         self.stamps
     }
 }
 
 impl Batch {
-    /// Number of its first message within the client; none when it was given up.
+    /// Returns the client's sequence number of the first message, or `None` if the messages have timed out.
     pub fn first_sequence(&self) -> Option<u64> {
         self.stamps.first().map(|stamp| stamp.sequence)
     }
 }
 
-/// Calls `each` with offset, timestamp and value of every record from `offset` on, in order, until
-/// it answers false; the offset to go on from. `name` gives the partition's name for errors.
+/// Calls `each` with the offset, timestamp and value of every record from `offset` on, in order, until `each`
+/// returns false. Returns the offset at which to continue. `name` supplies the partition's name for errors.
 pub fn read_records(
     bytes: &[u8],
     offset: i64,
@@ -100,7 +101,7 @@ pub fn read_records(
     mut each: impl FnMut(i64, i64, &[u8]) -> bool,
 ) -> Result<i64> {
     let mut next_offset = offset;
-    let broken = |error: BatchError| anyhow!("an unreadable batch in {} at {offset}: {error}", name());
+    let broken = |error: BatchError| anyhow!("cannot decode a batch in {} at offset {offset}: {error}", name());
     for batch in batches(bytes) {
         let (info, batch) = batch.map_err(broken)?;
         if info.compression() != Ok(Compression::None) {
@@ -114,7 +115,7 @@ pub fn read_records(
             let records = Records::open(batch, &DecompressCaps::default()).map_err(broken)?;
             for record in &records {
                 let record = record.map_err(broken)?;
-                // A batch may begin before the offset that was asked for.
+                // A batch may start before the requested offset.
                 if record.offset.0 >= next_offset
                     && !each(record.offset.0, record.timestamp, record.value.unwrap_or_default())
                 {
@@ -126,7 +127,7 @@ pub fn read_records(
     }
     if next_offset == offset && !bytes.is_empty() {
         bail!(
-            "the broker's answer for {} at {offset} holds {} bytes and no whole batch",
+            "the Fetch response for {} at offset {offset} has {} bytes but no complete batch",
             name(),
             bytes.len()
         );
@@ -159,7 +160,8 @@ mod tests {
             producer_epoch: -1,
             timestamp_type: TimestampType::Creation,
             offset: at as i64,
-            // One batch as long as these rise with the offsets; the first is "none".
+            // The encoder keeps records in one batch while sequences rise with the offsets. The first is -1,
+            // which means no sequence.
             sequence: at as i32 - 1,
             timestamp: *timestamp,
             key: key.map(Bytes::copy_from_slice),
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_the_second_codec() {
+    fn batch_bytes_match_the_reference_codec() {
         let (long, longer) = (vec![7; 200], vec![9; 20_000]);
         let mut records: Vec<Plain<'_>> =
             vec![(1_700_000_000_000, None, b""), (1_700_000_000_003, Some(b"key"), &long)];
@@ -218,7 +220,7 @@ mod tests {
         }
     }
 
-    /// Timestamps and values, and the offset to go on from.
+    /// Timestamps and values, and the offset at which to continue.
     type Found = (Vec<(i64, Vec<u8>)>, i64);
 
     fn read(bytes: &[u8], offset: i64) -> Result<Found> {
@@ -231,26 +233,26 @@ mod tests {
     }
 
     #[test]
-    fn records_are_read_from_the_offset_that_was_asked_for() {
+    fn records_are_read_from_the_requested_offset() {
         let bytes = batch(&[(10, None, b"a"), (11, None, b"b"), (12, None, b"c")]).bytes;
         let (found, next) = read(&bytes, 1).unwrap();
         assert_eq!(found, [(11, b"b".to_vec()), (12, b"c".to_vec())]);
         assert_eq!(next, 3);
-        // The last batch of an answer may be cut short: it is asked for again.
+        // The last batch of a response may be truncated. It is fetched again.
         let mut two = bytes.to_vec();
         let mut second = bytes.to_vec();
         second[..8].copy_from_slice(&3_i64.to_be_bytes());
         two.extend_from_slice(&second[..second.len() - 1]);
         let (found, next) = read(&two, 0).unwrap();
         assert_eq!((found.len(), next), (3, 3));
-        assert!(read(&two[..bytes.len() - 1], 0).unwrap_err().to_string().contains("no whole batch"));
+        assert!(read(&two[..bytes.len() - 1], 0).unwrap_err().to_string().contains("no complete batch"));
         let stopped =
             read_records(&bytes, 0, &|| "t-0".to_owned(), |_, timestamp, _| timestamp < 11).unwrap();
         assert_eq!(stopped, 1);
     }
 
     #[test]
-    fn a_compressed_batch_is_refused_in_words() {
+    fn compressed_batch_gives_a_descriptive_error() {
         for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
             let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
             builder.push(1, None, Some(b"value"));

@@ -1,7 +1,8 @@
-//! A broker: its address, the connection to it if there is one, and the requests outstanding on
-//! it, with what the caller keeps for each. Where the cluster wants a login, that comes first.
+//! A channel to one broker: the broker's address, the connection if there is one, and the outstanding
+//! requests with the caller's context for each. If the cluster requires SASL, the channel authenticates
+//! before any other request.
 //!
-//! Invariant: answers are matched in the order of requests, and each correlation id is checked.
+//! Invariant: responses are matched in request order, and each correlation id is checked.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -15,21 +16,21 @@ use super::poller::Poller;
 use super::tls::Tls;
 use crate::access::Access;
 
-/// How long a broker that was lost is left alone.
+/// Time to wait before reconnecting to a broker.
 const RECONNECT_BACKOFF_NS: u64 = 100_000_000;
-/// How long a connection may take to be made.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT_NS: u64 = 10_000_000_000;
 
-/// A broker and what was asked of it.
+/// A connection to a broker and its outstanding requests. `T` is the caller's context for each request.
 pub struct Channel<T> {
     token: u64,
     address: String,
-    /// What the address resolves to; tried in turn.
+    /// The resolved addresses, which are tried in rotation.
     socket_addresses: Vec<SocketAddr>,
     attempt_count: usize,
     access: Access,
     connection: Option<Connection>,
-    /// Until the broker knows who asks.
+    /// The SASL exchange, until authentication completes.
     login: Option<Login>,
     is_login_begun: bool,
     connect_by_ns: u64,
@@ -37,7 +38,7 @@ pub struct Channel<T> {
     in_flight: VecDeque<InFlight<T>>,
     next_correlation_id: i32,
     answer_timeout_ns: u64,
-    /// The poller named it and nothing has been done about it yet.
+    /// Whether the poller has reported an event that is not handled yet.
     woken: bool,
 }
 
@@ -48,24 +49,25 @@ struct InFlight<T> {
     answer_by_ns: u64,
 }
 
-/// When a request is over.
+/// The condition that completes a request.
 enum Due {
-    /// When its answer has come.
+    /// The response has arrived.
     Answer,
-    /// When the kernel has taken this many bytes of the connection: acks=0 has no answer.
+    /// This many bytes in total have been written to the socket. Used for acks=0, which has no response.
     Written(u64),
 }
 
-/// A request that is over.
+/// A completed request.
 pub struct Finished<T> {
-    /// What was kept for it.
+    /// The caller's context for the request.
     pub kept: T,
-    /// The answer's body; none where there is no answer.
+    /// The response body, or `None` for a request that has no response.
     pub answer: Option<FrameReader>,
 }
 
 impl<T> Channel<T> {
-    /// A broker at `address` (host:port), not connected. An answer may take `answer_timeout_ns`.
+    /// Creates an unconnected channel to the broker at `address` (host:port), with a response timeout of
+    /// `answer_timeout_ns`.
     pub fn new(token: u64, address: &str, access: &Access, answer_timeout_ns: u64) -> io::Result<Self> {
         Ok(Self {
             token,
@@ -85,37 +87,37 @@ impl<T> Channel<T> {
         })
     }
 
-    /// The broker's address, host:port.
+    /// Returns the broker's address as host:port.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// How many addresses it resolves to.
+    /// Returns the number of socket addresses that the broker's address resolves to.
     pub fn socket_address_count(&self) -> usize {
         self.socket_addresses.len()
     }
 
-    /// Whether requests can be sent.
+    /// Returns whether requests can be sent.
     pub fn is_up(&self) -> bool {
         self.login.is_none() && self.connection.as_ref().is_some_and(Connection::is_established)
     }
 
-    /// Requests that are not over.
+    /// Returns the number of outstanding requests.
     pub fn in_flight_count(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// What is kept for the requests that are not over, oldest first.
+    /// Returns the contexts of the outstanding requests, oldest first.
     pub fn in_flight_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.in_flight.iter_mut().map(|request| &mut request.kept)
     }
 
-    /// Whether there is no connection, and the last loss is long enough ago to begin another.
+    /// Returns whether the channel is disconnected and the reconnect backoff has passed.
     pub fn can_connect(&self, now_ns: u64) -> bool {
         self.connection.is_none() && now_ns >= self.reconnect_at_ns
     }
 
-    /// Begins to connect, to the next of the broker's addresses.
+    /// Starts connecting to the next of the broker's addresses.
     pub fn connect(&mut self, poller: &Poller, now_ns: u64) -> io::Result<()> {
         self.reconnect_at_ns = now_ns + RECONNECT_BACKOFF_NS;
         self.connect_by_ns = now_ns + CONNECT_TIMEOUT_NS;
@@ -128,7 +130,8 @@ impl<T> Channel<T> {
         Ok(())
     }
 
-    /// Sends a request, keeping `kept` until it is over. The channel must be up.
+    /// Sends a request and stores the context from `kept` until the request completes. The channel must be
+    /// up.
     pub fn send(
         &mut self,
         (api, api_version): (ApiKey, i16),
@@ -138,7 +141,7 @@ impl<T> Channel<T> {
         now_ns: u64,
     ) -> io::Result<()> {
         let Some(connection) = &mut self.connection else {
-            return Err(io::Error::new(ErrorKind::NotConnected, "there is no connection"));
+            return Err(io::Error::new(ErrorKind::NotConnected, "not connected"));
         };
         self.next_correlation_id = self.next_correlation_id.wrapping_add(1);
         let client_id = Some(StrBytes::from_static_str("chronik-bench"));
@@ -152,13 +155,12 @@ impl<T> Channel<T> {
         connection.send(frame)
     }
 
-    /// The poller named this broker's connection.
+    /// Notes that the poller reported an event on this connection.
     pub fn wake(&mut self) {
         self.woken = true;
     }
 
-    /// Does what became possible when the poller named the connection: it may be made now, and
-    /// what waits to be written goes on.
+    /// Handles a pending poller event: completes the connection setup and resumes queued writes.
     pub fn advance(&mut self) -> io::Result<()> {
         match &mut self.connection {
             Some(connection) if std::mem::take(&mut self.woken) => connection.on_ready()?,
@@ -167,7 +169,7 @@ impl<T> Channel<T> {
         self.log_in()
     }
 
-    /// Goes on with the login as far as answers have come.
+    /// Advances the SASL exchange with the responses received so far.
     fn log_in(&mut self) -> io::Result<()> {
         let (Some(connection), Some(login)) = (&mut self.connection, &mut self.login) else { return Ok(()) };
         if !connection.is_established() {
@@ -188,7 +190,7 @@ impl<T> Channel<T> {
         Ok(())
     }
 
-    /// Whether the connection or its oldest answer should have come by now.
+    /// Returns whether the connection setup or the oldest request has timed out.
     pub fn is_overdue(&self, now_ns: u64) -> bool {
         if self.connection.is_none() {
             return false;
@@ -200,8 +202,7 @@ impl<T> Channel<T> {
         }
     }
 
-    /// The next request that is over, if there is one. An error means that the connection is to
-    /// be closed.
+    /// Returns the next completed request, if any. After an error the caller must close the connection.
     pub fn next_finished(&mut self) -> io::Result<Option<Finished<T>>> {
         self.advance()?;
         if self.login.is_some() {
@@ -210,7 +211,7 @@ impl<T> Channel<T> {
         let Some(connection) = &mut self.connection else { return Ok(None) };
         if let Some(InFlight { due: Due::Written(at), .. }) = self.in_flight.front() {
             if connection.written_bytes() < *at {
-                // Reading shows whether the broker has closed the connection; it has nothing to say.
+                // No response is expected, but reading detects whether the broker has closed the connection.
                 return unexpected(connection.next_frame()?.is_some()).map(|()| None);
             }
             let oldest = self.in_flight.pop_front();
@@ -223,22 +224,23 @@ impl<T> Channel<T> {
             Ok(id) if id == request.header.correlation_id => {
                 Ok(Some(Finished { kept: request.kept, answer: Some(answer) }))
             }
-            // What was kept must reach the caller as lost.
+            // Put the request back, so that its context is reported to the caller as lost.
             Ok(_) | Err(_) => {
                 self.in_flight.push_front(request);
-                Err(io::Error::new(ErrorKind::InvalidData, "an answer to another request than the oldest"))
+                Err(io::Error::new(ErrorKind::InvalidData, "received a response that does not match the oldest outstanding request"))
             }
         }
     }
 
-    /// Closes a connection that has served its purpose; the next may be made at once, to the same address.
+    /// Closes a connection that is no longer needed. The next one may be opened immediately and uses the same
+    /// address.
     pub fn hang_up(&mut self) {
         self.attempt_count -= 1;
         (self.connection, self.woken) = (None, false);
         self.reconnect_at_ns = 0;
     }
 
-    /// Closes the connection; gives back what was kept for requests that are not over.
+    /// Closes the connection and returns the contexts of the outstanding requests.
     pub fn close(&mut self, now_ns: u64) -> Vec<T> {
         (self.connection, self.woken) = (None, false);
         self.reconnect_at_ns = now_ns + RECONNECT_BACKOFF_NS;
@@ -248,24 +250,24 @@ impl<T> Channel<T> {
 
 fn unexpected(is_answer: bool) -> io::Result<()> {
     match is_answer {
-        true => Err(io::Error::new(ErrorKind::InvalidData, "an answer to no request")),
+        true => Err(io::Error::new(ErrorKind::InvalidData, "received a response while none was expected")),
         false => Ok(()),
     }
 }
 
-/// The host of `HOST:PORT`, an IPv6 address without its brackets.
+/// Returns the host part of `HOST:PORT`, without the brackets of an IPv6 address.
 fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-/// All addresses of a name, at least one.
+/// Resolves `address` to all its socket addresses. Fails if there are none.
 fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     let refused = |kind, reason: &str| io::Error::new(kind, format!("cannot resolve {address}: {reason}"));
     let found = address.to_socket_addrs().map_err(|error| refused(error.kind(), &error.to_string()))?;
     let found: Vec<SocketAddr> = found.collect();
     match found.is_empty() {
-        true => Err(refused(ErrorKind::NotFound, "it has no address")),
+        true => Err(refused(ErrorKind::NotFound, "no address found")),
         false => Ok(found),
     }
 }

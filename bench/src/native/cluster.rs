@@ -1,9 +1,9 @@
-//! The leaders of the partitions, and the connections to these brokers: one for each lane. A lane is a set of
-//! partitions that share connections; producers have one, each consumer has its own.
+//! Tracks the partition leaders and keeps one connection per leader and lane. A lane is a set of partitions
+//! that share connections. A producer has a single lane, and each consumer has its own.
 //!
-//! Metadata is asked on a connection of its own, of any broker that answers, so that it never
-//! waits behind other requests. It is asked at the start, when the caller calls for it, and when
-//! a connection was lost; again and again until all partitions in use have a leader.
+//! Metadata is requested on a separate connection, from any broker that responds, so that it never waits
+//! behind other requests. It is requested at the start, on demand, and after a connection is lost. The
+//! request is repeated until all partitions in use have a leader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -23,57 +23,56 @@ use crate::cli::Options;
 use crate::client::print_log;
 use crate::run::Clock;
 
-/// How long the first connections may take.
+/// Timeout for establishing the initial connections.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How soon metadata that did not help is asked again.
+/// Delay before metadata is requested again after a failed or incomplete response.
 const RETRY_NS: u64 = 100 * NANOS_PER_MILLISECOND;
-/// How long a broker may take to answer Metadata before another is asked.
+/// Timeout of a Metadata request, after which another broker is tried.
 const METADATA_TIMEOUT_NS: u64 = 5_000 * NANOS_PER_MILLISECOND;
-/// How much longer than the broker's own limit an answer may take, so that the broker's own time-out comes
-/// first.
+/// Time added to the request timeout on the client side, so that the broker's timeout expires first.
 const ANSWER_GRACE_NS: u64 = 1_000 * NANOS_PER_MILLISECOND;
-/// Token of the connection for metadata; those of channels are their indices.
+/// Poller token of the metadata connection. The token of a channel is its index.
 const METADATA_TOKEN: u64 = u64::MAX;
-/// Token of another cluster's sockets, which that one looks at itself.
+/// Poller token for the sockets of another `Cluster`, which handles their events itself.
 const BESIDE_TOKEN: u64 = u64::MAX - 1;
 
-/// The brokers as one thread sees them; `T` is what it keeps for each request.
+/// One thread's view of the brokers. `T` is the caller's context for each request.
 pub struct Cluster<T> {
     poller: Poller,
     topic: String,
     bootstrap: Vec<String>,
     access: Access,
     answer_timeout_ns: u64,
-    /// The lane of each partition, none for those that this thread does not use.
+    /// The lane of each partition, or `None` for partitions that this thread does not use.
     lanes: Vec<Option<usize>>,
     channels: Vec<Channel<T>>,
     /// Indices of channels by node and lane.
     by_node: BTreeMap<(i32, usize), usize>,
     /// Channel of each partition's leader.
     leaders: Vec<Option<usize>>,
-    /// Channels that may have something to tell.
+    /// Channels that may have pending events.
     ready: VecDeque<usize>,
     lookup: Lookup,
     lookup_count: usize,
     last_reason: Option<String>,
 }
 
-/// How far the search for leaders is.
+/// State of the metadata lookup.
 enum Lookup {
     Idle,
     At(u64),
     Asking { channel: Box<Channel<()>>, is_asked: bool },
 }
 
-/// What a channel has to tell.
+/// An event on a channel.
 pub enum Event<T> {
-    /// A request is over.
+    /// A request completed.
     Finished(Finished<T>),
-    /// A connection was lost, and with it these requests.
+    /// A connection was lost, along with its outstanding requests.
     Lost {
-        /// What was kept for them.
+        /// Contexts of the lost requests.
         kept: Vec<T>,
-        /// Why, in words.
+        /// Description of the failure.
         reason: String,
     },
 }
@@ -82,7 +81,7 @@ impl<T> Cluster<T> {
     /// Connects to the leaders of all partitions that have a lane.
     pub fn connect(options: &Options, lanes: Vec<Option<usize>>, clock: &Clock) -> Result<Self> {
         let mut cluster = Self {
-            poller: Poller::new().context("cannot create an epoll")?,
+            poller: Poller::new().context("cannot create an epoll instance")?,
             topic: options.topic.clone(),
             bootstrap: bootstrap_addresses(options),
             access: options.access.clone(),
@@ -100,7 +99,7 @@ impl<T> Cluster<T> {
         while !cluster.is_complete() {
             let now_ns = clock.now_ns();
             if now_ns > deadline_ns {
-                let reason = cluster.last_reason.unwrap_or_else(|| "no answer".to_owned());
+                let reason = cluster.last_reason.unwrap_or_else(|| "no response".to_owned());
                 bail!("cannot reach the leaders of {}: {reason}", cluster.topic);
             }
             cluster.turn(now_ns)?;
@@ -110,45 +109,45 @@ impl<T> Cluster<T> {
         Ok(cluster)
     }
 
-    /// Whether all partitions in use have a leader that is connected.
+    /// Returns whether every partition in use has a connected leader.
     fn is_complete(&self) -> bool {
         let in_use = (0..self.lanes.len()).filter(|at| self.lanes[*at].is_some());
         in_use.into_iter().all(|partition| self.leader(partition).is_some())
     }
 
-    /// How many partitions the topic has.
+    /// Returns the topic's partition count.
     pub fn partition_count(&self) -> usize {
         self.lanes.len()
     }
 
-    /// How many channels there are; their indices count from zero.
+    /// Returns the number of channels. Their indices start at zero.
     pub fn channel_count(&self) -> usize {
         self.channels.len()
     }
 
-    /// A channel by its index.
+    /// Returns the channel at `index`.
     pub fn channel_mut(&mut self, index: usize) -> &mut Channel<T> {
         &mut self.channels[index]
     }
 
-    /// The channel of a partition's leader, if it is known and connected.
+    /// Returns the channel of a partition's leader, if the leader is known and connected.
     pub fn leader(&self, partition: usize) -> Option<usize> {
         self.leaders[partition].filter(|index| self.channels[*index].is_up())
     }
 
-    /// Requests on a channel that are not over.
+    /// Returns the number of outstanding requests on a channel.
     pub fn in_flight_count(&self, index: usize) -> usize {
         self.channels[index].in_flight_count()
     }
 
-    /// Leaders may have changed: metadata is asked soon.
+    /// Schedules a metadata request, because leaders may have changed.
     pub fn refresh(&mut self, now_ns: u64) {
         if matches!(self.lookup, Lookup::Idle) {
             self.lookup = Lookup::At(now_ns);
         }
     }
 
-    /// Sends a request on a channel that is up. `kept` makes what is kept of the frame as sent.
+    /// Sends a request on a channel that is up. `kept` builds the request's context from the encoded frame.
     pub fn send(
         &mut self,
         index: usize,
@@ -165,7 +164,7 @@ impl<T> Cluster<T> {
         sent.err().map(|error| self.lose(index, &error, now_ns))
     }
 
-    /// Sleeps until a socket is ready, at most `timeout_ns`; not at all while events are left.
+    /// Sleeps until a socket is ready, for at most `timeout_ns`. Does not sleep while events are pending.
     pub fn wait(&mut self, timeout_ns: u64) -> Result<()> {
         let timeout_ns = if self.ready.is_empty() { timeout_ns.min(SLEEP_NS_MAX) } else { 0 };
         for &token in self.poller.wait(timeout_ns).context("epoll failed")? {
@@ -185,19 +184,19 @@ impl<T> Cluster<T> {
         Ok(())
     }
 
-    /// From now on [`Cluster::wait`] ends when a socket of `other` is ready, too.
+    /// Makes [`Cluster::wait`] also return when a socket of `other` is ready.
     pub fn wake_for<U>(&self, other: &Cluster<U>) -> Result<()> {
-        self.poller.watch_poller(&other.poller, BESIDE_TOKEN).context("cannot watch an epoll")
+        self.poller.watch_poller(&other.poller, BESIDE_TOKEN).context("cannot watch an epoll instance")
     }
 
-    /// Drives what runs in the background: metadata, connections to be made, answers overdue.
+    /// Performs the background work of one loop iteration: metadata lookups, new connections and timeouts.
     pub fn turn(&mut self, now_ns: u64) -> Result<()> {
         self.look_up(now_ns)?;
         for index in 0..self.channels.len() {
             if self.channels[index].is_overdue(now_ns) {
                 self.ready.push_back(index);
             } else if self.channels[index].can_connect(now_ns) && self.leaders.contains(&Some(index)) {
-                // One that cannot even begin is tried again after the usual pause.
+                // If connecting fails immediately, it is retried after the usual backoff.
                 if let Err(error) = self.channels[index].connect(&self.poller, now_ns) {
                     self.note(format!("{}: {error}", self.channels[index].address()));
                 }
@@ -206,7 +205,7 @@ impl<T> Cluster<T> {
         Ok(())
     }
 
-    /// What the channels have to tell, one after the other; none when there is no more for now.
+    /// Returns the next event of any channel, or `None` if none is pending.
     pub fn next_event(&mut self, now_ns: u64) -> Option<Event<T>> {
         while let Some(&index) = self.ready.front() {
             let channel = &mut self.channels[index];
@@ -214,7 +213,7 @@ impl<T> Cluster<T> {
                 Ok(Some(finished)) => return Some(Event::Finished(finished)),
                 Ok(None) if channel.is_overdue(now_ns) => {
                     self.ready.pop_front();
-                    let error = io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+                    let error = io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
                     return Some(self.lose(index, &error, now_ns));
                 }
                 Ok(None) => drop(self.ready.pop_front()),
@@ -227,7 +226,7 @@ impl<T> Cluster<T> {
         None
     }
 
-    /// Closes a channel's connection and asks for the current leaders.
+    /// Closes a channel's connection and schedules a metadata request.
     fn lose(&mut self, index: usize, error: &io::Error, now_ns: u64) -> Event<T> {
         let channel = &mut self.channels[index];
         let reason = format!("{}: {error}", channel.address());
@@ -271,7 +270,7 @@ impl<T> Cluster<T> {
         self.lookup = Lookup::At(now_ns + RETRY_NS);
     }
 
-    /// The brokers in turn, those of the command line and those found since.
+    /// Returns the next broker to query, rotating through the bootstrap brokers and those discovered since.
     fn next_address(&mut self) -> String {
         self.lookup_count += 1;
         let known = self.channels.iter().map(Channel::address);
@@ -279,7 +278,7 @@ impl<T> Cluster<T> {
         all[(self.lookup_count - 1) % all.len()].to_owned()
     }
 
-    /// Brings the question for metadata one step further.
+    /// Advances the metadata request. Returns the response once it has arrived.
     fn ask(&mut self, now_ns: u64) -> io::Result<Option<MetadataResponse>> {
         let Lookup::Asking { channel, is_asked } = &mut self.lookup else { return Ok(None) };
         let address = channel.address().to_owned();
@@ -288,7 +287,7 @@ impl<T> Cluster<T> {
             channel.connect(&self.poller, now_ns).map_err(named)?;
         }
         if channel.is_overdue(now_ns) {
-            return Err(named(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")));
+            return Err(named(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response")));
         }
         channel.advance().map_err(named)?;
         if !channel.is_up() {
@@ -306,7 +305,7 @@ impl<T> Cluster<T> {
         }
     }
 
-    /// Takes brokers and leaders from an answer.
+    /// Updates the brokers and leaders from a Metadata response.
     fn learn(&mut self, response: &MetadataResponse, now_ns: u64) -> Result<()> {
         self.lookup = Lookup::Idle;
         let is_ours =
@@ -316,14 +315,14 @@ impl<T> Cluster<T> {
             return Ok(());
         };
         if listing.error != ErrorCode::None && !listing.error.retriable() {
-            bail!("the broker refuses the topic {}: {}", self.topic, listing.error);
+            bail!("the broker returned an error for the topic {}: {}", self.topic, listing.error);
         }
         let mut missing = listing.error != ErrorCode::None;
         for partition in 0..self.lanes.len() {
             let Some(lane) = self.lanes[partition] else { continue };
             let found = listing.partitions.iter().find(|found| found.partition as usize == partition);
             let node = found.and_then(|found| response.brokers.iter().find(|b| b.node_id == found.leader_id));
-            // A leader that is not known stays the old one: it knows best whether it still is.
+            // If the leader is unknown, keep the previous one, which knows best whether it still leads.
             match node {
                 Some(node) => {
                     let address = format!("{}:{}", &*node.host, node.port);
@@ -339,8 +338,8 @@ impl<T> Cluster<T> {
         Ok(())
     }
 
-    /// The channel to a node for a lane. A node that has moved gets a new one; requests on the
-    /// old one end with its connection.
+    /// Returns the channel to a node for a lane. If the node's address has changed, creates a new channel.
+    /// Requests on the old channel end when its connection closes.
     fn channel_of(&mut self, node: i32, lane: usize, address: &str) -> Result<usize> {
         if let Some(&index) = self.by_node.get(&(node, lane))
             && self.channels[index].address() == address
@@ -355,31 +354,31 @@ impl<T> Cluster<T> {
     }
 }
 
-/// The brokers of the command line.
+/// Returns the addresses from `--bootstrap-servers`.
 pub fn bootstrap_addresses(options: &Options) -> Vec<String> {
     let addresses = options.bootstrap_servers.split(',').map(str::trim);
     addresses.filter(|address| !address.is_empty()).map(with_port).collect()
 }
 
-/// Kafka's port, where none is given.
+/// Appends Kafka's default port if the address has none.
 fn with_port(address: &str) -> String {
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     if has_port { address.to_owned() } else { format!("{address}:9092") }
 }
 
-/// How long the client waits for an answer.
+/// Returns the client-side response timeout.
 pub fn answer_timeout_ns(options: &Options) -> u64 {
     u64::from(options.request_timeout_ms) * NANOS_PER_MILLISECOND + ANSWER_GRACE_NS
 }
 
-/// Asks for one topic, and does not have it made.
+/// Builds a Metadata request for one topic, with automatic topic creation disabled.
 pub fn metadata_request(topic: &str) -> MetadataRequest {
     let name = Some(StrBytes::from_string(topic.to_owned()));
     let topics = Some(vec![MetadataRequestTopic { topic_id: Uuid::nil(), name }]);
     MetadataRequest { topics, allow_auto_topic_creation: false, ..MetadataRequest::default() }
 }
 
-/// Reads an answer to it.
+/// Decodes a Metadata response.
 pub fn decode_metadata(mut answer: FrameReader) -> io::Result<MetadataResponse> {
     MetadataResponse::decode(&mut answer, METADATA_VERSION).map_err(io::Error::other)
 }

@@ -1,7 +1,8 @@
-//! One nonblocking socket: frames out by vectored writes, frames in by large reads; through TLS, if there is to be any.
+//! One nonblocking socket, with optional TLS. Frames are sent with vectored writes and received with large
+//! reads.
 //!
-//! Small frames are cut out of a fixed buffer that one read fills with as many as there are;
-//! a frame that does not fit gets a buffer of its own, which is read into directly.
+//! Small frames are split off a fixed buffer, which one read fills with as many frames as are available. A
+//! frame that does not fit gets its own buffer and is read directly into it.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};
@@ -16,13 +17,13 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with, 
 use super::poller::Poller;
 use super::tls::Tls;
 
-/// Bytes that one read takes at most when no large frame is under way.
+/// Maximum size of one read in bytes, unless a large frame is being received.
 const CHUNK_BYTES: usize = 64 << 10;
-/// A Fetch answer has at most 50 MiB, or one batch that is larger; no sound answer has more.
+/// Maximum size of a valid response. A Fetch response holds at most 50 MiB, or a single larger batch.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
 const LENGTH_BYTES: usize = 4;
 
-/// A connection, perhaps still being made.
+/// A connection, possibly not yet established.
 pub struct Connection {
     stream: TcpStream,
     is_connected: bool,
@@ -30,12 +31,12 @@ pub struct Connection {
     outbound: OutQueue,
     queued_bytes: u64,
     inbound: Inbound,
-    /// The socket gave less than was asked for: nothing is left until the poller says so.
+    /// Whether the last read emptied the socket. If so, nothing is read until the poller reports an event.
     drained: bool,
 }
 
 impl Connection {
-    /// Begins to connect; `poller` tells when it is made, with `token`.
+    /// Starts connecting. `poller` reports `token` when the connection is established.
     pub fn open(address: SocketAddr, tls: Option<Tls>, poller: &Poller, token: u64) -> io::Result<Self> {
         let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
@@ -57,12 +58,12 @@ impl Connection {
         })
     }
 
-    /// Whether it has been made, and secured.
+    /// Returns whether the connection is established, including any TLS handshake.
     pub fn is_established(&self) -> bool {
         self.is_connected && self.tls.as_ref().is_none_or(Tls::is_open)
     }
 
-    /// The poller named it: what could not be done before may be possible now.
+    /// Handles a poller event by resuming the operations that would have blocked.
     pub fn on_ready(&mut self) -> io::Result<()> {
         if !self.is_connected {
             if let Some(error) = self.stream.take_error()? {
@@ -79,7 +80,7 @@ impl Connection {
         if self.is_established() {
             return Ok(());
         }
-        // The handshake goes on with what has come, and may have something to say to it.
+        // Continue the TLS handshake with the received data, and send any output that this produces.
         match self.read() {
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -88,19 +89,19 @@ impl Connection {
         self.flush()
     }
 
-    /// Sends a frame as far as the socket takes it; the rest goes when the poller names it.
+    /// Sends as much of a frame as the socket accepts. The rest is sent after the next poller event.
     pub fn send(&mut self, frame: ResponseFrame) -> io::Result<()> {
         self.queued_bytes += frame.length() as u64;
         frame.into_slices().into_iter().for_each(|slice| self.outbound.push(slice));
         self.flush()
     }
 
-    /// Bytes given to [`Connection::send`] so far.
+    /// Returns the total bytes passed to [`Connection::send`].
     pub fn queued_bytes(&self) -> u64 {
         self.queued_bytes
     }
 
-    /// Of these, bytes that the kernel has taken.
+    /// Returns how many of the queued bytes have been written to the socket.
     pub fn written_bytes(&self) -> u64 {
         let encrypted = self.tls.as_ref().map_or(0, Tls::unsent_payload_bytes);
         self.queued_bytes - (self.outbound.len_bytes() + encrypted) as u64
@@ -114,7 +115,7 @@ impl Connection {
         }
     }
 
-    /// The next frame without its length; none until more has come.
+    /// Returns the next frame without its length prefix, or `None` if no complete frame has arrived.
     pub fn next_frame(&mut self) -> io::Result<Option<BytesMut>> {
         loop {
             if let Some(frame) = self.inbound.frame()? {
@@ -131,7 +132,7 @@ impl Connection {
         }
     }
 
-    /// Reads once; true when the socket is known to have no more.
+    /// Reads once. Returns true if the socket is known to have no more data.
     fn read(&mut self) -> io::Result<bool> {
         let room = self.inbound.room();
         let asked = room.len();
@@ -143,7 +144,7 @@ impl Connection {
             Ok(0) => Err(io::Error::new(ErrorKind::UnexpectedEof, "the broker closed the connection")),
             Ok(count) => {
                 self.inbound.filled(count);
-                // Behind TLS there may be more that is decrypted already.
+                // With TLS, more data may already be decrypted and buffered.
                 Ok(self.tls.is_none() && count < asked)
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(false),
@@ -160,13 +161,13 @@ impl Drop for Connection {
     }
 }
 
-/// Bytes that have come and are no whole frame yet. Pure.
+/// Buffer of received bytes that have not been returned as frames yet. Pure.
 struct Inbound {
     chunk: Box<[u8]>,
-    /// What of the chunk holds bytes not given out.
+    /// Start of the unconsumed bytes in `chunk`. They extend to `end`.
     start: usize,
     end: usize,
-    /// A frame too large for the chunk, and how much of it has come.
+    /// A frame that is too large for `chunk`, and the number of its bytes received so far.
     large: Option<(BytesMut, usize)>,
 }
 
@@ -175,7 +176,7 @@ impl Inbound {
         Self { chunk: vec![0; CHUNK_BYTES].into_boxed_slice(), start: 0, end: 0, large: None }
     }
 
-    /// Where the next bytes go; never empty.
+    /// Returns the buffer for the next read. It is never empty.
     fn room(&mut self) -> &mut [u8] {
         match &mut self.large {
             Some((frame, have)) => &mut frame[*have..],
@@ -187,7 +188,7 @@ impl Inbound {
         }
     }
 
-    /// `count` bytes were put into the room.
+    /// Records that `count` bytes were read into the buffer returned by `room`.
     fn filled(&mut self, count: usize) {
         match &mut self.large {
             Some((_, have)) => *have += count,
@@ -195,7 +196,7 @@ impl Inbound {
         }
     }
 
-    /// Cuts off the next frame if it is whole.
+    /// Splits off the next frame if it is complete.
     fn frame(&mut self) -> io::Result<Option<BytesMut>> {
         if let Some((frame, have)) = &self.large {
             let whole = *have == frame.len();
@@ -207,7 +208,7 @@ impl Inbound {
         let length = match usize::try_from(announced) {
             Ok(length) if length <= ANSWER_BYTES_MAX => length,
             _ => {
-                let text = format!("an answer of {announced} bytes, where {ANSWER_BYTES_MAX} are the most");
+                let text = format!("invalid response size of {announced} bytes: the maximum is {ANSWER_BYTES_MAX}");
                 return Err(io::Error::new(ErrorKind::InvalidData, text));
             }
         };
@@ -248,7 +249,7 @@ mod tests {
             }
             let room = inbound.room();
             let count = room.len().min(piece).min(rest.len());
-            assert!(count > 0, "there must always be room");
+            assert!(count > 0, "the read buffer must never be empty");
             room[..count].copy_from_slice(&rest[..count]);
             inbound.filled(count);
             rest = &rest[count..];
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_whole_however_they_came_in() {
+    fn reassembles_frames_from_reads_of_any_size() {
         let lengths =
             [0, 1, 60, CHUNK_BYTES - 5, CHUNK_BYTES - 4, CHUNK_BYTES - 3, 3, 200_000, CHUNK_BYTES, 7];
         let bytes: Vec<u8> = lengths.iter().flat_map(|length| frame_of(*length)).collect();

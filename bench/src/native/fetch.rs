@@ -1,5 +1,6 @@
-//! Reading over our own client: a fetcher serves one thread's consumers. A consumer has connections of its
-//! own, and one Fetch on each at a time. The caller drives it, alone or beside a producer.
+//! Consuming with the native client. A fetcher serves the consumers of one thread. Each consumer has its own
+//! connections, with one outstanding Fetch per connection. The caller drives the fetcher, either alone or
+//! together with a producer.
 
 use anyhow::{Context, Result, bail};
 use chronik_net::codec::{
@@ -15,16 +16,16 @@ use crate::cli::Options;
 use crate::run::Clock;
 use crate::source::{Polled, Received};
 
-/// How long a broker may wait for records.
+/// Maximum time that a broker may wait for records.
 const MAX_WAIT_MS: i32 = 500;
-/// Bytes of one answer.
+/// Maximum size of a Fetch response in bytes.
 const ANSWER_BYTES_MAX: i32 = 50 << 20;
-/// Bytes of one partition in it.
+/// Maximum bytes per partition in a Fetch response.
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
-/// How long a partition that could not be read is left alone, as with librdkafka here.
+/// Backoff after a partition could not be read. This tool configures the same value for librdkafka.
 const RETRY_NS: u64 = 20 * NANOS_PER_MILLISECOND;
 
-/// Reading one partition.
+/// Fetch position of one partition.
 #[derive(Clone, Copy)]
 struct Position {
     next_offset: i64,
@@ -36,13 +37,13 @@ pub struct Fetcher {
     topic: String,
     clock: Clock,
     cluster: Cluster<()>,
-    /// By partition; none for those that other threads read.
+    /// Indexed by partition. `None` for partitions that other threads read.
     positions: Vec<Option<Position>>,
     fetch_count: usize,
 }
 
-/// The consumer of each partition among those of thread `index`: partitions go to consumers in
-/// turn, and consumers to threads.
+/// Returns the consumer of each partition, or `None` if that consumer does not belong to thread `index`.
+/// Partitions are assigned round-robin to consumers, and consumers round-robin to threads.
 pub fn lanes(
     index: usize,
     thread_count: usize,
@@ -56,8 +57,8 @@ pub fn lanes(
 }
 
 impl Fetcher {
-    /// Connects to the leaders of the partitions that have a lane and asks for what is there from `starts`
-    /// on.
+    /// Connects to the leaders of the partitions that have a lane and starts fetching at the offsets in
+    /// `starts`.
     pub fn connect(
         options: &Options,
         clock: Clock,
@@ -78,13 +79,13 @@ impl Fetcher {
         Ok(fetcher)
     }
 
-    /// The brokers, for a caller that waits for other sockets as well.
+    /// Returns the cluster, for a caller that also waits on other sockets.
     pub fn cluster(&self) -> &Cluster<()> {
         &self.cluster
     }
 
-    /// Waits for an answer, at most `timeout_ns`; gives the records that have come to `each` until it answers
-    /// false; asks for more.
+    /// Waits at most `timeout_ns` for a response, passes the received records to `each` until it returns
+    /// false, and fetches more.
     pub fn poll(&mut self, timeout_ns: u64, each: &mut impl FnMut(Received<'_>) -> bool) -> Result<Polled> {
         self.cluster.wait(timeout_ns)?;
         let now_ns = self.clock.now_ns();
@@ -101,7 +102,7 @@ impl Fetcher {
         Ok(found)
     }
 
-    /// Asks on each channel that has no request outstanding for all partitions it leads.
+    /// Sends a Fetch on each idle channel, for all partitions that its broker leads.
     fn fetch(&mut self) {
         let now_ns = self.clock.now_ns();
         let mut wanted: Vec<Vec<FetchPartition>> = Vec::new();
@@ -120,13 +121,13 @@ impl Fetcher {
         }
         for (channel, mut partitions) in wanted.into_iter().enumerate() {
             if !partitions.is_empty() {
-                // An answer may be full before the last partition's turn comes: each begins once.
+                // A response may fill up before the last partition, so rotate which partition comes first.
                 self.fetch_count += 1;
                 let first = self.fetch_count % partitions.len();
                 partitions.rotate_left(first);
                 let request = fetch_request(&self.topic, partitions);
                 let api = (ApiKey::Fetch, FETCH_VERSION);
-                // A loss has nothing to give back: what was not read is asked for again.
+                // A lost connection needs no handling here, because unread records are fetched again.
                 self.cluster.send(channel, api, |header| request.encode(header), |_| (), true, now_ns);
             }
         }
@@ -142,9 +143,9 @@ impl Fetcher {
         };
         let now_ns = self.clock.now_ns();
         let response =
-            FetchResponse::decode(&mut answer, FETCH_VERSION).context("unreadable answer to Fetch")?;
+            FetchResponse::decode(&mut answer, FETCH_VERSION).context("cannot decode the Fetch response")?;
         if response.error != ErrorCode::None && !response.error.retriable() {
-            bail!("the broker refuses to be read: {}", response.error);
+            bail!("the Fetch request failed: {}", response.error);
         }
         let mut found = Polled::Nothing;
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
@@ -166,7 +167,7 @@ impl Fetcher {
         let partition = answer.partition;
         let slot = usize::try_from(partition).ok().and_then(|at| self.positions.get_mut(at));
         let Some(Some(position)) = slot else {
-            bail!("the broker answered for the partition {partition} that was not asked");
+            bail!("the Fetch response includes partition {partition}, which was not requested");
         };
         let name = || format!("{}-{partition}", self.topic);
         match answer.error {
@@ -177,7 +178,7 @@ impl Fetcher {
                 return Ok(Polled::Nothing);
             }
             ErrorCode::OffsetOutOfRange => bail!(
-                "{} has no offset {} any more: records were deleted before they were read",
+                "{} no longer has offset {}: records were deleted before they were read",
                 name(),
                 position.next_offset
             ),

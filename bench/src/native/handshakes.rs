@@ -1,8 +1,8 @@
-//! Handshakes mode: each task connects, asks for the topic's metadata and hangs up, again and again. Each of
+//! Handshakes mode: each task repeatedly connects, requests the topic's metadata and disconnects. Each of the
 //! `--clients` is a thread with an event loop that serves its share of the tasks.
 //!
-//! The question is part of what counts: a client's side of a TLS handshake is over before the broker's, and what
-//! the broker gives for a later session comes with the first answer.
+//! The Metadata request is part of the measurement for two reasons. The client finishes a TLS handshake
+//! before the broker does, and the broker's session tickets arrive with the first response.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -24,12 +24,12 @@ use crate::run::{Event, Run, spawn};
 use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder};
 
-/// The tasks of one thread, a channel each.
+/// The tasks of one thread, with one channel each.
 struct Tasks {
     run: Arc<Run>,
     poller: Poller,
     channels: Vec<Channel<()>>,
-    /// When each connection was meant to begin, while it is under way.
+    /// Intended start time of each connection in progress.
     intended_ns: Vec<u64>,
     free: VecDeque<usize>,
     topic: String,
@@ -60,11 +60,11 @@ pub fn start(options: &Options, run: &Arc<Run>) -> Result<Vec<JoinHandle<Outcome
 impl Tasks {
     fn new(options: &Options, run: &Arc<Run>, client: u32) -> Result<Self> {
         let addresses = bootstrap_addresses(options);
-        ensure!(!addresses.is_empty(), "--bootstrap-servers names no broker");
+        ensure!(!addresses.is_empty(), "--bootstrap-servers is empty");
         let count = tasks_of(options, client) as usize;
         let channel = |index: usize| {
             let address = &addresses[(client as usize + index) % addresses.len()];
-            // A task that shared its sessions would at times find none left.
+            // With a shared session cache, a task would sometimes find no session left to resume.
             let access = match options.resume_sessions {
                 true => options.access.of_its_own(),
                 false => options.access.clone(),
@@ -73,7 +73,7 @@ impl Tasks {
         };
         Ok(Self {
             run: Arc::clone(run),
-            poller: Poller::new().context("cannot create an epoll")?,
+            poller: Poller::new().context("cannot create an epoll instance")?,
             channels: (0..count).map(channel).collect::<io::Result<_>>()?,
             intended_ns: vec![0; count],
             free: (0..count).collect(),
@@ -83,7 +83,7 @@ impl Tasks {
         })
     }
 
-    /// The event loop: until the window is over and every connection has its end.
+    /// Runs the event loop until the window is over and every connection has completed or failed.
     fn connect(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) -> Result<()> {
         let mut sleep_ns = 0;
         loop {
@@ -96,7 +96,7 @@ impl Tasks {
             recorder.advance(now_ns);
             for index in 0..self.channels.len() {
                 if self.channels[index].is_overdue(now_ns) {
-                    let error = io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+                    let error = io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
                     self.fail(index, &error, recorder);
                 }
             }
@@ -112,7 +112,8 @@ impl Tasks {
         }
     }
 
-    /// Gives free tasks their next connections. Those that have failed wait a moment.
+    /// Starts new connections for idle tasks. A task whose last connection failed waits for the backoff
+    /// first.
     fn begin_some(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) {
         let now_ns = self.run.clock.now_ns();
         while let Some(at) = self.free.iter().position(|index| self.channels[*index].can_connect(now_ns)) {
@@ -128,7 +129,7 @@ impl Tasks {
         }
     }
 
-    /// Something has happened on a connection.
+    /// Handles a poller event on a connection.
     fn go_on(&mut self, index: usize, recorder: &mut Recorder) {
         match self.step(index) {
             Ok(false) => {}
@@ -141,7 +142,7 @@ impl Tasks {
         }
     }
 
-    /// Whether the broker has answered.
+    /// Advances a connection. Returns true once the broker has responded.
     fn step(&mut self, index: usize) -> io::Result<bool> {
         let channel = &mut self.channels[index];
         channel.advance()?;

@@ -1,7 +1,8 @@
-//! Saying who this client is, as the first thing on a connection: SaslHandshake 1, then SaslAuthenticate 0 until both
-//! sides are content. Written by hand: a few fields each.
+//! SASL authentication at the start of a connection: SaslHandshake v1, then SaslAuthenticate v0 until the
+//! exchange is complete. The requests are encoded by hand, because they have only a few fields.
 //!
-//! A login that does not hold for good ends with its connection, which is made again like any that is lost.
+//! There is no re-authentication. When a session expires, its connection is closed and then reopened like any
+//! other lost connection.
 
 use std::io::{self, ErrorKind};
 
@@ -15,14 +16,14 @@ use chronik_security::sasl::ClientExchange;
 const HANDSHAKE_VERSION: i16 = 1;
 const AUTHENTICATE_VERSION: i16 = 0;
 
-/// A login that is not over.
+/// A SASL exchange in progress.
 pub struct Login {
     exchange: ClientExchange,
     header: RequestHeader,
 }
 
 impl Login {
-    /// A login that has said nothing yet.
+    /// Creates an exchange that has not sent anything yet.
     pub fn new(login: &ClientLogin) -> io::Result<Self> {
         let exchange = login.exchange().map_err(denied)?;
         let client_id = Some(StrBytes::from_static_str("chronik-bench"));
@@ -30,7 +31,7 @@ impl Login {
         Ok(Self { exchange, header: RequestHeader { api, api_version, correlation_id: 0, client_id } })
     }
 
-    /// What to send first.
+    /// Returns the first request to send.
     pub fn begin(&self) -> io::Result<ResponseFrame> {
         let mut writer = Writer::new(false, 64);
         self.header.encode(&mut writer);
@@ -38,12 +39,12 @@ impl Login {
         writer.finish().map_err(io::Error::other)
     }
 
-    /// Takes an answer; gives what to send next, or nothing once the client is in.
+    /// Handles a response. Returns the next request to send, or `None` once the client is authenticated.
     pub fn answered(&mut self, frame: BytesMut) -> io::Result<Option<ResponseFrame>> {
         let mut answer = FrameReader::new(frame, false);
         let id = self.header.decode_response_header(&mut answer).map_err(malformed)?;
         if id != self.header.correlation_id {
-            return Err(malformed("an answer to another request"));
+            return Err(malformed("the correlation id does not match the request"));
         }
         let mechanism = self.exchange.mechanism().name();
         let next = match self.header.api {
@@ -53,9 +54,9 @@ impl Login {
                     ErrorCode::None => {}
                     ErrorCode::UnsupportedSaslMechanism => {
                         let known = known.join(", ");
-                        return Err(denied(format!("the broker takes no {mechanism}, but {known}")));
+                        return Err(denied(format!("the broker does not support {mechanism}; it supports {known}")));
                     }
-                    error => return Err(denied(format!("the broker refuses {mechanism}: {error}"))),
+                    error => return Err(denied(format!("the broker rejected the SASL mechanism {mechanism}: {error}"))),
                 }
                 self.header.api = ApiKey::SaslAuthenticate;
                 self.header.api_version = AUTHENTICATE_VERSION;
@@ -64,7 +65,7 @@ impl Login {
             _ => {
                 let (error, token) = checked(&mut answer).map_err(malformed)?;
                 if error != ErrorCode::None {
-                    return Err(denied(format!("{mechanism} does not let this user in: {error}")));
+                    return Err(denied(format!("{mechanism} authentication failed: {error}")));
                 }
                 self.exchange.step(&token).map_err(|error| denied(format!("{mechanism}: {error}")))?
             }
@@ -81,17 +82,17 @@ fn encode_token(header: &RequestHeader, token: Vec<u8>) -> Result<ResponseFrame,
     writer.finish()
 }
 
-/// The answer to the choice of a mechanism: an error, and the mechanisms that there are.
+/// Decodes a SaslHandshake response into its error code and the broker's mechanisms.
 fn chosen(answer: &mut FrameReader) -> Result<(ErrorCode, Vec<String>), WireError> {
     answer.read(|reader| {
         let error = ErrorCode::from_wire(reader.i16()?);
-        // A string takes two bytes at least.
+        // A string takes at least two bytes.
         let count = reader.array_length(2)?;
         Ok((error, (0..count).map(|_| reader.string().map(str::to_owned)).collect::<Result<_, _>>()?))
     })
 }
 
-/// The answer to a token: an error, and the broker's own token.
+/// Decodes a SaslAuthenticate response into its error code and the broker's token.
 fn checked(answer: &mut FrameReader) -> Result<(ErrorCode, Vec<u8>), WireError> {
     answer.read(|reader| {
         let error = ErrorCode::from_wire(reader.i16()?);
@@ -101,13 +102,13 @@ fn checked(answer: &mut FrameReader) -> Result<(ErrorCode, Vec<u8>), WireError> 
     })
 }
 
-/// The same however often one tries.
+/// Creates an error for an authentication failure, which retrying cannot fix.
 fn denied(why: String) -> io::Error {
     io::Error::new(ErrorKind::PermissionDenied, why)
 }
 
 fn malformed(error: impl ToString) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("an unreadable answer to a login: {}", error.to_string()))
+    io::Error::new(ErrorKind::InvalidData, format!("cannot decode a SASL response: {}", error.to_string()))
 }
 
 #[cfg(test)]
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_codec_reads_the_requests_and_writes_the_answers() {
+    fn sasl_encoding_matches_the_reference_codec() {
         let mut login = login();
         let first: SaslHandshakeRequest = body(&login.begin().unwrap(), HANDSHAKE_VERSION);
         assert_eq!(&*first.mechanism, "PLAIN");
@@ -152,19 +153,19 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_to_change_and_no_secret() {
+    fn authentication_errors_are_actionable_and_contain_no_secret() {
         let other = SaslHandshakeResponse::default()
             .with_error_code(ErrorCode::UnsupportedSaslMechanism.code())
             .with_mechanisms(vec![StrBytes::from_static_str("SCRAM-SHA-512")]);
         let error = login().answered(answer(0, &other, HANDSHAKE_VERSION)).err().unwrap();
         assert_eq!(error.kind(), ErrorKind::PermissionDenied);
-        assert_eq!(error.to_string(), "the broker takes no PLAIN, but SCRAM-SHA-512");
+        assert_eq!(error.to_string(), "the broker does not support PLAIN; it supports SCRAM-SHA-512");
 
         let mut login = login();
         login.answered(answer(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION)).unwrap();
         let wrong =
             SaslAuthenticateResponse::default().with_error_code(ErrorCode::SaslAuthenticationFailed.code());
         let error = login.answered(answer(1, &wrong, AUTHENTICATE_VERSION)).err().unwrap().to_string();
-        assert!(error.contains("PLAIN does not let this user in") && !error.contains("pencil"), "{error}");
+        assert!(error.contains("PLAIN authentication failed") && !error.contains("pencil"), "{error}");
     }
 }

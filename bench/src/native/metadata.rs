@@ -1,7 +1,9 @@
-//! Metadata mode over our own client, and connections mode: each task has a connection, to the
-//! brokers of the command line in turn, and asks on it again as soon as it is answered (or along
-//! the schedule). Each of `--clients` is a thread with an event loop that serves its share of the
-//! tasks. All connections are made before anything is measured; how long that took is told.
+//! Metadata mode with the native client, and connections mode.
+//!
+//! Each task has one connection, assigned round-robin to the bootstrap brokers. It sends its next request as
+//! soon as the previous response arrives, or on the schedule. Each of the `--clients` is a thread with an
+//! event loop that serves its share of the tasks. All connections are established before the measurement
+//! starts, and the time that this took is reported.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,20 +25,20 @@ use crate::run::{Event, Run, spawn};
 use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder, histogram};
 
-/// How long the first connections may take without one more of them being made.
+/// Maximum time without a newly established connection during startup.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Connections under way at once: more would only fill the broker's queue of them.
+/// Maximum number of concurrent connection attempts. More would only fill the broker's accept queue.
 const CONNECTING_MAX: usize = 128;
 
-/// How the connections came about.
+/// Timing of the initial connection setup.
 pub struct Connecting {
-    /// From the first to the last.
+    /// Time taken to establish all connections.
     pub elapsed_ns: u64,
-    /// Each from the call to its being made.
+    /// Time taken to establish each connection.
     pub latency_us: Histogram<u64>,
 }
 
-/// The tasks of one thread: one on each channel, which keeps a request's intended time.
+/// The tasks of one thread, with one channel each. A request's context is its intended time.
 struct Tasks {
     run: Arc<Run>,
     poller: Poller,
@@ -47,24 +49,24 @@ struct Tasks {
     errors: BTreeSet<String>,
 }
 
-/// Channels without a request outstanding, in the order in which they ask: each asks as often as any other.
-/// Some may have lost their connection.
+/// Round-robin queue of the channels without an outstanding request, so that all channels send equally often.
+/// Some of them may be disconnected.
 struct Turns(VecDeque<usize>);
 
 impl Turns {
-    /// Brings the first that can ask to the front; those before it go to the end.
+    /// Rotates the first connected channel to the front and returns it. Skipped channels move to the back.
     fn next(&mut self, is_up: impl Fn(usize) -> bool) -> Option<usize> {
         let at = self.0.iter().position(|index| is_up(*index))?;
         self.0.rotate_left(at);
         self.0.front().copied()
     }
 
-    /// The one at the front asks.
+    /// Removes the channel at the front, which is about to send a request.
     fn take(&mut self) {
         self.0.pop_front();
     }
 
-    /// One that has asked may ask again when all others have.
+    /// Puts a channel whose request has completed at the back of the queue.
     fn give_back(&mut self, index: usize) {
         self.0.push_back(index);
     }
@@ -74,7 +76,7 @@ impl Turns {
     }
 }
 
-/// Connections that are being made, by channel.
+/// Connection attempts in progress, by channel.
 struct Beginning<'a> {
     began_ns: BTreeMap<usize, u64>,
     made: &'a mut Connecting,
@@ -110,7 +112,7 @@ impl Tasks {
     fn connect(options: &Options, run: &Arc<Run>, client: u32, connecting: &mut Connecting) -> Result<Self> {
         let addresses = bootstrap_addresses(options);
         if addresses.is_empty() {
-            bail!("--bootstrap-servers names no broker");
+            bail!("--bootstrap-servers is empty");
         }
         let count = tasks_of(options, client) as usize;
         let channel = |index: usize| {
@@ -119,7 +121,7 @@ impl Tasks {
         };
         let mut tasks = Self {
             run: Arc::clone(run),
-            poller: Poller::new().context("cannot create an epoll")?,
+            poller: Poller::new().context("cannot create an epoll instance")?,
             channels: (0..count).map(channel).collect::<std::io::Result<_>>()?,
             free: Turns((0..count).collect()),
             topic: options.topic.clone(),
@@ -131,7 +133,7 @@ impl Tasks {
         while !tasks.channels.iter().all(Channel::is_up) {
             let now_ns = run.clock.now_ns();
             if now_ns > beginning.last_made_ns + START_TIMEOUT.as_nanos() as u64 {
-                let reason = tasks.errors.first().map_or("no answer", String::as_str);
+                let reason = tasks.errors.first().map_or("no response", String::as_str);
                 bail!("cannot connect all {count} task(s): {reason}");
             }
             tasks.connect_some(&mut beginning, now_ns);
@@ -143,7 +145,7 @@ impl Tasks {
         Ok(tasks)
     }
 
-    /// Begins as many connections as may be under way at once.
+    /// Starts connection attempts, up to the limit of concurrent attempts.
     fn connect_some(&mut self, beginning: &mut Beginning<'_>, now_ns: u64) {
         for index in 0..self.channels.len() {
             if beginning.began_ns.len() >= CONNECTING_MAX {
@@ -159,7 +161,7 @@ impl Tasks {
         }
     }
 
-    /// A connection that was begun is made, or is not.
+    /// Handles a poller event on a connection attempt, which may have succeeded or failed.
     fn connected(&mut self, index: usize, beginning: &mut Beginning<'_>) {
         let result = self.channels[index].advance();
         let now_ns = self.run.clock.now_ns();
@@ -174,7 +176,7 @@ impl Tasks {
         }
     }
 
-    /// The event loop: until the window is over and every request has its end.
+    /// Runs the event loop until the window is over and every request has completed or failed.
     fn ask(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) -> Result<()> {
         let mut sleep_ns = 0;
         loop {
@@ -196,7 +198,7 @@ impl Tasks {
         }
     }
 
-    /// Gives free tasks that are connected their next requests.
+    /// Sends the next request of each idle, connected task.
     fn send(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) {
         let now_ns = self.run.clock.now_ns();
         while let Some(index) = self.free.next(|index| self.channels[index].is_up()) {
@@ -219,7 +221,7 @@ impl Tasks {
         }
     }
 
-    /// Takes what has come for a channel.
+    /// Processes the responses received on a channel.
     fn receive(&mut self, index: usize, recorder: &mut Recorder) {
         loop {
             let finished = self.channels[index].next_finished();
@@ -228,7 +230,7 @@ impl Tasks {
                 Ok(None) => return,
                 Ok(Some(Finished { kept: intended_ns, answer })) => {
                     self.free.give_back(index);
-                    let answer = answer.context("no answer").and_then(|answer| Ok(decode_metadata(answer)?));
+                    let answer = answer.context("no response").and_then(|answer| Ok(decode_metadata(answer)?));
                     match answer.and_then(|response| check(&response, &self.topic)) {
                         Ok(()) => recorder.complete(now_ns, intended_ns, 0),
                         Err(error) => {
@@ -248,13 +250,13 @@ impl Tasks {
     fn give_up_overdue(&mut self, now_ns: u64, recorder: &mut Recorder) {
         for index in 0..self.channels.len() {
             if self.channels[index].is_overdue(now_ns) {
-                let error = std::io::Error::new(std::io::ErrorKind::TimedOut, "no answer in time");
+                let error = std::io::Error::new(std::io::ErrorKind::TimedOut, "timed out waiting for a response");
                 self.fail(index, &error, now_ns, recorder);
             }
         }
     }
 
-    /// A connection was lost, and with it the request on it.
+    /// Closes a lost connection and counts its outstanding request as failed.
     fn fail(&mut self, index: usize, error: &std::io::Error, now_ns: u64, recorder: &mut Recorder) {
         for _intended_ns in self.lose(index, error, now_ns) {
             recorder.fail(now_ns);
@@ -279,7 +281,7 @@ impl Tasks {
         }
     }
 
-    /// Sleeps until a socket is ready; the channels that are.
+    /// Sleeps until a socket is ready. Returns the ready channels.
     fn wait(&mut self, timeout_ns: u64) -> Result<Vec<usize>> {
         let tokens = self.poller.wait(timeout_ns.min(SLEEP_NS_MAX)).context("epoll failed")?;
         let ready: Vec<usize> = tokens.iter().map(|token| *token as usize).collect();
@@ -288,12 +290,12 @@ impl Tasks {
     }
 }
 
-/// An answer must list the topic, without an error.
+/// Checks that the response lists the topic without an error.
 pub fn check(response: &MetadataResponse, topic: &str) -> Result<()> {
     let listing = response.topics.iter().find(|listing| listing.name.as_deref() == Some(topic));
     match listing.map(|listing| listing.error) {
         Some(ErrorCode::None) => Ok(()),
-        Some(error) => bail!("the broker answers {error} for the topic {topic}"),
+        Some(error) => bail!("the broker returned {error} for the topic {topic}"),
         None => bail!("the broker does not list the topic {topic}"),
     }
 }
@@ -302,7 +304,8 @@ pub fn check(response: &MetadataResponse, topic: &str) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// The tasks that ask in so many turns, each answered before the next.
+    /// Returns the tasks that send the next `count` requests, if each response arrives before the next
+    /// request.
     fn asked(turns: &mut Turns, count: usize, is_up: impl Fn(usize) -> bool) -> Vec<usize> {
         let ask = |_| {
             let index = turns.next(&is_up)?;
@@ -314,13 +317,13 @@ mod tests {
     }
 
     #[test]
-    fn every_connection_asks_in_turn() {
+    fn connections_send_round_robin() {
         let mut turns = Turns((0..4).collect());
         assert_eq!(asked(&mut turns, 9, |_| true), [0, 1, 2, 3, 0, 1, 2, 3, 0]);
     }
 
     #[test]
-    fn those_that_are_down_are_passed_over_and_kept() {
+    fn disconnected_channels_are_skipped_but_stay_in_the_queue() {
         let mut turns = Turns((0..5).collect());
         assert_eq!(asked(&mut turns, 5, |index| index % 2 == 1), [1, 3, 1, 3, 1]);
         assert!(asked(&mut turns, 5, |_| false).is_empty());

@@ -1,5 +1,5 @@
-//! The first and next offsets of a topic's partitions, asked of their leaders. ListOffsets 1 is written by hand: a few
-//! fields.
+//! Queries the partition leaders for the start and end offsets of a topic's partitions. ListOffsets v1 is
+//! encoded by hand, because it has only a few fields.
 
 use anyhow::{Context, Result, bail};
 use chronik_net::codec::{
@@ -13,19 +13,19 @@ use crate::cli::Options;
 use crate::run::Clock;
 
 const LIST_OFFSETS_VERSION: i16 = 1;
-/// How long the leaders may take for an answer.
+/// Timeout of one offset query, including retries.
 const TIMEOUT_NS: u64 = 10_000 * NANOS_PER_MILLISECOND;
-/// What an answer says of a topic takes at least: its name's length and that of its partitions.
+/// Minimum size of a topic's entry in a response: the lengths of its name and of its partition array.
 const TOPIC_BYTES_MIN: usize = 6;
-/// What it says of a partition: number, error, timestamp, offset.
+/// Size of a partition's entry in a response: index, error code, timestamp and offset.
 const PARTITION_BYTES: usize = 22;
 
-/// Which offset of a partition.
+/// The offset to query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// Of the first record that is there.
+    /// The log start offset, which is the offset of the first available record.
     First,
-    /// Of the next record that comes.
+    /// The end offset, which is the offset of the next record to be written.
     Next,
 }
 
@@ -33,7 +33,8 @@ pub enum Place {
 pub struct Offsets {
     topic: String,
     clock: Clock,
-    /// Keeps the number of each question, so that no late answer is taken for that to another one.
+    /// The context of each request is its number, so that a late response is not mistaken for the response to
+    /// a later request.
     cluster: Cluster<u64>,
     question_count: u64,
 }
@@ -46,10 +47,10 @@ impl Offsets {
         Ok(Self { topic: options.topic.clone(), clock, cluster, question_count: 0 })
     }
 
-    /// Asks for one offset, until a leader gives it.
+    /// Queries one offset, retrying until a leader returns it.
     pub fn ask(&mut self, partition: i32, place: Place) -> Result<i64> {
         let deadline_ns = self.clock.now_ns() + TIMEOUT_NS;
-        let (mut is_asked, mut reason) = (false, "no answer".to_owned());
+        let (mut is_asked, mut reason) = (false, "no response".to_owned());
         loop {
             let now_ns = self.clock.now_ns();
             if now_ns > deadline_ns {
@@ -73,7 +74,7 @@ impl Offsets {
                     reason = lost;
                 }
                 Some(Event::Finished(Finished { kept, answer: Some(mut answer) })) if kept == current => {
-                    match decode(&mut answer, partition).context("unreadable answer to ListOffsets")? {
+                    match decode(&mut answer, partition).context("cannot decode the ListOffsets response")? {
                         Some((ErrorCode::None, offset)) => return Ok(offset),
                         Some((error, _)) if error.retriable() => {
                             (is_asked, reason) = (false, error.to_string());
@@ -83,7 +84,7 @@ impl Offsets {
                         Some((error, _)) => {
                             bail!("cannot read the offsets of {}-{partition}: {error}", self.topic)
                         }
-                        None => bail!("the broker's answer does not name {}-{partition}", self.topic),
+                        None => bail!("the ListOffsets response does not include {}-{partition}", self.topic),
                     }
                 }
                 Some(Event::Finished(_)) => {}
@@ -113,7 +114,7 @@ fn encode(
     writer.finish()
 }
 
-/// What an answer says of the partition.
+/// Returns the error code and offset of the partition in a response.
 fn decode(answer: &mut FrameReader, partition: i32) -> Result<Option<(ErrorCode, i64)>, WireError> {
     answer.read(|reader| {
         let mut found = None;
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_codec_reads_the_request_and_writes_the_answer() {
+    fn list_offsets_encoding_matches_the_reference_codec() {
         let (api, api_version) = (ApiKey::ListOffsets, LIST_OFFSETS_VERSION);
         let client_id = Some(StrBytes::from_static_str("c"));
         let header = RequestHeader { api, api_version, correlation_id: 7, client_id };

@@ -1,4 +1,5 @@
-//! Which partition a message without a key goes to: one until a batch of it was sent, and then the next.
+//! Sticky partitioner for messages without a key. It uses one partition until a batch for that partition is
+//! closed, and then moves to the next.
 
 /// The partition of messages without a key.
 #[derive(Debug)]
@@ -8,18 +9,19 @@ pub struct Sticky {
 }
 
 impl Sticky {
-    /// Begins with a partition that depends on the client, so that not all begin with the same.
+    /// Creates a partitioner whose first partition depends on the client, so that clients start on different
+    /// partitions.
     pub fn new(client: u32, partition_count: usize) -> Self {
         Self { current: client as usize % partition_count, partition_count }
     }
 
-    /// The partition that messages go to now.
+    /// Returns the current partition.
     pub fn current(&self) -> usize {
         self.current
     }
 
-    /// A batch of `partition` was closed: if messages went there, they go to the next one that
-    /// `has_leader`. Without any they stay.
+    /// Handles a closed batch of `partition`. If that is the current partition, moves to the next one for
+    /// which `has_leader` is true. Stays if there is none.
     pub fn batch_closed(&mut self, partition: usize, has_leader: impl Fn(usize) -> bool) {
         if partition == self.current {
             let others = (1..=self.partition_count).map(|step| (self.current + step) % self.partition_count);
@@ -41,7 +43,7 @@ mod tests {
         sticky.batch_closed(1, |_| true);
         assert_eq!(sticky.current(), 2);
         sticky.batch_closed(2, |partition| partition != 0);
-        assert_eq!(sticky.current(), 1, "a partition without a leader is passed over");
+        assert_eq!(sticky.current(), 1, "a partition without a leader is skipped");
         sticky.batch_closed(1, |_| false);
         assert_eq!(sticky.current(), 1);
     }

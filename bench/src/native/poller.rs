@@ -1,5 +1,5 @@
-//! epoll: one for each thread. Sockets are watched edge-triggered, so that interest never has to be changed:
-//! a connection that is ready reads or writes until the socket has no more.
+//! An epoll instance, one per thread. Sockets are registered edge-triggered, so their interest set never has
+//! to change. A ready connection must read or write until the socket would block.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -14,12 +14,12 @@ const EVENTS_MAX: usize = 64;
 /// Waits for sockets.
 pub struct Poller {
     epoll: OwnedFd,
-    /// Of the sockets found ready last.
+    /// Tokens of the sockets that the last wait found ready.
     tokens: Vec<u64>,
 }
 
 impl Poller {
-    /// A poller that watches nothing yet.
+    /// Creates a poller that watches nothing yet.
     pub fn new() -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         Ok(Self { epoll, tokens: Vec::with_capacity(EVENTS_MAX) })
@@ -36,7 +36,7 @@ impl Poller {
         Ok(epoll::add(&self.epoll, &other.epoll, EventData::new_u64(token), EventFlags::IN)?)
     }
 
-    /// Waits until a socket is ready or `timeout_ns` has passed; the tokens of the ready ones.
+    /// Waits until a socket is ready or `timeout_ns` has passed. Returns the tokens of the ready sockets.
     pub fn wait(&mut self, timeout_ns: u64) -> io::Result<&[u64]> {
         let timeout = Timespec {
             tv_sec: (timeout_ns / 1_000_000_000) as i64,

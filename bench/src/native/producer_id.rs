@@ -1,6 +1,6 @@
-//! What makes a producer idempotent: an id from the broker (InitProducerId, version 1, written
-//! by hand: two fields), and a number for each record of a partition, so that a batch that is
-//! sent again is not stored again.
+//! Producer ids for idempotent producing. With an id from the broker and a sequence number for each record of
+//! a partition, a retried batch is not stored twice. InitProducerId v1 is encoded by hand, because it has
+//! only two fields.
 
 use anyhow::{Context, Result, bail};
 use chronik_net::codec::{
@@ -12,23 +12,23 @@ use super::cluster::{Cluster, Event};
 use super::{NANOS_PER_MILLISECOND, SLEEP_NS_MAX};
 use crate::run::Run;
 
-/// How long a broker may take for a producer id: a new one looks for its controller.
+/// Timeout for obtaining a producer id. A newly started broker has to find its controller first.
 const PRODUCER_ID_TIMEOUT_NS: u64 = 30_000 * NANOS_PER_MILLISECOND;
-/// The last version before the flexible ones.
+/// The last non-flexible version.
 const INIT_PRODUCER_ID_VERSION: i16 = 1;
 
-/// A producer as brokers know it.
+/// The identity of an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerId {
-    /// Its id.
+    /// Producer id.
     pub id: i64,
-    /// Its epoch.
+    /// Producer epoch.
     pub epoch: i16,
 }
 
-/// The whole frame of a request for a new producer id, without transactions.
+/// Encodes an InitProducerId request without a transactional id.
 fn encode_request(header: &RequestHeader) -> Result<ResponseFrame, EncodeError> {
-    // Read by the broker only where there is a transactional id.
+    // The broker reads this only if there is a transactional id.
     const TRANSACTION_TIMEOUT_MS: i32 = 60_000;
     let mut writer = Writer::new(false, 64);
     header.encode(&mut writer);
@@ -37,7 +37,7 @@ fn encode_request(header: &RequestHeader) -> Result<ResponseFrame, EncodeError> 
     writer.finish()
 }
 
-/// Reads the answer.
+/// Decodes an InitProducerId response.
 fn decode_answer(answer: &mut FrameReader) -> Result<(ErrorCode, ProducerId), WireError> {
     answer.read(|reader| {
         let _throttle_time_ms = reader.i32()?;
@@ -46,14 +46,14 @@ fn decode_answer(answer: &mut FrameReader) -> Result<(ErrorCode, ProducerId), Wi
     })
 }
 
-/// Asks a broker for a producer id, until one gives it.
+/// Requests a producer id, retrying until a broker returns one.
 pub fn ask_producer_id<T: Default>(cluster: &mut Cluster<T>, run: &Run) -> Result<ProducerId> {
     let deadline_ns = run.clock.now_ns() + PRODUCER_ID_TIMEOUT_NS;
-    let (mut is_asked, mut reason) = (false, "no answer".to_owned());
+    let (mut is_asked, mut reason) = (false, "no response".to_owned());
     loop {
         let now_ns = run.clock.now_ns();
         if now_ns > deadline_ns {
-            bail!("the broker gives no producer id, which --validate needs: {reason}");
+            bail!("cannot obtain a producer id, which --validate needs: {reason}");
         }
         cluster.turn(now_ns)?;
         let up = (0..cluster.partition_count()).find_map(|partition| cluster.leader(partition));
@@ -71,10 +71,10 @@ pub fn ask_producer_id<T: Default>(cluster: &mut Cluster<T>, run: &Run) -> Resul
                 Event::Lost { reason: lost, .. } => reason = lost,
                 Event::Finished(Finished { answer: None, .. }) => {}
                 Event::Finished(Finished { answer: Some(mut answer), .. }) => {
-                    match decode_answer(&mut answer).context("unreadable answer to InitProducerId")? {
+                    match decode_answer(&mut answer).context("cannot decode the InitProducerId response")? {
                         (ErrorCode::None, producer_id) => return Ok(producer_id),
                         (error, _) if error.retriable() => reason = error.to_string(),
-                        (error, _) => bail!("the broker gives no producer id: {error}"),
+                        (error, _) => bail!("cannot obtain a producer id: {error}"),
                     }
                 }
             }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_codec_reads_the_request_and_writes_the_answer() {
+    fn init_producer_id_encoding_matches_the_reference_codec() {
         let client_id = Some(StrBytes::from_static_str("c"));
         let api = ApiKey::InitProducerId;
         let header =

@@ -1,8 +1,8 @@
-//! What waits to be sent to one partition: batches that came back, full ones in order, and the
-//! one that still takes messages. Pure.
+//! The send queue of one partition: batches to retry, full batches in order, and the open batch that still
+//! accepts messages. Pure.
 //!
-//! With a producer id each batch gets the number of its first record when it is first taken, and
-//! keeps it: one batch at a time may then be on the wire.
+//! With a producer id, a batch gets its base sequence when it is first taken and keeps it across retries.
+//! Only one batch may then be in flight at a time.
 
 use std::collections::VecDeque;
 
@@ -12,31 +12,32 @@ use super::batch::{Batch, OpenBatch, Stamp};
 use super::producer_id::ProducerId;
 use crate::message::Message;
 
-/// The messages of one partition that are not on the wire.
+/// The messages of one partition that are not in flight.
 #[derive(Default)]
 pub struct Queue {
-    /// Were on the wire and came back: older than all others.
+    /// Batches to retry. They are older than all other batches.
     returned: VecDeque<Batch>,
     full: VecDeque<OpenBatch>,
     open: Option<OpenBatch>,
-    /// Numbers the batches; none once it is not known what the broker has of them.
+    /// Producer id for assigning sequence numbers. Set to `None` once it is unknown which batches the broker
+    /// has stored.
     producer: Option<ProducerId>,
     next_record_number: i32,
-    /// Requests on the wire that hold a batch of this partition.
+    /// Number of in-flight requests that contain a batch of this partition.
     pub in_flight_count: u32,
-    /// Nothing is sent before: the partition's leader was asked too early.
+    /// End of the retry backoff. Nothing is sent before this time.
     pub retry_at_ns: u64,
-    /// Whether the producer has it in its list of partitions with something to send.
+    /// Whether the partition is in the producer's list of partitions with pending batches.
     pub is_listed: bool,
 }
 
 impl Queue {
-    /// An empty queue, of an idempotent producer if there is one.
+    /// Creates an empty queue. `producer` is set for an idempotent producer.
     pub fn new(producer: Option<ProducerId>) -> Self {
         Self { producer, ..Self::default() }
     }
 
-    /// Appends a message. True if this filled a batch.
+    /// Appends a message. Returns true if this filled a batch.
     pub fn push(
         &mut self,
         message: &Message<'_>,
@@ -53,17 +54,17 @@ impl Queue {
         is_full
     }
 
-    /// Whether nothing waits.
+    /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.open.is_none() && self.full.is_empty() && self.returned.is_empty()
     }
 
-    /// Whether the next batch to go still takes messages.
+    /// Returns whether the next batch to send is the open one.
     pub fn next_is_open(&self) -> bool {
         self.returned.is_empty() && self.full.is_empty() && self.open.is_some()
     }
 
-    /// When the next batch may go; none if nothing waits.
+    /// Returns the time at which the next batch may be sent, or `None` if the queue is empty.
     pub fn due_ns(&self, linger_ns: u64) -> Option<u64> {
         let is_closed = !self.returned.is_empty() || !self.full.is_empty();
         let due_ns = match &self.open {
@@ -74,7 +75,7 @@ impl Queue {
         Some(due_ns.max(self.retry_at_ns))
     }
 
-    /// The oldest batch, whether it is due or not.
+    /// Takes the oldest batch, whether or not it is due.
     pub fn take(&mut self) -> Result<Option<Batch>, BatchError> {
         if let Some(batch) = self.returned.pop_front() {
             return Ok(Some(batch));
@@ -84,24 +85,24 @@ impl Queue {
         open.map(|open| open.close(numbered)).transpose()
     }
 
-    /// A batch that was on the wire comes back: its place is before all that are younger.
+    /// Requeues a batch for a retry, ahead of all newer batches.
     pub fn put_back(&mut self, batch: Batch) {
         let place = self.returned.partition_point(|other| other.first_sequence() < batch.first_sequence());
         self.returned.insert(place, batch);
     }
 
-    /// The broker has stored a batch.
+    /// Advances the sequence number after the broker has stored a batch.
     pub fn stored(&mut self, record_count: i32) {
         self.next_record_number = sequence_plus(self.next_record_number, record_count);
     }
 
-    /// It is not known whether the broker has stored a batch, or it refuses one: numbers would
-    /// have a gap from here on.
+    /// Stops assigning sequence numbers. Called when the broker rejects a batch or its outcome is unknown,
+    /// because later sequence numbers would then have a gap.
     pub fn stop_numbering(&mut self) {
         self.producer = None;
     }
 
-    /// Takes out the messages of batches whose first one came before `oldest_ns`.
+    /// Removes the batches whose first message was added before `oldest_ns`, and returns their messages.
     pub fn expire(&mut self, oldest_ns: u64) -> Vec<Stamp> {
         let mut expired = Vec::new();
         while self.returned.front().is_some_and(|batch| batch.first_ns < oldest_ns) {
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_that_come_back_keep_their_order_and_their_pause() {
+    fn retried_batches_keep_their_order_and_backoff() {
         let mut queue = Queue::default();
         (0..4).for_each(|sequence| assert!(push(&mut queue, sequence, sequence, 1)));
         let first = queue.take().unwrap().unwrap();
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_waited_too_long_is_given_up() {
+    fn old_batches_expire() {
         let mut queue = Queue::default();
         push(&mut queue, 0, 100, 1);
         push(&mut queue, 1, 200, 1);
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_keeps_its_number_and_the_next_follows_what_was_stored() {
+    fn retried_batch_keeps_its_sequence_and_next_batch_follows_the_stored_one() {
         let mut queue = Queue::new(Some(ProducerId { id: 9, epoch: 2 }));
         (0..3).for_each(|sequence| assert!(!push(&mut queue, sequence, 100, 10_000)));
         let number = |batch: &Batch| {
@@ -195,11 +196,11 @@ mod tests {
         assert_eq!(number(&first), (9, 2, 0));
         push(&mut queue, 3, 100, 10_000);
         queue.put_back(first);
-        assert_eq!(number(&queue.take().unwrap().unwrap()), (9, 2, 0), "sent again under the same number");
+        assert_eq!(number(&queue.take().unwrap().unwrap()), (9, 2, 0), "a retry has the same base sequence");
         queue.stored(3);
         let second = queue.take().unwrap().unwrap();
         assert_eq!(number(&second), (9, 2, 3));
-        // Given up with an unknown fate: what follows cannot be numbered.
+        // The batch expires with an unknown outcome, so later batches cannot get sequence numbers.
         queue.put_back(second);
         assert_eq!(queue.expire(101).len(), 1);
         push(&mut queue, 4, 200, 10_000);

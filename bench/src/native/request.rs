@@ -1,4 +1,4 @@
-//! Produce requests: made of batches, and the batches got back uncopied for another attempt.
+//! Builds Produce requests from batches, and recovers the batches for a retry without copying them.
 
 use bytes::BytesMut;
 use chronik_net::codec::{ProducePartition, ProduceRequest, ProduceTopic, ResponseFrame, StrBytes, TopicRef};
@@ -6,10 +6,10 @@ use chronik_net::codec::{ProducePartition, ProduceRequest, ProduceTopic, Respons
 use super::batch::{Batch, Stamp};
 use crate::cli::Options;
 
-/// The acknowledgement of all replicas in sync, on the wire.
+/// Wire value of `acks=all`.
 pub const ACKS_ALL: i16 = -1;
 
-/// A batch on the wire.
+/// A batch in flight.
 pub struct Sent {
     /// Its partition.
     pub partition: usize,
@@ -17,7 +17,7 @@ pub struct Sent {
     pub batch: Batch,
 }
 
-/// The acknowledgements asked for, as on the wire.
+/// Returns the wire value of `--acks`.
 pub fn acks(options: &Options) -> i16 {
     match options.acks.as_str() {
         "0" => 0,
@@ -30,11 +30,11 @@ pub fn acks(options: &Options) -> i16 {
 pub struct Waiting(Vec<(usize, Vec<Stamp>, u64)>);
 
 impl Waiting {
-    /// Takes the batches' bytes back from the frame that was made of them, for another attempt.
+    /// Recovers the batches' bytes from the encoded frame, so that they can be retried.
     pub fn into_sent(self, frame: &ResponseFrame) -> Vec<Sent> {
-        // Each batch is a slice of its own, between two with what surrounds it.
+        // The frame's slices alternate between surrounding request fields and batches.
         let slices = frame.slices().iter().skip(1).step_by(2);
-        assert_eq!(frame.slices().len(), 2 * self.0.len() + 1, "a slice for each batch and around them");
+        assert_eq!(frame.slices().len(), 2 * self.0.len() + 1, "each batch is one slice between two others");
         let sent = |((partition, stamps, first_ns), bytes): (_, &bytes::Bytes)| Sent {
             partition,
             batch: Batch { bytes: bytes.clone(), stamps, first_ns },
@@ -43,7 +43,7 @@ impl Waiting {
     }
 }
 
-/// A request with these batches, each of another partition.
+/// Builds a Produce request from batches that belong to different partitions.
 pub fn produce_request(
     options: &Options,
     acks: i16,
@@ -52,7 +52,7 @@ pub fn produce_request(
     let mut partitions = Vec::with_capacity(batches.len());
     let mut waiting = Vec::with_capacity(batches.len());
     for (partition, batch) in batches {
-        // Not a copy: nothing else holds the bytes.
+        // This does not copy, because nothing else references the bytes.
         let records = Some(BytesMut::from(batch.bytes));
         partitions.push(ProducePartition { index: partition as i32, records });
         waiting.push((partition, batch.stamps, batch.first_ns));

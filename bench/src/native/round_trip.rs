@@ -1,6 +1,6 @@
-//! Round-trip mode over our own client. Each client is one thread, which sends as in produce mode and reads
-//! all partitions: a task is free again when its message was received. It waits for both at once: the
-//! reader's sockets wake the sender.
+//! Round-trip mode with the native client. Each client is one thread that sends as in produce mode and reads
+//! all partitions. A task becomes idle again when its message has been received. The thread waits on producer
+//! and consumer sockets together, because the consumer's sockets also wake the producer's poller.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -61,7 +61,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
     clients.into_iter().map(begin).collect()
 }
 
-/// The event loop: until the window is over and every message has come back or failed.
+/// Runs the event loop until the window is over and every message has been received or has failed.
 fn send_and_receive(
     run: &Run,
     producer: &mut Producer,
@@ -86,7 +86,7 @@ fn send_and_receive(
                 return Err(not_back_within(timeout));
             }
         }
-        // Tasks that have just become free have something to send.
+        // Do not sleep after receiving records, because their tasks can now send again.
         if received == Polled::Nothing {
             producer.wait()?;
         }

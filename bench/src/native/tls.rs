@@ -1,7 +1,8 @@
-//! The TLS state of one connection: payload in and out, ciphertext to and from its socket.
+//! The TLS state of one connection. Converts between the caller's plaintext and the socket's ciphertext.
 //!
-//! Records are decrypted where they were received and copied once, to where the caller wants them. Invariant:
-//! ciphertext leaves in the order in which it was made; what the socket has not taken is sent before more is encrypted.
+//! Records are decrypted in the receive buffer and copied once, into the caller's buffer. Invariant:
+//! ciphertext is sent in the order in which it was produced, and unsent ciphertext is sent before more data
+//! is encrypted.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -15,23 +16,23 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use crate::access::{Access, Sessions};
 
-/// Ciphertext that one read takes at most. A handshake message may be no longer.
+/// Maximum ciphertext bytes per read. This also limits the size of a handshake message.
 const RECEIVE_BYTES: usize = 64 << 10;
-/// Encrypted at once: no more than a socket takes soon.
+/// Maximum bytes encrypted at once, chosen so that a socket can accept them quickly.
 const SEAL_BYTES_MAX: usize = 256 << 10;
-/// The most payload of one record.
+/// Maximum payload of one TLS record.
 const RECORD_BYTES: usize = 16 << 10;
-/// What a record is longer than its payload, at most.
+/// Maximum overhead of one TLS record.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
-/// TLS as the side that has dialled.
+/// The client side of a TLS connection.
 pub struct Tls {
     engine: Box<UnbufferedClientConnection>,
     sessions: Arc<Sessions>,
-    /// Received; of it, so many bytes are part of a record or message that is not whole.
+    /// Receive buffer. Its first `held` bytes belong to an incomplete record or handshake message.
     received: Box<[u8]>,
     held: usize,
-    /// Payload that the caller had no room for, given out up to `rest_start`.
+    /// Plaintext that did not fit into the caller's buffer. The bytes before `rest_start` have been consumed.
     rest: Vec<u8>,
     rest_start: usize,
     sealed: Sealed,
@@ -41,7 +42,7 @@ pub struct Tls {
     is_ended: bool,
 }
 
-/// Ciphertext on its way out: that between `start` and `end`.
+/// Outgoing ciphertext. The bytes between `start` and `end` are unsent.
 #[derive(Default)]
 struct Sealed {
     buffer: Vec<u8>,
@@ -50,11 +51,11 @@ struct Sealed {
 }
 
 impl Tls {
-    /// Begins a handshake with `host`; none where the cluster is not to speak TLS.
+    /// Starts a handshake with `host`. Returns `None` if TLS is not configured.
     pub fn begin(access: &Access, host: &str) -> io::Result<Option<Self>> {
         let Some(config) = access.tls() else { return Ok(None) };
         let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| io::Error::new(ErrorKind::InvalidInput, "a host that no certificate can name"))?;
+            .map_err(|_| io::Error::new(ErrorKind::InvalidInput, "the broker's host name is not a valid TLS server name"))?;
         let engine = UnbufferedClientConnection::new(Arc::clone(config), name).map_err(told)?;
         let mut tls = Self {
             engine: Box::new(engine),
@@ -68,22 +69,22 @@ impl Tls {
             is_open: false,
             is_ended: false,
         };
-        // Makes the first message.
+        // Produces the ClientHello.
         tls.decrypt(&mut [])?;
         Ok(Some(tls))
     }
 
-    /// Whether the handshake has ended: payload can be sent.
+    /// Returns whether the handshake is complete, so that payload can be sent.
     pub fn is_open(&self) -> bool {
         self.is_open
     }
 
-    /// Payload that is encrypted and of which the socket has not taken all.
+    /// Returns the size of the payload that is encrypted but not yet completely written to the socket.
     pub fn unsent_payload_bytes(&self) -> usize {
         self.sealed_payload_bytes
     }
 
-    /// Reads as [`Read::read`] does from a socket that does not block.
+    /// Reads like [`Read::read`] on a nonblocking socket.
     pub fn read(&mut self, mut socket: &TcpStream, room: &mut [u8]) -> io::Result<usize> {
         loop {
             let rest = &self.rest[self.rest_start..];
@@ -100,7 +101,7 @@ impl Tls {
             }
             let space = &mut self.received[self.held..];
             if space.is_empty() {
-                return Err(io::Error::new(ErrorKind::InvalidData, "a TLS message that is too long"));
+                return Err(io::Error::new(ErrorKind::InvalidData, "received a TLS message that is too long"));
             }
             match socket.read(space)? {
                 0 => return Ok(0),
@@ -113,7 +114,7 @@ impl Tls {
         }
     }
 
-    /// Takes what was received as far as it is whole. Payload goes to `room`, and to `rest` what does not fit.
+    /// Processes all complete records received so far. Plaintext goes to `room`, and any overflow to `rest`.
     fn decrypt(&mut self, room: &mut [u8]) -> io::Result<usize> {
         let (mut used, mut written) = (0, 0);
         loop {
@@ -136,7 +137,7 @@ impl Tls {
                     self.sealed.encode(&mut data)?;
                     false
                 }
-                // It leaves with `sealed`, in order.
+                // The data is already in `sealed`, which is sent in order.
                 ConnectionState::TransmitTlsData(data) => {
                     data.done();
                     false
@@ -164,7 +165,7 @@ impl Tls {
         Ok(written)
     }
 
-    /// Sends what the socket takes, and of the queue what can be encrypted.
+    /// Encrypts and sends data from the queue until the queue is empty or the socket would block.
     pub fn flush(&mut self, socket: &TcpStream, queue: &mut OutQueue) -> io::Result<()> {
         let mut joined = Vec::new();
         while self.sealed.send(socket)? {
@@ -195,8 +196,8 @@ impl Tls {
         Ok(())
     }
 
-    /// Tells the broker that nothing more will come: a bare end looks like an attack. Whether it hears that does not
-    /// matter.
+    /// Sends `close_notify`, because closing without it looks like a truncation attack. Delivery is best
+    /// effort.
     pub fn end(&mut self, socket: &TcpStream) {
         if !self.is_open || self.is_ended {
             return;
@@ -212,7 +213,7 @@ impl Tls {
     }
 }
 
-/// Takes small slices off the queue until they make a record.
+/// Copies small slices from the queue into `joined` until they fill a TLS record.
 fn join(queue: &mut OutQueue, joined: &mut Vec<u8>) {
     joined.clear();
     while joined.len() < RECORD_BYTES && !queue.is_empty() {
@@ -223,7 +224,8 @@ fn join(queue: &mut OutQueue, joined: &mut Vec<u8>) {
     }
 }
 
-/// Encrypts `payload` to the end of `sealed`. What is in `received` is no whole record, so nothing comes out of it here.
+/// Encrypts `payload` and appends it to `sealed`. `received` holds no complete record, so this call decrypts
+/// nothing.
 fn seal(
     engine: &mut UnbufferedClientConnection,
     received: &mut [u8],
@@ -248,7 +250,7 @@ fn seal(
 }
 
 impl Sealed {
-    /// Space behind what waits, of so many bytes at least.
+    /// Returns free space of at least `byte_count` bytes after the unsent data.
     fn room(&mut self, byte_count: usize) -> &mut [u8] {
         if self.buffer.len() - self.end < byte_count {
             self.buffer.resize(self.end + byte_count, 0);
@@ -264,7 +266,7 @@ impl Sealed {
         Ok(())
     }
 
-    /// Whether the socket has taken all.
+    /// Writes the unsent ciphertext. Returns true if the socket accepted all of it.
     fn send(&mut self, mut socket: &TcpStream) -> io::Result<bool> {
         while self.start < self.end {
             match socket.write(&self.buffer[self.start..self.end]) {
@@ -283,15 +285,15 @@ fn unexpected() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "TLS: unexpected state")
 }
 
-/// What rustls says, with what to change where that is known.
+/// Converts a rustls error, and adds advice on how to fix it where the cause is known.
 fn told(error: Error) -> io::Error {
     let remedy = match &error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            ": ssl.ca.location must name the authority that signed it"
+            ": set ssl.ca.location to the CA that signed the broker's certificate"
         }
-        Error::InvalidMessage(_) => ": does this listener speak TLS? security.protocol says so",
+        Error::InvalidMessage(_) => ": security.protocol enables TLS; check that this listener uses TLS",
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            ": it wants a certificate of its clients: set ssl.certificate.location and ssl.key.location"
+            ": the broker requires a client certificate: set ssl.certificate.location and ssl.key.location"
         }
         _ => "",
     };

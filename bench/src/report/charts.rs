@@ -1,4 +1,4 @@
-//! The three charts of the page: throughput and latency over time, and the curve of percentiles.
+//! The three charts of the HTML report: throughput over time, latency over time, and latency by percentile.
 
 use maud::Markup;
 
@@ -10,7 +10,7 @@ use crate::report::scale::{
 };
 use crate::report::{Interval, Latency};
 
-/// Throughput over time, with the intervals in which something failed.
+/// Draws throughput over time, and marks the intervals that had failures.
 pub fn throughput(time_line: &[Interval], unit: &str) -> Markup {
     let rates: Vec<_> = time_line.iter().map(|interval| Some(interval.messages_per_second)).collect();
     let ticks = ticks_from_zero(greatest(&rates));
@@ -41,7 +41,7 @@ pub fn throughput(time_line: &[Interval], unit: &str) -> Markup {
     over_time("throughput", "Throughput", time_line, y, series).figure("No interval was measured.")
 }
 
-/// Median and 99th percentile over time.
+/// Draws the median and the 99th percentile of latency over time.
 pub fn latency(time_line: &[Interval], what: &str) -> Markup {
     let of = |name: &str, class, values: Vec<Option<f64>>| Series {
         name: name.to_owned(),
@@ -55,14 +55,14 @@ pub fn latency(time_line: &[Interval], what: &str) -> Markup {
         of("p50", "p50", time_line.iter().map(|interval| interval.p50_ms).collect()),
     ];
     let values: Vec<_> = series.iter().flat_map(|series| series.values.iter().copied()).collect();
-    // A chart of intervals that all lack latencies would be empty axes.
+    // If no interval has latencies, show a message instead of empty axes.
     let time_line = if values.iter().any(Option::is_some) { time_line } else { &[] };
     let title = format!("Latency over time: {what}");
     over_time("latency", &title, time_line, milliseconds_axis(&values), series)
         .figure("No latencies were measured.")
 }
 
-/// The latency that a share of the messages did not exceed, over the share.
+/// Draws latency by percentile.
 pub fn percentiles(latency: &Latency, what: &str) -> Markup {
     let place = |percentile| nines(percentile, latency.count);
     let label = |percentile: f64| match percentile {
@@ -76,14 +76,14 @@ pub fn percentiles(latency: &Latency, what: &str) -> Markup {
     let last = place(100.0).max(1.0);
     let mut ticks: Vec<_> = (0..=last.floor() as usize).map(|n| (n as f64, nines_label(n))).collect();
     ticks.insert(1, (nines(50.0, u64::MAX), "50 %".to_owned()));
-    // Where there is room beside the last of the nines.
+    // Add a tick for the maximum if it fits next to the last percentile tick.
     if last.fract() > 0.35 {
         ticks.push((last, "max".to_owned()));
     }
     let x = Axis {
         scale: Scale::linear((0.0, last), ACROSS),
         ticks,
-        title: "share of the messages that were not slower (%)".to_owned(),
+        title: "percentile (%)".to_owned(),
     };
     let y = milliseconds_axis(&values);
     let name = what.to_owned();
@@ -111,7 +111,7 @@ fn milliseconds_axis(values: &[Option<f64>]) -> Axis {
     }
 }
 
-/// A plot over the intervals of a run. The point of an interval is in its middle.
+/// Builds a plot over the intervals of a run. Each interval is plotted at its midpoint.
 fn over_time(id: &'static str, title: &str, time_line: &[Interval], y: Axis, series: Vec<Series>) -> Plot {
     let end = |interval: &Interval| interval.at_seconds + interval.seconds;
     let first = time_line.first().map_or(0.0, |interval| interval.at_seconds);
@@ -148,7 +148,7 @@ mod tests {
         }
     }
 
-    /// The number of points of the path of a class.
+    /// Returns the number of points in the path with the given CSS class.
     fn point_count(page: &str, class: &str) -> usize {
         let (_, rest) = page.split_once(&format!("<path class=\"line {class}\" d=\"")).expect("a path");
         rest.split('"').next().unwrap().matches(['M', 'L']).count()
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_warm_up_is_set_apart() {
+    fn warm_up_is_shaded() {
         let with = throughput(&[interval(-1, 1.0, None), interval(0, 2.0, None)], "messages").into_string();
         assert!(with.contains("class=\"shade\"") && with.contains("−1 to 0 s, warm-up"), "{with}");
         let without = throughput(&[interval(0, 2.0, None)], "messages").into_string();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_marked_where_they_were() {
+    fn intervals_with_failures_are_marked() {
         let mut time_line = vec![interval(0, 9.0, None), interval(1, 9.0, None)];
         assert!(!throughput(&time_line, "messages").into_string().contains("failed messages"));
         time_line[1].failures = 3;
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn without_latencies_the_charts_say_so() {
+    fn charts_without_latencies_show_a_message() {
         let page = latency(&[interval(0, 9.0, None)], "x").into_string();
         assert!(page.contains("No latencies were measured.") && !page.contains("<svg"), "{page}");
         let empty = Latency::new(&crate::stats::histogram());
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_curve_goes_as_far_as_the_count_of_messages() {
+    fn percentile_axis_depends_on_the_message_count() {
         for (count, label) in [(1, "0 %"), (50, "90 %"), (200_000, "99.999 %")] {
             let mut histogram = crate::stats::histogram();
             (0..count).for_each(|value| histogram.record(value + 1).unwrap());

@@ -1,4 +1,4 @@
-//! One line of CSV for each run, appended; the header is written once, into a new file.
+//! CSV output. Each run appends one line. The header is written only to a new file.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -15,9 +15,9 @@ pub fn append(report: &Report, path: &Path) -> Result<()> {
     append_columns(&columns, path).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Refuses a file whose columns are others: its lines would not fit below each other.
+/// Rejects an existing file whose columns differ from those that this version writes.
 pub fn check_header(path: &Path) -> Result<()> {
-    // A pipe or a terminal has no earlier lines, and reading it would wait for some.
+    // A pipe or a terminal has no existing lines, and reading from it would block.
     if !path.is_file() {
         return Ok(());
     }
@@ -26,7 +26,7 @@ pub fn check_header(path: &Path) -> Result<()> {
     let is_ours = text.is_empty() || text.lines().next() == Some(names.trim_end());
     ensure!(
         is_ours,
-        "cannot append to {}: its columns are not those of this version, name a new file",
+        "cannot append to {}: its columns differ from those of this version; use a new file",
         path.display()
     );
     Ok(())
@@ -54,7 +54,7 @@ fn quoted(value: &str) -> String {
     }
 }
 
-/// A column: its name and what it takes from a report.
+/// A column: its name and the function that extracts its value from a report.
 type Column = (&'static str, fn(&Report) -> String);
 
 const COLUMNS: [Column; 34] = [

@@ -1,6 +1,6 @@
-//! Numbers as people read them, the same in the page and in the table of a comparison.
+//! Human-readable number formatting, shared by the HTML report and the comparison table.
 
-/// A whole number with its thousands apart: `1,234,567`.
+/// Formats an integer with thousands separators: `1,234,567`.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3);
@@ -13,7 +13,7 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// A number of any size with three digits that count, or all of those before the point.
+/// Formats a number with three significant digits, or with all its integer digits if it has more.
 pub fn figure(number: f64) -> String {
     if !number.is_finite() {
         return "–".to_owned();
@@ -32,7 +32,7 @@ pub fn figure(number: f64) -> String {
     format!("{number:.decimals$}")
 }
 
-/// A rate for an axis, as short as it can be: `250`, `1.5k`, `20k`, `3M`.
+/// Formats a rate compactly for an axis: `250`, `1.5k`, `20k`, `3M`.
 pub fn short(number: f64) -> String {
     let (scaled, unit) = match number.abs() {
         size if size >= 1e9 => (number / 1e9, "G"),
@@ -43,13 +43,13 @@ pub fn short(number: f64) -> String {
     format!("{}{unit}", plain(scaled))
 }
 
-/// A number without zeros behind the point: `0.05`, `2.5`, `1000`.
+/// Formats a number without trailing zeros after the decimal point: `0.05`, `2.5`, `1000`.
 pub fn plain(number: f64) -> String {
     let text = format!("{number:.6}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// A memory size in the unit that suits it.
+/// Formats a memory size in a suitable unit.
 pub fn bytes(count: u64) -> String {
     let count = count as f64;
     match count {
@@ -63,12 +63,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_are_apart() {
+    fn thousands_are_separated() {
         assert_eq!(["0", "999", "1,000", "1,234,567"], [0, 999, 1_000, 1_234_567].map(grouped));
     }
 
     #[test]
-    fn three_digits_count() {
+    fn figures_have_three_significant_digits() {
         let numbers = [0.0, 0.001, 0.5, 1.0, 9.99, 9.996, 12.34, 99.94, 99.96, 1234.5, -1234.5];
         let texts = ["0", "0.001", "0.500", "1.00", "9.99", "10.0", "12.3", "99.9", "100", "1,235", "-1,235"];
         assert_eq!(numbers.map(figure), texts);

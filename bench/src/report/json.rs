@@ -1,4 +1,4 @@
-//! The whole report as JSON: result, settings, host, time line.
+//! JSON output of the whole report: result, settings, host and timeline.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-/// Writes a report, or those of a scenario, to a file, replacing it.
+/// Writes a report, or the reports of a scenario, to a file. Replaces an existing file.
 pub fn write(report: &impl Serialize, path: &Path) -> Result<()> {
     let mut text = serde_json::to_string_pretty(report)?;
     text.push('\n');

@@ -1,4 +1,4 @@
-//! The result of a run, in the form in which all outputs write it.
+//! The result of a run, from which all output formats are generated.
 
 pub mod charts;
 pub mod compare;
@@ -26,14 +26,14 @@ use crate::schedule::{Extent, Span};
 use crate::stats::Sample;
 use crate::validation::Findings;
 
-/// The percentiles of the latency curve, three for each further nine.
+/// Percentiles of the latency curve, with three points per additional nine.
 const CURVE: [f64; 22] = [
     0.0, 10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.75, 99.9, 99.95, 99.975, 99.99, 99.995,
     99.9975, 99.999, 99.9995, 99.99975, 99.9999, 100.0,
 ];
 
-/// Everything a run found, with its settings and the host; as they are now, or as an earlier version of this
-/// tool recorded them.
+/// All results of a run, with its settings and host. The type parameters allow reading settings and host
+/// information that an earlier version of this tool wrote.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report<S = Options, H = Host> {
     /// Version of this tool.
@@ -42,43 +42,44 @@ pub struct Report<S = Options, H = Host> {
     pub finished_at: u64,
     /// All flags.
     pub settings: S,
-    /// The machine of this tool.
+    /// The machine that this tool ran on.
     pub host: H,
-    /// Partitions of the topic.
+    /// Partition count of the topic.
     pub partitions: i32,
-    /// Seconds of measurement, exactly what rates are divided by.
+    /// Duration of the measurement in seconds. All rates are divided by exactly this value.
     pub elapsed_seconds: f64,
     /// Messages completed in the measurement.
     pub messages: u64,
-    /// Bytes of their values.
+    /// Value bytes of the completed messages.
     pub bytes: u64,
-    /// Failed messages, the warm-up's included.
+    /// Failed messages, including those of the warm-up.
     pub failures: u64,
-    /// Messages of the measurement that completed after its end: in the latency, not in the rate.
+    /// Messages that completed after the end of the measurement. They count toward latency but not toward
+    /// throughput.
     pub stragglers: u64,
-    /// Messages a second.
+    /// Messages per second.
     pub messages_per_second: f64,
-    /// 10^6 bytes a second.
+    /// Throughput in 10^6 bytes per second.
     pub megabytes_per_second: f64,
     /// Latency.
     pub latency: Latency,
-    /// What went on beside it, or before or after it.
+    /// Secondary measurements, taken during, before or after the main one.
     #[serde(default)]
     pub beside: Vec<Beside>,
-    /// The broker's cost, with `--broker-pid`.
+    /// The broker's resource usage, with `--broker-pid`.
     pub broker: Option<Cost>,
-    /// What the broker calls itself, with `--broker-pid`.
+    /// The broker's name and version, with `--broker-pid`.
     pub broker_version: Option<String>,
     /// Type of the file system of the broker's data, with `--broker-pid`.
     pub broker_file_system: Option<String>,
-    /// What connections were secured with, by our own client.
+    /// TLS statistics of the native client's connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsUsed>,
     /// The validation's findings, with `--validate`.
     pub validation: Option<Findings>,
-    /// What went wrong, each text once.
+    /// Distinct error messages.
     pub errors: Vec<String>,
-    /// How the figures are to be taken: a rate that was not reached, an interruption.
+    /// Hints for interpreting the results, such as a missed target rate or an interruption.
     #[serde(default)]
     pub notes: Vec<String>,
     /// The measurement by report interval.
@@ -90,7 +91,7 @@ pub struct Report<S = Options, H = Host> {
 pub struct Named<S = Options, H = Host> {
     /// The run's name.
     pub name: String,
-    /// What it found.
+    /// The run's results.
     #[serde(flatten)]
     pub report: Report<S, H>,
 }
@@ -108,40 +109,40 @@ pub struct Latency {
     pub p999_ms: f64,
     pub p9999_ms: f64,
     pub max_ms: f64,
-    /// Pairs of percentile and milliseconds, as far as the count of messages supports them: each
-    /// percentile but the last, which is the greatest latency, has a message beyond it.
+    /// Pairs of percentile and latency in milliseconds. A percentile is included only if there are enough
+    /// messages for at least one to lie above it. The last pair is always the maximum.
     pub curve: Vec<(f64, f64)>,
 }
 
-/// What a mode measures besides its main subject: acknowledgements, a backlog's writing, deletions.
+/// A secondary measurement of a mode, such as acknowledgements, writing the backlog, or topic deletions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Beside {
-    /// What it is.
+    /// Name of the measurement.
     pub name: String,
-    /// Seconds of its measurement.
+    /// Duration of the measurement in seconds.
     pub elapsed_seconds: f64,
-    /// How many there were.
+    /// Number of completed operations.
     pub messages: u64,
-    /// How many a second.
+    /// Completed operations per second.
     pub messages_per_second: f64,
-    /// 10^6 bytes a second.
+    /// Throughput in 10^6 bytes per second.
     pub megabytes_per_second: f64,
     /// Latency.
     pub latency: Latency,
 }
 
 impl Beside {
-    /// What a measurement says of what went on beside its main part, in the same time.
+    /// Builds the result from the secondary part of a measurement, which ran concurrently with the main part.
     pub fn of_part(name: &'static str, measurement: &Measurement) -> Self {
         Self::of_sample(name, &measurement.totals.beside, measurement.elapsed_ns)
     }
 
-    /// The main part of a measurement of its own.
+    /// Builds the result from the main part of a separate measurement.
     pub fn of_step(name: &'static str, measurement: &Measurement) -> Self {
         Self::of_sample(name, &measurement.totals.measured, measurement.elapsed_ns)
     }
 
-    /// What was done before the measurement: one latency for each time.
+    /// Builds the result from operations that preceded the measurement, given one latency per operation.
     pub fn of_latencies(name: &'static str, elapsed_ns: u64, latency_us: &Histogram<u64>) -> Self {
         Self::new(name, (latency_us.len(), 0), latency_us, elapsed_ns)
     }
@@ -172,14 +173,13 @@ impl Beside {
 /// One report interval.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Interval {
-    /// Seconds from the start of the measurement to the interval's start; the warm-up's are
-    /// negative.
+    /// Start of the interval, in seconds since the start of the measurement. Negative during the warm-up.
     pub at_seconds: f64,
-    /// Its length: that of `--report-interval-secs`, less at the ends of a run.
+    /// Length in seconds. Equals `--report-interval-secs`, but may be shorter at either end of a run.
     pub seconds: f64,
-    /// Messages a second.
+    /// Messages per second.
     pub messages_per_second: f64,
-    /// Median latency, if there was any.
+    /// Median latency, if any message completed.
     pub p50_ms: Option<f64>,
     /// 99th percentile of the latency.
     pub p99_ms: Option<f64>,
@@ -212,7 +212,7 @@ impl Latency {
 }
 
 impl Report {
-    /// The report of a measurement.
+    /// Builds the report of a measurement.
     pub fn new(
         options: &Options,
         partitions: i32,
@@ -259,21 +259,21 @@ impl Report {
         }
     }
 
-    /// The same with one more failure.
+    /// Returns the report with one more failure and its error message.
     pub fn with_failure(mut self, error: String) -> Self {
         self.failures += 1;
         self.errors.push(error);
         self
     }
 
-    /// Something was measured, nothing failed and nothing was found wrong.
+    /// Returns whether something was measured, nothing failed and validation found no problem.
     pub fn is_clean(&self) -> bool {
         self.messages > 0 && self.failures == 0 && self.validation.is_none_or(|findings| findings.is_clean())
     }
 }
 
-/// All intervals from the begin of the warm-up to the end of the run, those in which
-/// nothing was completed included: a stall must show.
+/// Returns all intervals from the start of the warm-up to the end of the run. Intervals without completions
+/// are included, so that stalls are visible.
 fn time_line(samples: &BTreeMap<i64, Sample>, extent: Extent) -> Vec<Interval> {
     if samples.is_empty() && extent.elapsed_ns() == 0 {
         return Vec::new();
@@ -357,12 +357,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_has_no_time_line() {
+    fn empty_run_has_no_time_line() {
         assert!(time_line(&BTreeMap::new(), extent(5_000, 0)).is_empty());
     }
 
     #[test]
-    fn the_curve_ends_where_the_messages_do() {
+    fn curve_includes_only_percentiles_with_enough_messages() {
         let curve = |count| Latency::new(&sample(0, count).1.latency_us).curve;
         assert!(curve(0).is_empty());
         let percentiles = |count| curve(count).into_iter().map(|(at, _)| at).collect::<Vec<_>>();

@@ -1,8 +1,8 @@
-//! Draws one plot as SVG: axes, grid, series, and the data from which the page's script shows
-//! values under the pointer. Knows nothing of a run.
+//! Draws one plot as SVG: axes, grid, series, and the data that the page's script shows in tooltips. This
+//! module is independent of benchmark runs.
 //!
-//! Invariants: every point of a series is a point of its path, however many there are, and a path
-//! has gaps where a series has no value; all text goes through maud, which escapes it.
+//! Invariants: a series' path contains all its points, however many there are, and has gaps where the series
+//! has no value. All text goes through maud, which escapes it.
 
 use std::fmt::Write;
 
@@ -11,79 +11,79 @@ use serde_json::json;
 
 use crate::report::scale::Scale;
 
-/// Size of the drawing in its own units; the page scales it to its width.
+/// Width of the drawing in SVG units. The page scales the drawing to fit.
 const WIDTH: f64 = 1000.0;
-/// As [`WIDTH`].
+/// Height of the drawing, in the same units as [`WIDTH`].
 const HEIGHT: f64 = 300.0;
 const LEFT: f64 = 72.0;
 const RIGHT: f64 = 20.0;
 const TOP: f64 = 14.0;
 const BOTTOM: f64 = 50.0;
-/// More points than this get no circles of their own: the line would drown in them.
+/// Maximum number of points that get individual circles. More circles would hide the line.
 const CIRCLES_MAX: usize = 60;
-/// More points than this are drawn with a finer line.
+/// Number of points above which a thinner line is used.
 const DENSE: usize = 300;
 
-/// From left to right.
+/// Horizontal coordinate range, from left to right.
 pub const ACROSS: (f64, f64) = (LEFT, WIDTH - RIGHT);
-/// From the bottom to the top: places count downwards in a drawing.
+/// Vertical coordinate range, from bottom to top. SVG coordinates increase downwards.
 pub const UPWARDS: (f64, f64) = (HEIGHT - BOTTOM, TOP);
 
 /// An axis.
 pub struct Axis {
-    /// Where values lie on it.
+    /// Mapping from values to coordinates.
     pub scale: Scale,
-    /// Values it names.
+    /// Tick values and their labels.
     pub ticks: Vec<(f64, String)>,
-    /// What it shows, with its unit.
+    /// Axis title, including the unit.
     pub title: String,
 }
 
-/// How a series is drawn.
+/// Drawing style of a series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
     /// A line through its points.
     Line,
-    /// The same, with the area below it filled.
+    /// A line with the area below it filled.
     Area,
-    /// Marks on the horizontal axis where it has a value.
+    /// A mark on the horizontal axis for each point that has a value.
     Marks,
 }
 
-/// Values to draw, one for each place of the plot.
+/// Values to draw, one per point of the plot.
 pub struct Series {
-    /// Its name in the legend and under the pointer.
+    /// Name shown in the legend and in tooltips.
     pub name: String,
-    /// Its class in the style sheet.
+    /// CSS class.
     pub class: &'static str,
-    /// How it is drawn.
+    /// Drawing style.
     pub style: Style,
     /// The values.
     pub values: Vec<Option<f64>>,
-    /// What is shown of a value under the pointer.
+    /// Formats a value for the tooltip.
     pub text: fn(f64) -> String,
 }
 
 /// A plot.
 pub struct Plot {
-    /// What the page calls it; no name for people.
+    /// Internal identifier within the page. Not displayed.
     pub id: &'static str,
-    /// What it shows.
+    /// Title of the plot.
     pub title: String,
     /// The horizontal axis.
     pub x: Axis,
     /// The vertical axis.
     pub y: Axis,
-    /// Places of the points, rising, each with its name under the pointer.
+    /// The x values of the points in ascending order, each with its tooltip label.
     pub points: Vec<(f64, String)>,
-    /// What is drawn.
+    /// The series to draw.
     pub series: Vec<Series>,
-    /// A part of the horizontal axis that is set apart, with its name.
+    /// A shaded range of the horizontal axis, with its label.
     pub shaded: Option<(f64, f64, &'static str)>,
 }
 
 impl Plot {
-    /// The plot with title and legend, or `nothing` in its place if it has no points.
+    /// Renders the plot with its title and legend. Shows the text `nothing` instead if there are no points.
     pub fn figure(&self, nothing: &str) -> Markup {
         html! {
             figure.card data-chart=(self.id) data-points=(self.points.len()) {
@@ -173,7 +173,7 @@ impl Plot {
         }
     }
 
-    /// Where the points of a series are drawn.
+    /// Returns the coordinates of a series' points.
     fn places(&self, series: &Series) -> Vec<(f64, Option<f64>)> {
         let y = |value: f64| match series.style {
             Style::Marks => UPWARDS.0,
@@ -183,8 +183,8 @@ impl Plot {
         xs.zip(&series.values).map(|(x, value)| (x, value.map(y))).collect()
     }
 
-    /// Places and texts for the page's script. JSON within a page must not hold `<`: it could end
-    /// the element that holds it.
+    /// Returns the coordinates and tooltip texts as JSON for the page's script. `<` is escaped, because it
+    /// could end the enclosing element.
     fn values(&self) -> String {
         let series = |series: &Series| {
             let ys: Vec<_> = self.places(series).into_iter().map(|(_, y)| y.map(rounded)).collect();
@@ -200,7 +200,7 @@ impl Plot {
     }
 }
 
-/// A tenth of a unit is less than a pixel.
+/// Rounds to a tenth of a unit, which is less than a pixel.
 fn rounded(place: f64) -> f64 {
     (place * 10.0).round() / 10.0
 }
@@ -209,8 +209,8 @@ fn short(place: f64) -> String {
     rounded(place).to_string()
 }
 
-/// One command for each point; a point with no neighbour is a line of no length, which round ends
-/// make a dot.
+/// Builds an SVG path with one command per point. An isolated point becomes a zero-length line, which round
+/// line caps display as a dot.
 fn line(places: &[(f64, Option<f64>)]) -> String {
     let mut path = String::new();
     let mut is_drawing = false;
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_escapes_its_place() {
+    fn all_text_is_escaped() {
         let text = plot(vec![Some(1.0), Some(2.0)]).figure("nothing").into_string();
         assert!(!text.contains("<b>") && !text.contains("<i>") && !text.contains("<0>"), "{text}");
         assert_eq!(text.matches("</script>").count(), 1, "only the page's own: {text}");
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plot_without_points_says_so() {
+    fn plot_without_points_shows_a_message() {
         let text = plot(Vec::new()).figure("no <values>").into_string();
         assert!(text.contains("no &lt;values&gt;") && !text.contains("<svg"), "{text}");
     }

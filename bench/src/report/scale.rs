@@ -1,25 +1,25 @@
-//! From values to places in a drawing, and which values an axis names. Pure arithmetic.
+//! Maps values to drawing coordinates and chooses axis ticks. Pure arithmetic.
 //!
-//! Invariants: a scale's domain is never empty; places lie within its range whatever the value;
-//! ticks rise and lie within the domain.
+//! Invariants: a scale's domain is never empty. Coordinates are within the scale's range for any value. Ticks
+//! are ascending and within the domain.
 
 use crate::report::figures::plain;
 
-/// Nothing shorter is measured: a microsecond, in milliseconds. Logarithms begin here.
+/// Smallest measurable latency (one microsecond), in milliseconds. Lower bound of logarithmic axes.
 const LATENCY_MS_MIN: f64 = 0.001;
-/// The powers of ten between which latencies lie.
+/// Range of the powers of ten that latencies can span.
 const EXPONENTS: std::ops::RangeInclusive<i32> = -3..=9;
-/// Steps of a time axis in seconds, each a whole number of the one that people count in.
+/// Tick spacings of a time axis in seconds, chosen to be round amounts of clock time.
 const TIME_STEPS_SECONDS: [f64; 21] = [
     0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0, 120.0, 300.0, 600.0, 900.0, 1800.0, 3600.0, 7200.0,
     14_400.0, 21_600.0, 43_200.0, 86_400.0,
 ];
-/// Times up to this length are given in seconds.
+/// Maximum run length that is labelled in seconds.
 const SECONDS_SHOWN_MAX: f64 = 180.0;
-/// Times up to this length are given in minutes and seconds.
+/// Maximum run length that is labelled in minutes and seconds.
 const MINUTES_SHOWN_MAX: f64 = 10_800.0;
 
-/// A straight way from values to places.
+/// A linear or logarithmic mapping from values to coordinates.
 #[derive(Clone, Copy, Debug)]
 pub struct Scale {
     first: f64,
@@ -30,20 +30,20 @@ pub struct Scale {
 }
 
 impl Scale {
-    /// Equal differences are equally far apart.
+    /// Creates a linear scale.
     pub fn linear((first, last): (f64, f64), (start, end): (f64, f64)) -> Self {
         let last = if last > first { last } else { first + 1.0 };
         Self { first, last, start, end, logarithmic: false }
     }
 
-    /// Equal ratios are equally far apart. The domain is positive.
+    /// Creates a logarithmic scale. Its domain is positive.
     pub fn logarithmic((first, last): (f64, f64), (start, end): (f64, f64)) -> Self {
         let first = first.max(LATENCY_MS_MIN);
         let last = if last > first { last } else { first * 10.0 };
         Self { first, last, start, end, logarithmic: true }
     }
 
-    /// Where a value is drawn.
+    /// Returns the coordinate of a value.
     pub fn place(&self, value: f64) -> f64 {
         let part = match self.logarithmic {
             false => (value - self.first) / (self.last - self.first),
@@ -53,7 +53,7 @@ impl Scale {
     }
 }
 
-/// Ticks of an axis from zero to at least `greatest`, some five of them. The last is the axis' end.
+/// Returns about five ticks from zero to at least `greatest`. The last tick is the end of the axis.
 pub fn ticks_from_zero(greatest: f64) -> Vec<f64> {
     let greatest = if greatest > 0.0 && greatest.is_finite() { greatest } else { 1.0 };
     let step = round_step(greatest / 5.0);
@@ -61,15 +61,15 @@ pub fn ticks_from_zero(greatest: f64) -> Vec<f64> {
     (0..=count).map(|number| f64::from(number) * step).collect()
 }
 
-/// The least of 1, 2, 2.5 and 5 times a power of ten that is not less than `step`.
+/// Rounds `step` up to 1, 2, 2.5 or 5 times a power of ten.
 fn round_step(step: f64) -> f64 {
     let power = 10_f64.powi(step.log10().floor() as i32);
     let multiples = [1.0, 2.0, 2.5, 5.0].map(|multiple| multiple * power);
     multiples.into_iter().find(|round| *round >= step * (1.0 - 1e-9)).unwrap_or(power * 10.0)
 }
 
-/// The first and last value of a logarithmic axis for values from `least` to `greatest`: each 1, 2
-/// or 5 times a power of ten, and a factor of five apart at least.
+/// Returns the ends of a logarithmic axis for values from `least` to `greatest`. Each end is 1, 2 or 5 times
+/// a power of ten, and they are at least a factor of five apart.
 pub fn logarithmic_domain(least: f64, greatest: f64) -> (f64, f64) {
     let marks = marks(&[1.0, 2.0, 5.0]);
     let least = least.max(LATENCY_MS_MIN);
@@ -79,7 +79,8 @@ pub fn logarithmic_domain(least: f64, greatest: f64) -> (f64, f64) {
     (marks[below.min(above - 2)], marks[above])
 }
 
-/// Ticks of a logarithmic axis: powers of ten, with 2 and 5 times them if there are few.
+/// Returns the ticks of a logarithmic axis: the powers of ten, and on a short axis also their multiples by 2
+/// and 5.
 pub fn logarithmic_ticks((first, last): (f64, f64)) -> Vec<f64> {
     let multiples: &[f64] = if last / first > 1_001.0 { &[1.0] } else { &[1.0, 2.0, 5.0] };
     let mut ticks = marks(multiples);
@@ -89,7 +90,7 @@ pub fn logarithmic_ticks((first, last): (f64, f64)) -> Vec<f64> {
 
 fn marks(multiples: &[f64]) -> Vec<f64> {
     let of_power = |power: f64| multiples.iter().map(move |multiple| multiple * power);
-    // Through text, because 10^-3 by multiplication is not the number that is written 0.001.
+    // Round via text, because 10^-3 computed by multiplication differs from the literal 0.001.
     EXPONENTS.flat_map(|exponent| of_power(10_f64.powi(exponent))).map(tidy).collect()
 }
 
@@ -97,7 +98,7 @@ fn tidy(number: f64) -> f64 {
     plain(number).parse().unwrap_or(number)
 }
 
-/// Ticks of a time axis, ten at most but for very long runs.
+/// Returns the ticks of a time axis: at most ten, except for very long runs.
 pub fn time_ticks(first: f64, last: f64) -> Vec<f64> {
     let wanted = (last - first) / 10.0;
     let days = 86_400.0;
@@ -108,7 +109,7 @@ pub fn time_ticks(first: f64, last: f64) -> Vec<f64> {
     (from..=to).map(|number| number as f64 * step).collect()
 }
 
-/// An instant of a run that is `length_seconds` long.
+/// Formats an instant of a run that is `length_seconds` long.
 pub fn time_label(seconds: f64, length_seconds: f64) -> String {
     let sign = if seconds < 0.0 { "−" } else { "" };
     let size = seconds.abs();
@@ -120,7 +121,7 @@ pub fn time_label(seconds: f64, length_seconds: f64) -> String {
     }
 }
 
-/// The unit of [`time_label`].
+/// Returns the unit of [`time_label`].
 pub fn time_unit(length_seconds: f64) -> &'static str {
     match length_seconds {
         length if length <= SECONDS_SHOWN_MAX => "s",
@@ -129,14 +130,14 @@ pub fn time_unit(length_seconds: f64) -> &'static str {
     }
 }
 
-/// How far out a percentile lies: the number of its nines. 90 % is 1, 99 % is 2; of `count`
-/// values the greatest is as far out as one in `count`.
+/// Returns the position of a percentile as its number of nines: 90 % is 1 and 99 % is 2. The maximum of
+/// `count` values is positioned at a tail probability of one in `count`.
 pub fn nines(percentile: f64, count: u64) -> f64 {
     let beyond = (1.0 - percentile / 100.0).max(1.0 / count.max(1) as f64);
     -beyond.log10()
 }
 
-/// The percentile with this number of nines: `90 %`, `99 %`, `99.9 %`.
+/// Returns the label of the percentile with this number of nines: `90 %`, `99 %`, `99.9 %`.
 pub fn nines_label(nines: usize) -> String {
     match nines {
         0 => "0 %".to_owned(),
@@ -151,17 +152,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_have_their_places() {
+    fn maps_values_to_coordinates() {
         let linear = Scale::linear((0.0, 10.0), (100.0, 200.0));
         assert_eq!([0.0, 5.0, 10.0].map(|value| linear.place(value)), [100.0, 150.0, 200.0]);
-        // A vertical axis runs upwards: its places fall.
+        // On a vertical axis, coordinates decrease as values increase.
         let logarithmic = Scale::logarithmic((0.1, 10.0), (200.0, 0.0));
         assert!((logarithmic.place(1.0) - 100.0).abs() < 1e-9);
         assert_eq!([0.1, 10.0].map(|value| logarithmic.place(value)), [200.0, 0.0]);
     }
 
     #[test]
-    fn what_lies_outside_is_drawn_at_the_edge() {
+    fn values_outside_the_domain_are_clamped() {
         let linear = Scale::linear((0.0, 10.0), (0.0, 100.0));
         assert_eq!([-5.0, 20.0].map(|value| linear.place(value)), [0.0, 100.0]);
         let logarithmic = Scale::logarithmic((0.1, 10.0), (0.0, 100.0));
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn time_ticks_are_what_clocks_count_in() {
+    fn time_ticks_are_round_clock_times() {
         assert_eq!(time_ticks(0.0, 0.45), [0.0, 0.1, 0.2, 0.1 * 3.0, 0.4]);
         assert_eq!(time_ticks(0.0, 5.0), [0.0, 0.5, 1.0, 1.5, 2.0, 2.5, 3.0, 3.5, 4.0, 4.5, 5.0]);
         assert_eq!(time_ticks(-3.0, 10.0), [-2.0, 0.0, 2.0, 4.0, 6.0, 8.0, 10.0]);

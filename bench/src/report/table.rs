@@ -1,4 +1,4 @@
-//! The summary for people.
+//! The summary table that is printed after a run.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use crate::cli::{Client, Mode};
 use crate::metadata::THREADS_MAX;
 use crate::report::{Latency, Named, Report};
 
-/// The summary table, several lines.
+/// Renders the summary table.
 pub fn render(report: &Report) -> String {
     let mut rows = Vec::new();
     settings(report, &mut rows);
@@ -53,7 +53,7 @@ pub fn render(report: &Report) -> String {
     text
 }
 
-/// One line for each run of a scenario.
+/// Renders one line per run of a scenario.
 pub fn overview(runs: &[Named]) -> String {
     let width = runs.iter().map(|run| run.name.chars().count()).max().unwrap_or(0).max(4);
     let head = ["per second", "MB/s", "p50 ms", "p99 ms", "p99.9 ms", "failed", "broker µs", "verdict"];
@@ -80,7 +80,7 @@ pub fn overview(runs: &[Named]) -> String {
     text
 }
 
-/// The settings that shape the load, as rows of name and value.
+/// Appends the settings that define the load, as rows of name and value.
 pub fn settings(report: &Report, rows: &mut Vec<(&str, String)>) {
     let settings = &report.settings;
     rows.push(("mode", format!("{}, client {}", settings.mode.name(), settings.client.name())));
@@ -143,7 +143,7 @@ fn results<'a>(report: &'a Report, rows: &mut Vec<(&'a str, String)>) {
     }
 }
 
-/// What a mode counts.
+/// Returns the unit that a mode counts.
 pub fn unit(mode: Mode) -> &'static str {
     match mode {
         Mode::Topics => "topics",
@@ -152,7 +152,7 @@ pub fn unit(mode: Mode) -> &'static str {
     }
 }
 
-/// What latency means in a mode.
+/// Returns the label of a mode's latency.
 pub fn latency_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Produce => "ack latency",

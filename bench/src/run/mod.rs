@@ -1,7 +1,8 @@
-//! One run: its clock, its measured window, and (in `reporter`) the thread that waits while others measure.
+//! The state of one run: its clock, its measurement window, and (in `reporter`) the thread that collects
+//! results from the measuring threads.
 //!
-//! The window's end is an instant fixed in advance, not the moment when a thread notices it; it moves only
-//! when `--message-count` or the end of a topic stops the run earlier.
+//! The end of the window is an instant fixed in advance, not the moment at which a thread notices it. It
+//! changes only if `--message-count` or the end of a topic stops the run early.
 
 mod reporter;
 
@@ -18,10 +19,10 @@ use crate::cli::Options;
 use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder, Sample};
 
-/// The longest a thread sleeps before it looks whether the run was stopped.
+/// Maximum time that a thread sleeps before it checks whether the run was stopped.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 
-/// Instants as nanoseconds since the run's base, on the monotonic clock.
+/// Monotonic clock that counts nanoseconds since its creation, which is the run's base.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     base: Instant,
@@ -29,23 +30,24 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that begins now.
+    /// Starts a clock whose base is the current time.
     pub fn start() -> Self {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self { base: Instant::now(), base_wall_ns: wall.as_nanos() as u64 }
     }
 
-    /// Nanoseconds since the base.
+    /// Returns the nanoseconds since the base.
     pub fn now_ns(&self) -> u64 {
         self.base.elapsed().as_nanos() as u64
     }
 
-    /// An instant as wall-clock nanoseconds since 1970.
+    /// Converts an instant to wall-clock nanoseconds since 1970.
     pub fn wall_ns(&self, at_ns: u64) -> u64 {
         self.base_wall_ns + at_ns
     }
 
-    /// The instant of a wall-clock time, such as a message's header names; the base if it lies before it.
+    /// Converts a wall-clock time, such as the one in a message header, to an instant. Times before the base
+    /// map to the base.
     pub fn intended_ns(&self, wall_ns: u64) -> u64 {
         wall_ns.saturating_sub(self.base_wall_ns)
     }
@@ -59,21 +61,21 @@ pub fn spawn<T: Send + 'static>(
     thread::Builder::new().name(name).spawn(work).context("cannot start a thread")
 }
 
-/// What measuring threads tell the reporter.
+/// An event that a measuring thread sends to the reporter.
 pub enum Event {
-    /// The window is known.
+    /// The run has begun, with this window.
     Begun(Window),
     /// A thread's sample.
     Sample(Box<Sample>),
-    /// A thread is done. With an error if it could not go on.
+    /// A thread has finished, with an error if it could not continue.
     Done(Result<()>),
 }
 
-/// What all threads of a run share.
+/// State shared by all threads of a run.
 pub struct Run {
     /// The run's clock.
     pub clock: Clock,
-    /// Number that marks this run's messages.
+    /// Random id that marks this run's messages.
     pub id: u64,
     /// Duration of the warm-up and of the measurement.
     durations_ns: (u64, u64),
@@ -82,12 +84,12 @@ pub struct Run {
     begin_ns: AtomicU64,
     measured_count: AtomicU64,
     stop: AtomicBool,
-    /// When a signal ended it, if one did.
+    /// Time at which a signal interrupted the run, or `NEVER`.
     interrupted_ns: AtomicU64,
     at_last_record: AtomicBool,
-    /// Producers that are not done yet, for consumers that read what these write.
+    /// Number of producers that have not finished. Consumers that read their messages wait for zero.
     producers_left: AtomicU32,
-    /// Readers whose end is the end of the run, if the run was told of them.
+    /// Number of readers that must finish before the run stops. Set by `stop_after_readers`.
     readers_left: AtomicI64,
     events: Sender<Event>,
 }
@@ -95,7 +97,7 @@ pub struct Run {
 const NEVER: u64 = u64::MAX;
 
 impl Run {
-    /// A run that has not begun. Its threads report through `events`.
+    /// Creates a run that has not begun. Its threads report through `events`.
     pub fn new(options: &Options, events: Sender<Event>) -> Arc<Self> {
         Arc::new(Self {
             clock: Clock::start(),
@@ -114,7 +116,7 @@ impl Run {
         })
     }
 
-    /// Begins the warm-up now, unless another thread has; returns the window.
+    /// Starts the warm-up, unless another thread already has. Returns the window.
     pub fn begin(&self) -> Window {
         let now_ns = self.clock.now_ns();
         let first = self.begin_ns.compare_exchange(NEVER, now_ns, Ordering::AcqRel, Ordering::Acquire);
@@ -127,15 +129,15 @@ impl Run {
         window
     }
 
-    /// True once any thread has begun.
+    /// Returns whether any thread has begun the run.
     pub fn has_begun(&self) -> bool {
         self.begin_ns.load(Ordering::Acquire) != NEVER
     }
 
-    /// A recorder of `part` that reports to this run's reporter.
+    /// Creates a recorder for `part` that sends its samples to this run's reporter.
     pub fn recorder(&self, part: Part, window: Window) -> Recorder {
         let events = self.events.clone();
-        // The reporter outlives the threads, so an error of the send is ignored.
+        // The reporter outlives the threads, so a send error is ignored.
         Recorder::new(part, window, self.interval_ns, move |sample| {
             let _ = events.send(Event::Sample(Box::new(sample)));
         })
@@ -146,8 +148,8 @@ impl Run {
         let _ = self.events.send(event);
     }
 
-    /// Whether one more message meant for `intended_ns` may be sent, or be counted on receipt.
-    /// Counts it if `--message-count` limits the run.
+    /// Returns whether a message with the intended time `intended_ns` may be sent, or counted on receipt.
+    /// Counts the message toward `--message-count` if that is set.
     pub fn admit(&self, window: Window, intended_ns: u64) -> bool {
         if intended_ns >= window.end_ns || self.stopped() {
             return false;
@@ -156,7 +158,8 @@ impl Run {
         intended_ns < window.start_ns || self.measured_count.fetch_add(1, Ordering::Relaxed) < limit
     }
 
-    /// Waits for the next message of a client: when it is meant to be sent. None when the run is over.
+    /// Waits until a client's next message is due and returns its intended time. Returns `None` when the run
+    /// is over.
     pub fn next_message(&self, window: Window, pacing: &mut Pacing, recorder: &mut Recorder) -> Option<u64> {
         loop {
             let now_ns = self.clock.now_ns();
@@ -172,42 +175,42 @@ impl Run {
         }
     }
 
-    /// True when `--message-count` was reached.
+    /// Returns whether `--message-count` has been reached.
     pub fn count_reached(&self) -> bool {
         self.message_count.is_some_and(|limit| self.measured_count.load(Ordering::Relaxed) >= limit)
     }
 
-    /// True when no further message of the window will be sent: it is over, or the run is.
+    /// Returns whether no more messages will be sent, because the window or the run is over.
     pub fn ended(&self, window: Window) -> bool {
         self.clock.now_ns() >= window.end_ns || self.stopped() || self.count_reached()
     }
 
-    /// Elapsed time ends with the last record: the topic had no more.
+    /// Makes the elapsed time end at the last record. Used when the topic has no more records.
     pub fn end_at_last_record(&self) {
         self.at_last_record.store(true, Ordering::Release);
     }
 
-    /// So many producers are about to start.
+    /// Registers `count` producers that are about to start.
     pub fn producers_start(&self, count: u32) {
         self.producers_left.fetch_add(count, Ordering::AcqRel);
     }
 
-    /// A producer has an answer for all that it has sent, or waits for it no longer.
+    /// Marks a producer as finished: each of its messages has been acknowledged, has failed or has timed out.
     pub fn producer_ended(&self) {
         self.producers_left.fetch_sub(1, Ordering::AcqRel);
     }
 
-    /// True when all producers that were started have ended.
+    /// Returns whether all started producers have finished.
     pub fn all_produced(&self) -> bool {
         self.producers_left.load(Ordering::Acquire) == 0
     }
 
-    /// The run ends when so many readers have: producers that go on meanwhile stop then.
+    /// Makes the run stop, including any concurrent producers, once `count` readers have finished.
     pub fn stop_after_readers(&self, count: usize) {
         self.readers_left.store(count as i64, Ordering::Release);
     }
 
-    /// A reader has read all that it was to read.
+    /// Marks a reader as finished.
     pub fn reader_ended(&self) {
         if self.readers_left.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.stop();
@@ -219,18 +222,18 @@ impl Run {
         self.stop.store(true, Ordering::Release);
     }
 
-    /// A signal asks for the end.
+    /// Stops the run because of a signal.
     fn interrupt(&self) {
         self.interrupted_ns.store(self.clock.now_ns(), Ordering::Release);
         self.stop();
     }
 
-    /// When a signal asked for the end, if one did.
+    /// Returns the time at which a signal interrupted the run, if one did.
     fn interrupted_ns(&self) -> Option<u64> {
         Some(self.interrupted_ns.load(Ordering::Acquire)).filter(|at_ns| *at_ns != NEVER)
     }
 
-    /// True when the run was ended early.
+    /// Returns whether the run was stopped early.
     pub fn stopped(&self) -> bool {
         self.stop.load(Ordering::Acquire)
     }
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_is_that_of_the_first_to_begin() {
+    fn first_call_to_begin_fixes_the_window() {
         let (run, events) = run(&["-w", "3s", "-d", "10s"]);
         assert!(!run.has_begun());
         let window = run.begin();

@@ -1,5 +1,5 @@
-//! The thread that waits while others measure: progress, the broker's usage, and the exact length of what was
-//! measured.
+//! The thread that waits for the measuring threads. It shows progress, samples the broker's resource usage,
+//! and determines the exact duration of the measurement.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,24 +17,24 @@ use crate::progress::Progress;
 use crate::schedule::{Extent, Span, Window};
 use crate::stats::Totals;
 
-/// How late after an interval's end its line is printed, so that all threads have reported.
+/// Delay between the end of an interval and its progress line, so that all threads have reported.
 const LINE_DELAY_NS: u64 = 50_000_000;
 
-/// What a run measured.
+/// The measurements of a run.
 pub struct Measurement {
     /// All samples.
     pub totals: Totals,
-    /// Exact length of what throughput is divided by.
+    /// Exact duration over which throughput is computed.
     pub elapsed_ns: u64,
-    /// The time that its intervals share out.
+    /// The time range that the report intervals cover.
     pub extent: Extent,
-    /// A signal ended it.
+    /// Whether a signal ended the run.
     pub is_interrupted: bool,
-    /// The broker's use of the machine at the measurement's start and end.
+    /// The broker's resource usage at the start and at the end of the measurement.
     pub usage: Option<(Usage, Usage)>,
 }
 
-/// The thread that waits, prints progress and merges.
+/// Waits for the measuring threads, prints progress and merges their samples.
 pub struct Reporter<'a> {
     options: &'a Options,
     run: Arc<Run>,
@@ -49,7 +49,7 @@ pub struct Reporter<'a> {
 }
 
 impl<'a> Reporter<'a> {
-    /// A reporter of `run`, which also tells `live` what it hears.
+    /// Creates a reporter for `run` that also updates the `live` metrics.
     pub fn new(options: &'a Options, run: &Arc<Run>, live: Option<&'a Live>) -> Self {
         Self {
             options,
@@ -64,7 +64,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// The run goes to its end although a signal asks for another one, which is for what cleans up.
+    /// Makes the run finish even if a signal requests a stop. Used for cleanup steps.
     pub fn until_done(self) -> Self {
         Self { heeds_signals: false, ..self }
     }
@@ -77,7 +77,7 @@ impl<'a> Reporter<'a> {
             if self.heeds_signals && self.run.interrupted_ns().is_none() && interrupt::asked() {
                 self.run.interrupt();
                 self.progress
-                    .say("interrupted: what is on its way comes to its end; once more ends all at once");
+                    .say("interrupted: waiting for outstanding messages; interrupt again to exit immediately");
             }
             match events.recv_timeout(self.until_next()) {
                 Ok(Event::Begun(window)) => self.begun(window),
@@ -143,7 +143,7 @@ impl<'a> Reporter<'a> {
         if self.usage.1.is_none() && ended {
             self.usage.1 = self.read_usage();
         }
-        // The last interval of a run that ended early is told when its end is known.
+        // If the run ends early, its last interval is reported later, once the exact end is known.
         let ended_early = self.run.stopped() || self.run.count_reached();
         while now_ns >= self.line_due_ns(window) && !ended_early {
             if self.line_due_ns(window) - LINE_DELAY_NS > window.end_ns {
@@ -154,14 +154,14 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Tells what came after the last whole interval.
+    /// Reports the intervals that have not been reported yet.
     fn tell_rest(&mut self, extent: Extent) {
         while self.next_line < extent.numbers().end {
             self.tell_interval(extent.span(self.next_line));
         }
     }
 
-    /// Tells of the next interval, which was so long.
+    /// Reports the next interval, which covers `span`.
     fn tell_interval(&mut self, span: Span) {
         let empty = Totals::default().measured;
         let sample = self.totals.intervals.get(&self.next_line).unwrap_or(&empty);
@@ -174,16 +174,17 @@ impl<'a> Reporter<'a> {
         Extent { warmup_ns: self.run.durations_ns.0, end_ns, interval_ns: self.run.interval_ns }
     }
 
-    /// The run's exact end, counted from the start of the measurement, known now that all threads are done.
+    /// Returns the exact end of the run, relative to the start of the measurement. Called after all threads
+    /// have finished.
     fn end_ns(&self, now_ns: u64) -> i64 {
-        // What has not begun has not come to its warm-up.
+        // A run that never began ends at the start of its warm-up.
         let Some(window) = self.window else { return -(self.run.durations_ns.0 as i64) };
         let at_last_record = self.run.at_last_record.load(Ordering::Acquire);
         let ended_early = self.run.stopped() || self.run.count_reached() || at_last_record;
         let last_ns = self.totals.measured.last_ns;
         let end_ns = match self.run.interrupted_ns() {
             Some(at_ns) if !at_last_record || last_ns == 0 => {
-                // Also in the warm-up what is completed after the signal takes its time.
+                // Messages that complete after the signal extend the run, even during the warm-up.
                 let completed_ns = self.totals.intervals.values().map(|sample| sample.last_ns).max();
                 at_ns.max(completed_ns.unwrap_or(0)).min(window.end_ns)
             }
@@ -219,8 +220,8 @@ mod tests {
     use super::*;
     use crate::stats::Part;
 
-    /// The lengths of the intervals of a run whose messages were completed at these milliseconds of the
-    /// measurement.
+    /// Returns the measurement of a run whose messages complete at the given milliseconds after the start of
+    /// the measurement.
     fn measured(arguments: &[&str], ends: impl Fn(&Run), completed_ms: &[i64]) -> Measurement {
         let options = Options::parse_from(["chronik-bench"].iter().chain(arguments));
         let (sender, events) = mpsc::channel();
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_interval_is_as_long_as_it_was() {
+    fn last_interval_has_its_actual_length() {
         let counted = measured(&["-w", "0", "-d", "60s", "-n", "3"], |run| run.stop(), &[100, 1_200, 2_250]);
         assert_eq!((counted.elapsed_ns, counted.is_interrupted), (2_250_000_000, false));
         assert_eq!(counted.extent.span(2).seconds(), 0.25);
@@ -248,12 +249,12 @@ mod tests {
     }
 
     #[test]
-    fn an_interruption_ends_the_measurement_when_it_comes() {
+    fn interruption_ends_the_measurement_early() {
         let early = measured(&["-w", "0", "-d", "60s"], Run::interrupt, &[]);
         assert!(early.is_interrupted && early.elapsed_ns < 60_000_000_000);
         let stopped = measured(&["-w", "0", "-d", "60s"], Run::stop, &[]);
         assert!(!stopped.is_interrupted && stopped.elapsed_ns < 60_000_000_000);
-        // What was completed after it counts, and so does its time.
+        // A message that completes after the signal counts, and extends the elapsed time.
         let drained = measured(&["-w", "0", "-d", "60s"], Run::interrupt, &[2_000]);
         assert_eq!(drained.elapsed_ns, 2_000_000_000);
     }
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn no_line_is_of_an_interval_after_the_end() {
+    fn no_progress_line_is_printed_for_intervals_after_the_end() {
         let options = Options::parse_from(["chronik-bench", "-w", "60s"]);
         let run = Run::new(&options, mpsc::channel().0);
         let mut reporter = Reporter::new(&options, &run, None);

@@ -1,4 +1,4 @@
-//! What becomes of messages that were sent: acknowledged, received, sent again, failed or given up.
+//! Handles the outcome of sent messages: acknowledgement, receipt, retry, failure or timeout.
 
 use chronik_net::codec::{ErrorCode, ProducePartitionResponse, ProduceResponse};
 
@@ -9,14 +9,14 @@ use crate::native::cluster::Event as ClusterEvent;
 use crate::native::request::Sent;
 use crate::native::{NANOS_PER_MILLISECOND, PRODUCE_VERSION};
 
-/// How long a partition that could not take a batch is left alone.
+/// Backoff before a partition's batch is retried.
 const RETRY_NS: u64 = 100 * NANOS_PER_MILLISECOND;
-/// How often messages are looked at whose time may be over.
+/// Interval between checks for timed-out messages.
 const EXPIRY_INTERVAL_NS: u64 = 20 * NANOS_PER_MILLISECOND;
 
 impl Producer {
-    /// A message of this client that was meant for `intended_ns` was received. One that is received twice
-    /// counts once.
+    /// Records the receipt of one of this client's messages, whose intended time was `intended_ns`. A message
+    /// that is received twice counts once.
     pub fn received(&mut self, sequence: u64, intended_ns: u64, now_ns: u64) {
         if self.to_be_received.remove(&sequence) {
             self.recorder.complete(now_ns, intended_ns, self.options.message_size);
@@ -34,7 +34,7 @@ impl Producer {
                 match ProduceResponse::decode(&mut answer, PRODUCE_VERSION) {
                     Ok(response) => self.answered(kept, &response, now_ns),
                     Err(error) => {
-                        let reason = format!("unreadable answer to Produce: {error}");
+                        let reason = format!("cannot decode the Produce response: {error}");
                         kept.into_iter().for_each(|sent| self.retry(sent, &reason, now_ns));
                     }
                 }
@@ -49,14 +49,14 @@ impl Producer {
         let answers: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
         for (at, sent) in batches.into_iter().enumerate() {
             let is_its = |answer: &&&ProducePartitionResponse| answer.index as usize == sent.partition;
-            // Brokers answer in the order of the request; a search only if this one does not.
+            // Brokers list partitions in request order. Search only if this broker does not.
             let in_order = answers.get(at).filter(is_its);
             let Some(answer) = in_order.or_else(|| answers.iter().find(is_its)) else {
-                self.retry(sent, "an answer to Produce without the partition", now_ns);
+                self.retry(sent, "the Produce response does not include the partition", now_ns);
                 continue;
             };
             match answer.error {
-                // What was sent again is there already.
+                // A duplicate sequence number means that the retried batch is already stored.
                 ErrorCode::None | ErrorCode::DuplicateSequenceNumber => self.acknowledge(sent, now_ns),
                 error if error.retriable() => {
                     self.cluster.refresh(now_ns);
@@ -92,7 +92,7 @@ impl Producer {
         self.free_tasks += sent.batch.stamps.len() as u32;
     }
 
-    /// Puts a batch back, unless its messages were given up.
+    /// Requeues a batch for a retry, unless its messages have timed out.
     fn retry(&mut self, sent: Sent, reason: &str, now_ns: u64) {
         self.left_the_wire(&sent);
         self.last_trouble = Some(reason.to_owned());
@@ -110,7 +110,7 @@ impl Producer {
     fn fail(&mut self, stamps: &[Stamp], reason: String, now_ns: u64) {
         let failed_count = match self.completion {
             Completion::Acknowledgement(_) => stamps.len(),
-            // One that was received has had its end.
+            // A message that was already received cannot fail.
             Completion::Receipt => {
                 stamps.iter().filter(|stamp| self.to_be_received.remove(&stamp.sequence)).count()
             }
@@ -122,7 +122,7 @@ impl Producer {
         }
     }
 
-    /// Gives up the messages that were not acknowledged in time, on the wire or not.
+    /// Fails the messages that were not acknowledged in time, whether they are queued or in flight.
     pub(super) fn expire(&mut self, now_ns: u64) {
         if now_ns < self.next_expiry_ns {
             return;
@@ -143,7 +143,7 @@ impl Producer {
                 expired.append(&mut sent.batch.stamps);
             }
         }
-        let trouble = self.last_trouble.as_deref().unwrap_or("no answer");
+        let trouble = self.last_trouble.as_deref().unwrap_or("no response");
         self.fail(&expired, format!("not acknowledged within {timeout_ms} ms ({trouble})"), now_ns);
     }
 }

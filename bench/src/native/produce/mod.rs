@@ -1,11 +1,10 @@
-//! Produce mode over our own client. Each thread is one client: an event loop that takes answers,
-//! gives free tasks their next messages (or those whose intended time has come), and sends what
-//! is due, one request for each leader.
+//! Produce mode with the native client. Each client is one thread with an event loop. The loop handles
+//! responses, queues the next message of each idle task (or the messages that are due on the schedule), and
+//! sends the due batches in one request per leader.
 //!
-//! Up to five requests are on the wire on each connection. A batch that is sent again may
-//! therefore come behind a younger one, or be stored twice, as with any producer that is not
-//! idempotent. With `--validate`, which promises order, at most one batch of a partition is on
-//! the wire, and with acks=all the producer is idempotent.
+//! Up to five requests are in flight per connection. A retried batch may therefore be stored after a newer
+//! one, or stored twice, as with any non-idempotent producer. `--validate` checks order, so it allows at most
+//! one batch per partition in flight, and with acks=all it makes the producer idempotent.
 
 mod fate;
 
@@ -32,21 +31,21 @@ use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder};
 use crate::validation::SequenceSet;
 
-/// Requests on the wire on one connection, as the Java client has it.
+/// Maximum number of in-flight requests per connection, as in the Java client.
 const IN_FLIGHT_MAX: usize = 5;
-/// Bytes of batches in one request; Kafka takes 100 MiB unless told otherwise.
+/// Limit on the batch bytes in one request. Kafka accepts 100 MiB by default.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 
-/// Where a message's way ends.
+/// The event that completes a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completion {
-    /// With its acknowledgement, which counts in this part.
+    /// Its acknowledgement. The message is recorded under the given part.
     Acknowledgement(Part),
-    /// When it is received, as the reader reports. It counts in the main part.
+    /// Its receipt, as reported by the consumer. The message is recorded under the main part.
     Receipt,
 }
 
-/// Batches of different partitions that make the next request to one leader.
+/// The batches of the next request to one leader, at most one per partition.
 #[derive(Default)]
 struct Outgoing {
     batches: Vec<(usize, Batch)>,
@@ -56,7 +55,7 @@ struct Outgoing {
 /// One client.
 pub struct Producer {
     completion: Completion,
-    /// Messages that the reader has not received yet.
+    /// Sequence numbers of the messages that the consumer has not received yet.
     to_be_received: BTreeSet<u64>,
     options: Options,
     run: Arc<Run>,
@@ -71,7 +70,7 @@ pub struct Producer {
     queues: Vec<Queue>,
     /// Partitions with something to send.
     listed: Vec<usize>,
-    /// What goes to each channel this time.
+    /// The request being assembled for each channel.
     outgoing: Vec<Outgoing>,
     next_expiry_ns: u64,
     acknowledged: Option<SequenceSet>,
@@ -119,7 +118,7 @@ pub fn connect(options: &Options, run: &Run, partitions: i32) -> Result<Connecte
 }
 
 impl Producer {
-    /// A client that has sent nothing yet.
+    /// Creates a client that has sent nothing yet.
     pub fn new(
         options: Options,
         run: &Arc<Run>,
@@ -156,7 +155,7 @@ impl Producer {
         }
     }
 
-    /// The event loop: until the window is over and every message has its end.
+    /// Runs the event loop until the window is over and every message has completed or failed.
     fn produce(&mut self) -> Result<()> {
         loop {
             self.turn()?;
@@ -167,7 +166,7 @@ impl Producer {
         }
     }
 
-    /// Takes what has come, and sends what is due.
+    /// Runs one loop iteration: handles responses and sends the batches that are due.
     pub fn turn(&mut self) -> Result<()> {
         let now_ns = self.run.clock.now_ns();
         self.recorder.advance(now_ns);
@@ -186,24 +185,24 @@ impl Producer {
         self.cluster.wait(self.sleep_ns())
     }
 
-    /// No message will be sent any more, and none is on its way.
+    /// Returns whether sending has ended and no message is outstanding.
     pub fn is_done(&self) -> bool {
         self.free_tasks == self.tasks && self.has_ended()
     }
 
-    /// Hands the measurements over.
+    /// Submits the measurements and returns the outcome.
     pub fn finish(self) -> Outcome {
         self.recorder.finish();
         Outcome { acknowledged: self.acknowledged, checker: None, errors: self.errors }
     }
 
-    /// No message will be sent any more.
+    /// Returns whether sending has ended.
     pub fn has_ended(&self) -> bool {
         let is_over = self.pacing.is_over(self.run.clock.now_ns());
         is_over || self.run.stopped() || self.run.count_reached()
     }
 
-    /// Gives free tasks their next messages.
+    /// Queues the next message of each idle task.
     fn fill(&mut self) {
         let now_ns = self.run.clock.now_ns();
         let now_wall_ms = (self.run.clock.wall_ns(now_ns) / NANOS_PER_MILLISECOND) as i64;
@@ -237,7 +236,7 @@ impl Producer {
         }
     }
 
-    /// Sends what is due, one request for each leader at most. True if there may be more.
+    /// Sends the due batches, in at most one request per leader. Returns true if more may be ready to send.
     fn dispatch(&mut self) -> Result<bool> {
         let now_ns = self.run.clock.now_ns();
         let linger_ns = u64::from(self.options.linger_ms) * NANOS_PER_MILLISECOND;
@@ -266,7 +265,7 @@ impl Producer {
         Ok(sent && !self.listed.is_empty())
     }
 
-    /// The channel that may take the partition's next batch now.
+    /// Returns the leader's channel if the partition's next batch can be sent now.
     fn sendable(&self, partition: usize, linger_ns: u64, now_ns: u64) -> Option<usize> {
         let queue = &self.queues[partition];
         let channel = self.cluster.leader(partition)?;
@@ -307,7 +306,7 @@ impl Producer {
         }
     }
 
-    /// How long nothing has to be done unless a socket is ready.
+    /// Returns how long the loop can sleep if no socket becomes ready.
     fn sleep_ns(&self) -> u64 {
         let now_ns = self.run.clock.now_ns();
         let linger_ns = u64::from(self.options.linger_ms) * NANOS_PER_MILLISECOND;
@@ -319,7 +318,7 @@ impl Producer {
             wake_ns = wake_ns.min(next_ns);
         }
         for partition in &self.listed {
-            // One that is due and still here waits for an answer or a connection.
+            // A batch that is due but still queued is waiting for a response or a connection.
             let due_ns = self.queues[*partition].due_ns(linger_ns).unwrap_or(u64::MAX);
             if due_ns > now_ns {
                 wake_ns = wake_ns.min(due_ns);

@@ -1,7 +1,8 @@
-//! This run against an earlier one: figures side by side with their ratio, and everything in which the two
-//! runs differ, so that a change of the settings or of the machine is not taken for one of the broker.
+//! Compares a run with an earlier one. Shows the figures side by side with their ratio, and lists all
+//! differences between the runs, so that a change of settings or machine is not mistaken for a change in the
+//! broker.
 //!
-//! Both sides are read from the same form, the JSON output, by the same code.
+//! Both runs are read from the same format, the JSON output, by the same code.
 
 mod row;
 
@@ -22,7 +23,7 @@ use crate::report::figures::bytes;
 use crate::report::{Named, Report};
 use crate::scenario;
 
-/// Settings that say where results go and what is shown of them, not what is measured.
+/// Settings that affect only the output, not the measurement.
 const INCIDENTAL: [&str; 9] = [
     "broker_pid",
     "compare",
@@ -34,28 +35,27 @@ const INCIDENTAL: [&str; 9] = [
     "scenario",
     "verbose",
 ];
-/// What the load averages say is of a moment, not of the machine.
+/// Host field that is not compared, because load averages describe a moment and not the machine.
 const MOMENTARY: &str = "load";
 
-/// A report as it was recorded, by this version of this tool or by another: settings and host may have other
-/// fields.
+/// A report recorded by any version of this tool. Its settings and host may have different fields.
 type Recorded = Report<Map<String, Value>, Map<String, Value>>;
 
-/// An earlier run or the runs of a scenario, and where they were read.
+/// An earlier run or scenario, and the file that it was read from.
 #[derive(Debug)]
 pub struct Earlier {
     path: PathBuf,
-    /// By name; that of a run outside of a scenario is empty.
+    /// The runs by name. The name is empty for a run outside a scenario.
     runs: BTreeMap<String, Recorded>,
 }
 
-/// What the file holds.
+/// The JSON output of a scenario.
 #[derive(Deserialize)]
 struct Runs {
     runs: Vec<Named<Map<String, Value>, Map<String, Value>>>,
 }
 
-/// What will be run.
+/// The runs that are about to be executed.
 #[derive(Clone, Copy, Debug)]
 pub enum Planned<'a> {
     /// One run.
@@ -65,8 +65,8 @@ pub enum Planned<'a> {
 }
 
 impl Earlier {
-    /// Reads a report that `--json-output` wrote, which must fit what will be run: as single or as a
-    /// scenario, and in the modes.
+    /// Reads a report written by `--json-output`. The report must match the planned runs: both must be a
+    /// single run or both a scenario, and the modes must be equal.
     pub fn read(path: &Path, planned: Planned<'_>) -> Result<Self> {
         let text = file::read(path, Latin1::Nowhere)
             .with_context(|| format!("cannot read {} to compare with", path.display()))?;
@@ -93,11 +93,11 @@ fn parse(text: &[u8], planned: Planned<'_>) -> Result<BTreeMap<String, Recorded>
         }
         false => BTreeMap::from([(String::new(), serde_json::from_value(value).context(FOREIGN)?)]),
     };
-    ensure!(runs.values().all(|run| mode_of(run).is_some()), "{FOREIGN}: no mode is named");
+    ensure!(runs.values().all(|run| mode_of(run).is_some()), "{FOREIGN}: the mode is missing");
     let same_mode = |name: &str, options: &Options| match runs.get(name).and_then(mode_of) {
         Some(then) if then != options.mode.name() => {
             bail!(
-                "its mode was {then}, and this is {}: their figures are of different things",
+                "its mode was {then}, and this is {}: results of different modes cannot be compared",
                 options.mode.name()
             )
         }
@@ -112,7 +112,7 @@ fn parse(text: &[u8], planned: Planned<'_>) -> Result<BTreeMap<String, Recorded>
         Planned::Scenario(planned) => {
             ensure!(
                 planned.iter().any(|run| runs.contains_key(&run.name)),
-                "it has none of this scenario's runs, but {}",
+                "it has none of this scenario's runs; it has {}",
                 runs.into_keys().collect::<Vec<_>>().join(", ")
             );
             for run in planned {
@@ -138,27 +138,27 @@ pub struct Comparison {
     pub rows: Vec<Row>,
     /// Settings that differ and bear on the result.
     pub settings: Vec<Difference>,
-    /// Names of other settings that differ.
+    /// Names of differing settings that do not affect the result.
     pub incidental: Vec<String>,
-    /// What differs in the machine.
+    /// Differences in the host.
     pub host: Vec<Difference>,
-    /// What differs in the broker and in this tool.
+    /// Differences in the broker and in this tool.
     pub programs: Vec<Difference>,
 }
 
-/// Something of two values.
+/// A property whose value differs between the runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// Its name.
     pub name: String,
-    /// In the earlier run.
+    /// Value in the earlier run.
     pub then: String,
-    /// In this run.
+    /// Value in this run.
     pub now: String,
 }
 
 impl Comparison {
-    /// All that differs and bears on the result, in named groups.
+    /// Returns all differences that affect the result, in named groups.
     pub fn groups(&self) -> [(&'static str, &[Difference]); 3] {
         [("settings", &self.settings), ("programs", &self.programs), ("host", &self.host)]
     }
@@ -195,8 +195,7 @@ impl Comparison {
     }
 }
 
-/// What differs in two sets of values, by name. A value that one side does not have is unknown
-/// there, not equal.
+/// Returns the fields that differ between two maps. A field that is missing from one map counts as different.
 fn differences(then: &Map<String, Value>, now: &Map<String, Value>) -> Vec<Difference> {
     let mut names: Vec<&String> = then.keys().chain(now.keys()).collect();
     names.sort();
@@ -218,17 +217,17 @@ fn difference((name, then, now): (&str, Value, Value)) -> Option<Difference> {
     (then != now).then_some(Difference { name, then, now })
 }
 
-/// The flag of a setting.
+/// Returns the flag of a setting.
 pub fn flag_of(setting: &str) -> String {
     format!("--{}", setting.replace('_', "-"))
 }
 
-/// What a field of the host is called.
+/// Returns the display label of a host field.
 pub fn host_label(field: &str) -> String {
     field.strip_suffix("_bytes").unwrap_or(field).replace('_', " ")
 }
 
-/// The value of a field of the JSON output for people: durations in seconds, nothing as `none`.
+/// Formats a field of the JSON output for display. Durations are shown in seconds and null as `none`.
 pub fn shown(field: &str, value: &Value) -> String {
     match value {
         Value::Null => "none".to_owned(),
@@ -249,7 +248,7 @@ pub fn shown(field: &str, value: &Value) -> String {
     }
 }
 
-/// A length of time for people, in its greatest whole unit.
+/// Formats a duration as a whole number of a suitable unit.
 pub fn age(seconds: u64) -> String {
     let (count, unit) = match seconds {
         0..120 => (seconds, "s"),
@@ -260,7 +259,7 @@ pub fn age(seconds: u64) -> String {
     format!("{count} {unit}")
 }
 
-/// The comparison for people, several lines.
+/// Renders the comparison as text.
 pub fn render(comparison: &Comparison) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.

@@ -6,7 +6,7 @@ use super::{Recorded, mode_of};
 use crate::report::Latency;
 use crate::report::figures::{bytes, figure};
 
-/// A ratio within this distance from one is no difference worth a colour.
+/// A ratio within this distance of one counts as noise and is not highlighted.
 const RATIO_NOISE: f64 = 0.05;
 
 /// A figure of both runs.
@@ -14,34 +14,34 @@ const RATIO_NOISE: f64 = 0.05;
 pub struct Row {
     /// Its name, with its unit.
     pub name: String,
-    /// The earlier run's.
+    /// Value in the earlier run.
     pub then: Option<f64>,
-    /// This run's.
+    /// Value in this run.
     pub now: Option<f64>,
-    /// Whether more of it is better.
+    /// Whether a higher value is better.
     more_is_better: bool,
     text: fn(f64) -> String,
 }
 
-/// Which way a figure went.
+/// Direction of a figure's change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Better by more than runs differ by themselves.
+    /// Better by more than run-to-run noise.
     Better,
-    /// Worse likewise.
+    /// Worse by more than run-to-run noise.
     Worse,
     /// Neither, or unknown.
     Same,
 }
 
 impl Row {
-    /// This run's figure divided by the earlier one's.
+    /// Returns this run's value divided by the earlier run's value.
     pub fn ratio(&self) -> Option<f64> {
         let ratio = self.now? / self.then.filter(|then| *then > 0.0)?;
         ratio.is_finite().then_some(ratio)
     }
 
-    /// Which way it went.
+    /// Returns the direction of the change.
     pub fn change(&self) -> Change {
         match self.ratio() {
             Some(ratio) if ratio > 1.0 + RATIO_NOISE && self.more_is_better => Change::Better,
@@ -51,7 +51,7 @@ impl Row {
         }
     }
 
-    /// Then, now and ratio as they are shown.
+    /// Returns the earlier value, the current value and the ratio, formatted for display.
     pub fn texts(&self) -> [String; 3] {
         let shown = |value: Option<f64>| value.map_or("–".to_owned(), self.text);
         let ratio = self.ratio().map_or("–".to_owned(), |ratio| match ratio {
@@ -86,7 +86,7 @@ pub fn rows(then: &Recorded, now: &Recorded) -> Vec<Row> {
         PERCENTILES
             .map(|(name, of)| row(&format!("latency {name} (ms)"), &|run| latency(&run.latency, of), figure)),
     );
-    // A mode without messages has no bytes to share the cost out on.
+    // CPU per GB is undefined in a mode that transfers no messages.
     let per_gigabyte = |run: &Recorded| run.broker.filter(|_| run.megabytes_per_second > 0.0);
     rows.extend([
         row("broker CPU per GB (s)", &|run| Some(per_gigabyte(run)?.cpu_seconds_per_gb), figure),
@@ -107,7 +107,7 @@ pub fn rows(then: &Recorded, now: &Recorded) -> Vec<Row> {
     rows
 }
 
-/// A percentile's name, and what it is of a run.
+/// A percentile's name and the function that extracts its value.
 type Percentile = (&'static str, fn(&Latency) -> f64);
 
 /// The percentiles that are compared.
@@ -119,7 +119,7 @@ const PERCENTILES: [Percentile; 5] = [
     ("max", |latency| latency.max_ms),
 ];
 
-/// A percentile, if there are latencies at all.
+/// Returns a percentile, or `None` if no latency was recorded.
 fn latency(latency: &Latency, of: fn(&Latency) -> f64) -> Option<f64> {
     (latency.count > 0).then(|| of(latency))
 }

@@ -1,4 +1,4 @@
-//! Comparisons of small reports made by hand.
+//! Tests of comparisons, using small reports written as JSON literals.
 
 use clap::Parser;
 use serde_json::json;
@@ -57,7 +57,7 @@ fn equal_runs_have_ratios_of_one_and_no_difference() {
 }
 
 #[test]
-fn ratios_are_now_by_then() {
+fn ratio_is_current_value_divided_by_earlier_value() {
     let mut now = report();
     now["messages_per_second"] = json!(2_500.0);
     now["latency"]["p99_ms"] = json!(3.0);
@@ -73,7 +73,7 @@ fn ratios_are_now_by_then() {
 }
 
 #[test]
-fn what_is_missing_has_no_ratio() {
+fn missing_values_have_no_ratio() {
     let mut now = report();
     now["latency"]["count"] = json!(0);
     now["broker"] = json!({
@@ -117,7 +117,7 @@ fn every_setting_that_differs_is_named() {
 }
 
 #[test]
-fn another_machine_is_named_and_another_load_is_not() {
+fn host_differences_are_listed_except_load_averages() {
     let mut now = report();
     now["host"]["load"] = json!("9 9 9");
     assert!(compare(report(), now.clone()).host.is_empty());
@@ -133,7 +133,7 @@ fn another_machine_is_named_and_another_load_is_not() {
 }
 
 #[test]
-fn a_file_that_is_not_ours_is_refused_by_name() {
+fn foreign_file_is_rejected_with_its_name() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("other.json");
     let refusal = |text: &str| {
@@ -173,7 +173,7 @@ fn the_runs_of_a_scenario_are_compared_by_name() {
     let said = |text: &[u8], planned: Planned<'_>| format!("{:#}", parse(text, planned).unwrap_err());
     let new = planned(&["new"]);
     assert!(
-        said(&scenario, Planned::Scenario(&new)).contains("none of this scenario's runs, but large, small")
+        said(&scenario, Planned::Scenario(&new)).contains("none of this scenario's runs; it has large, small")
     );
     let mut other = planned(&["small"]);
     assert!(said(&single, Planned::Scenario(&other)).contains("a single run"));
@@ -192,7 +192,7 @@ fn a_run_of_another_mode_is_refused() {
 }
 
 #[test]
-fn what_went_on_beside_is_compared_by_its_name() {
+fn secondary_measurements_are_compared_by_name() {
     let beside = |name: &str, rate: f64, p50_ms: f64| {
         json!({
             "name": name, "elapsed_seconds": 1.0, "messages": 5, "messages_per_second": rate,

@@ -1,5 +1,5 @@
-//! The report as one page for a browser: style, script, charts and data are in the file itself,
-//! and a policy in its head lets the browser load nothing else.
+//! The HTML report. Style, script, charts and data are embedded in one file, and a Content Security Policy
+//! stops the browser from loading anything else.
 //!
 //! All text goes through maud, which escapes it.
 
@@ -16,13 +16,13 @@ use crate::report::figures::{bytes, figure, grouped};
 use crate::report::{Beside, Latency, Named, Report, charts, table};
 
 const STYLE: &str = include_str!("../assets/page.css");
-/// Stands before everything else, so that an error of the other script is recorded as well.
+/// Included first, so that errors in the main script are recorded too.
 const ERRORS_SCRIPT: &str = include_str!("../assets/errors.js");
 const SCRIPT: &str = include_str!("../assets/page.js");
 const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
-/// A longer figure is set in smaller type, so that its tile holds it.
+/// Maximum length of a figure in normal type. Longer figures use smaller type to fit their tile.
 const TILE_CHARS_MAX: usize = 6;
 
 /// Writes the page of a run to a file, replacing it.
@@ -58,7 +58,7 @@ fn scenario_page(options: &Options, runs: &[(&Named, &Option<Comparison>)]) -> R
     Ok(frame(&title, body))
 }
 
-/// The page around what it shows.
+/// Wraps `body` in a complete HTML document.
 fn frame(title: &str, body: Markup) -> Markup {
     html! {
         (DOCTYPE)
@@ -82,7 +82,7 @@ fn frame(title: &str, body: Markup) -> Markup {
     }
 }
 
-/// All of one run.
+/// Renders all sections of one run.
 fn run(report: &Report, comparison: Option<&Comparison>, title: &str) -> Result<Markup> {
     let mode = report.settings.mode;
     let latency_name = table::latency_name(mode);
@@ -108,7 +108,7 @@ fn run(report: &Report, comparison: Option<&Comparison>, title: &str) -> Result<
     })
 }
 
-/// The runs of a scenario, one a line.
+/// Renders a table with one row per run of a scenario.
 fn overview(runs: &[&Named]) -> Markup {
     let heads = [
         "run",
@@ -176,7 +176,7 @@ fn badge(report: &Report) -> Markup {
     html! { span class=(class) { (text) } }
 }
 
-/// One figure in large type, with its unit and a remark below it.
+/// Renders one figure in large type, with its unit and a remark below it.
 fn tile(name: &str, value: &str, unit: &str, remark: &str) -> Markup {
     html! {
         div.tile {
@@ -211,7 +211,7 @@ fn tiles(report: &Report, latency_name: &str) -> Markup {
                 };
                 (tile("broker CPU", &figure(cost.cpu_seconds_per_million), "µs each", &by_bytes))
                 @let [all, own] = [cost.resident_bytes, cost.anonymous_bytes].map(mebibytes);
-                (tile("broker memory", &all, "MiB", &format!("{own} of its own")))
+                (tile("broker memory", &all, "MiB", &format!("{own} anonymous")))
             }
         }
     }
@@ -259,9 +259,9 @@ fn compared(comparison: &Comparison) -> Markup {
                             }
                         }
                     }
-                    @if !same.is_empty() { p { "The same: " (same.join(", ")) "." } }
+                    @if !same.is_empty() { p { "Unchanged: " (same.join(", ")) "." } }
                     @if !comparison.incidental.is_empty() {
-                        p { "Differ without influence: " (comparison.incidental.join(", ")) "." }
+                        p { "Changed, with no effect on the results: " (comparison.incidental.join(", ")) "." }
                     }
                 }
             }
@@ -269,7 +269,7 @@ fn compared(comparison: &Comparison) -> Markup {
     }
 }
 
-/// A table of names and values.
+/// Renders a table of names and values.
 fn pairs(title: &str, rows: Vec<(String, String)>) -> Markup {
     html! {
         section.card {
@@ -279,7 +279,7 @@ fn pairs(title: &str, rows: Vec<(String, String)>) -> Markup {
     }
 }
 
-/// The fields of a part of the JSON output.
+/// Returns the fields of an object in the JSON output as labelled rows.
 fn entries(part: &Value, label: impl Fn(&str) -> String) -> Vec<(String, String)> {
     let fields = part.as_object().into_iter().flatten();
     fields.map(|(field, value)| (label(field), shown(field, value))).collect()
@@ -299,7 +299,7 @@ fn result(report: &Report) -> Vec<(String, String)> {
     rows
 }
 
-/// What a mode measures besides its main subject.
+/// Returns the rows of a secondary measurement.
 fn of_beside(beside: &Beside, unit: &str) -> Vec<(String, String)> {
     let mut rows = vec![
         (unit.to_owned(), grouped(beside.messages)),
@@ -332,7 +332,7 @@ fn broker(report: &Report) -> Option<Vec<(String, String)>> {
     let mut rows = vec![
         ("process".to_owned(), process.to_string()),
         ("version".to_owned(), text(&report.broker_version)),
-        ("file system of its data".to_owned(), text(&report.broker_file_system)),
+        ("data file system".to_owned(), text(&report.broker_file_system)),
     ];
     if let Some(cost) = &report.broker {
         let unit = table::unit(report.settings.mode);
@@ -343,8 +343,8 @@ fn broker(report: &Report) -> Option<Vec<(String, String)>> {
             ("CPU while measuring".to_owned(), format!("{} s", figure(cost.cpu_seconds))),
             (format!("CPU per million {unit}"), format!("{} s", figure(cost.cpu_seconds_per_million))),
             ("memory at the end".to_owned(), bytes(cost.resident_bytes)),
-            ("memory of its own".to_owned(), bytes(cost.anonymous_bytes)),
-            ("greatest memory".to_owned(), bytes(cost.resident_peak_bytes)),
+            ("anonymous memory".to_owned(), bytes(cost.anonymous_bytes)),
+            ("peak memory".to_owned(), bytes(cost.resident_peak_bytes)),
         ]);
     }
     Some(rows)
@@ -365,7 +365,7 @@ fn validation(report: &Report) -> Markup {
         @match findings {
             Some(rows) => { (pairs("Validation", rows)) }
             None => {
-                section.card { h2 { "Validation" } p { "Not asked for: --validate checks every record." } }
+                section.card { h2 { "Validation" } p { "Not requested. Use --validate to check every record." } }
             }
         }
         @if !report.errors.is_empty() {

@@ -1,4 +1,4 @@
-//! Pages of reports made by hand.
+//! Tests of the HTML report, using synthetic results.
 
 use clap::Parser;
 
@@ -77,7 +77,7 @@ fn a_scenario_has_a_page_with_all_its_runs() {
 }
 
 #[test]
-fn what_the_validation_found_is_the_verdict() {
+fn badge_shows_failures_and_validation_result() {
     let mut report = report(&[], Vec::new());
     assert!(page(&report).contains("nothing was measured"));
     report.messages = 1;
@@ -93,7 +93,7 @@ fn what_the_validation_found_is_the_verdict() {
 }
 
 #[test]
-fn notes_stand_below_the_title() {
+fn notes_appear_below_the_title() {
     let page = page(&report(&["-w", "0"], Vec::new()));
     assert!(page.contains("<p class=\"load note\"><b>note</b> nothing was measured</p>"), "{page}");
 }
