@@ -1,4 +1,5 @@
-//! The command line of `chronik-server`: its commands, each with the flags of the part that carries it out.
+//! The command line of `chronik-server`. The flags of each command are defined by the module that implements
+//! it.
 
 use std::ffi::OsString;
 
@@ -12,19 +13,20 @@ use crate::security_command::args::{AclArgs, SecurityCommand, UserArgs};
 #[derive(Clone, Debug, Parser)]
 #[command(name = "chronik-server", version, about = "A Kafka-compatible broker")]
 #[command(
-    after_help = "Without a command it starts a node; the flags of start may follow at once (chronik-server --kafka 0.0.0.0:9092)."
+    after_help = "Without a command, starts a node. The flags of `start` can be given directly (chronik-server \
+         --kafka 0.0.0.0:9092)."
 )]
 pub struct Cli {
-    /// What to do; without any, start one node.
+    /// The command to run. Without a command, starts a node.
     #[command(subcommand)]
     pub command: Option<Command>,
 }
 
 impl Cli {
-    /// Reads the words of a command line. One that begins with a flag of `start` stands for `start`.
+    /// Parses a command line. A command line that begins with a flag of `start` is treated as `start`.
     ///
     /// # Errors
-    /// What is wrong with it; also help and version, which are not.
+    /// If the command line is invalid. clap also returns `--help` and `--version` as errors.
     pub fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut words: Vec<OsString> = words.into_iter().collect();
         let first = words.get(1).and_then(|word| word.to_str());
@@ -35,32 +37,32 @@ impl Cli {
     }
 }
 
-/// What to do.
+/// The subcommands of `chronik-server`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     /// Start this node.
     Start(Box<StartArgs>),
-    /// Make, list, describe, alter and delete topics.
+    /// Create, list, describe, alter and delete topics.
     Topic(TopicArgs),
-    /// Store the lines of standard input, or of a file, as records.
+    /// Produce one record per line of standard input or of a file.
     Produce(ProduceArgs),
     /// Print the records of a topic.
     Consume(ConsumeArgs),
-    /// Look at consumer groups, set them to another place, delete them.
+    /// Inspect consumer groups, reset their offsets or delete them.
     Group(GroupArgs),
-    /// Look at a running cluster and change it.
+    /// Inspect and manage a running cluster.
     ///
-    /// Ends with 0 when it is done, or healthy; 1 when not; 2 when the command line is wrong; 3 when no node
-    /// can be reached.
+    /// Exit status: 0 on success or if the cluster is healthy; 1 on failure or if it is unhealthy; 2 if the
+    /// command line is invalid; 3 if no node is reachable.
     Cluster(ClusterArgs),
-    /// Make what a secured cluster starts with.
+    /// Generate the files needed to start a secured cluster.
     #[command(subcommand)]
     Security(SecurityCommand),
-    /// Make users, give them passwords, delete them.
+    /// Create and delete users, and set their passwords.
     User(UserArgs),
-    /// Allow and deny what users do.
+    /// Manage access control lists (ACLs).
     Acl(AclArgs),
-    /// Look into the log of a node that is stopped.
+    /// Inspect or repair the WAL and partition logs of a stopped node.
     #[command(subcommand)]
     Log(LogCommand),
     /// Print the version.
@@ -73,7 +75,7 @@ mod tests {
     use crate::config::cli::ClusterCommand;
 
     #[test]
-    fn the_command_line_of_the_manual_is_read() {
+    fn parses_the_command_line_from_the_manual() {
         let line = "chronik-server start --config n.toml --node-id 3 --data-dir d --kafka 0.0.0.0:9092 --advertise h:9092 \
                     --raft 0.0.0.0:5001 --admin 127.0.0.1:1 --shards 2 --kafka-config a=b --kafka-config c=d";
         let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
@@ -96,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_starts_without_the_word_for_it() {
+    fn start_is_the_default_command() {
         let read = |line: &str| Cli::read(line.split_whitespace().map(OsString::from));
         let start = |line: &str| match read(line).unwrap().command {
             Some(Command::Start(args)) => args,
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_commands_are_read() {
+    fn parses_cluster_commands() {
         let cluster = |line: &str| {
             let words = ["chronik-server", "cluster"].into_iter().chain(line.split_whitespace());
             Cli::try_parse_from(words).map(|cli| match cli.command {
@@ -141,13 +143,13 @@ mod tests {
         );
         let leader = cluster("move-leader orders 4 2").unwrap();
         assert!(matches!(leader.command, ClusterCommand::MoveLeader { partition: 4, node: 2, .. }));
-        assert!(cluster("recover --data-dir d").is_err(), "never without --unsafe");
+        assert!(cluster("recover --data-dir d").is_err(), "recover requires --unsafe");
         assert!(cluster("recover --unsafe --data-dir d").is_ok());
         assert!(cluster("drain").is_err());
     }
 
     #[test]
-    fn clap_finds_no_contradiction() {
+    fn clap_definition_is_consistent() {
         <Cli as clap::CommandFactory>::command().debug_assert();
     }
 

@@ -1,4 +1,5 @@
-//! The admin endpoint of a real node: the binary is started, spoken to through raw sockets, and scraped.
+//! Tests the admin endpoint of a real node: starts the binary, sends requests over raw sockets, and scrapes
+//! it.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,7 +25,7 @@ use chronik_net::codec::{
 use chronik_wal::records::BatchBuilder;
 use kafka_protocol::protocol::{Decodable, Encodable};
 
-/// What a debug build on a busy machine may need to start, and to do anything else.
+/// Timeout for startup and all other steps, long enough for a debug build on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const CLIENT_ID: &str = "admin-test";
@@ -39,7 +40,7 @@ struct Node {
 impl Node {
     /// Starts a node on free ports with these further arguments.
     fn start(arguments: &[&str]) -> Self {
-        // The target directory lies on a real disk, which the WAL's O_DIRECT needs.
+        // The target directory is on a real disk, which the WAL needs for O_DIRECT.
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let log = directory.path().join("log");
         let child =
@@ -53,7 +54,7 @@ impl Node {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
-    /// The first line of the log that holds `what`.
+    /// Waits for and returns the first server log line that contains `what`.
     fn wait_for(&self, what: &str) -> String {
         let begun = Instant::now();
         loop {
@@ -89,7 +90,7 @@ impl Node {
         get(self.admin(), path)
     }
 
-    /// SIGTERM, and how the process ends.
+    /// Sends SIGTERM and returns the exit status.
     fn stop(&mut self) -> ExitStatus {
         let process = i32::try_from(self.child.id()).unwrap();
         rustix::process::kill_process(
@@ -103,7 +104,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -125,7 +126,7 @@ fn wait(child: &mut Child) -> ExitStatus {
         if let Some(status) = child.try_wait().unwrap() {
             return status;
         }
-        assert!(begun.elapsed() < PATIENCE, "the process does not end");
+        assert!(begun.elapsed() < PATIENCE, "the process does not exit");
         sleep(Duration::from_millis(10));
     }
 }
@@ -156,7 +157,7 @@ impl Client {
         Self(stream)
     }
 
-    /// Sends a frame and gives the response's body, its header read.
+    /// Sends a frame and returns a reader positioned after the response header.
     fn call(&mut self, header: &RequestHeader, frame: &[u8]) -> FrameReader {
         self.0.write_all(frame).unwrap();
         let mut length = [0; 4];
@@ -168,7 +169,7 @@ impl Client {
         frame
     }
 
-    /// As [`Client::call`], for the messages of the general codec.
+    /// Like [`Client::call`], for messages of the general-purpose codec.
     fn ask<Q: Encodable, A: Decodable>(&mut self, api: ApiKey, version: i16, question: &Q) -> A {
         let header = header(api, version);
         let mut writer = Writer::new(false, 64);
@@ -222,7 +223,7 @@ impl Client {
         (partition.error.code(), partition.records.iter().map(bytes::Bytes::len).sum())
     }
 
-    /// Commits an offset once the coordinator is there.
+    /// Waits for the coordinator, then commits an offset.
     fn commit(&mut self, group: &str, topic: &str, offset: i64) {
         let mut find = FindCoordinatorRequest::default();
         find.key = text(group);
@@ -242,7 +243,7 @@ impl Client {
         });
     }
 
-    /// Asks for the topic's metadata, which creates it, until it has a leader.
+    /// Creates a topic by requesting its metadata, and waits until it has a leader.
     fn create(&mut self, topic: &str) {
         let mut wanted = chronik_net::codec::messages::metadata_request::MetadataRequestTopic::default();
         wanted.name = Some(TopicName(text(topic)));
@@ -269,12 +270,12 @@ fn text(text: &str) -> StrBytes {
 fn until(mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "it does not come to pass");
+        assert!(begun.elapsed() < PATIENCE, "timed out waiting for the condition");
         sleep(Duration::from_millis(10));
     }
 }
 
-/// The samples of a scrape by name and labels. Fails on a line that is not the text format's.
+/// Parses the samples of a scrape, keyed by name and labels. Fails on a line that violates the text format.
 fn samples(metrics: &str) -> BTreeMap<String, f64> {
     let mut types = BTreeMap::new();
     let mut samples = BTreeMap::new();
@@ -300,7 +301,8 @@ fn samples(metrics: &str) -> BTreeMap<String, f64> {
     samples
 }
 
-/// A scrape, and its samples, once all partitions are led: those of the offsets topic were only just made.
+/// Returns a scrape and its samples once all partitions have leaders. The offsets topic was only just
+/// created.
 fn scrape_at_rest(node: &Node) -> (String, BTreeMap<String, f64>) {
     let begun = Instant::now();
     loop {
@@ -311,7 +313,7 @@ fn scrape_at_rest(node: &Node) -> (String, BTreeMap<String, f64>) {
         let unrest = ["chronik_offline_partitions", "chronik_coordinators_loading"];
         let at_rest = unrest.iter().all(|series| sample(series) == Some(0.0))
             && sample("chronik_partitions") == sample("chronik_leaders");
-        // If the node never comes to rest, the caller's checks fail and say where.
+        // If the node never settles, the caller's assertions fail and show the cause.
         if at_rest || begun.elapsed() > PATIENCE {
             return (metrics, samples);
         }
@@ -320,7 +322,7 @@ fn scrape_at_rest(node: &Node) -> (String, BTreeMap<String, f64>) {
 }
 
 #[test]
-fn every_promised_series_is_fed_by_real_traffic() {
+fn real_traffic_updates_every_documented_series() {
     let mut node = Node::start(&[]);
     let mut client = Client::connect(&node);
     client.create("orders");
@@ -426,7 +428,7 @@ fn every_promised_series_is_fed_by_real_traffic() {
     assert!(node.stop().success());
 }
 
-/// What `/health` and `/v1/…` say after the traffic of the test above.
+/// Checks `/health` and `/v1/…` after the traffic of the test above.
 fn status_agrees(node: &Node) {
     let log = node.log();
     let first = log.lines().next().unwrap();
@@ -470,7 +472,7 @@ fn bad_http_is_refused_and_slow_clients_block_no_other() {
     let status = |request: &[u8]| exchange(admin, request).split(' ').nth(1).map(str::to_owned);
     assert_eq!(status(b"POST /metrics HTTP/1.1\r\nContent-Length: 3\r\n\r\nabc").as_deref(), Some("405"));
     assert_eq!(status(b"GET /nothing HTTP/1.1\r\n\r\n").as_deref(), Some("404"));
-    // Probes and load balancers ask with HEAD: the answer of a GET without its body.
+    // Probes and load balancers use HEAD, which gets the GET response without its body.
     for (path, code) in [("/health/ready", "200"), ("/metrics", "200"), ("/nothing", "404")] {
         let answer = exchange(admin, format!("HEAD {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes());
         assert_eq!(answer.split(' ').nth(1), Some(code), "{answer}");
@@ -491,7 +493,7 @@ fn bad_http_is_refused_and_slow_clients_block_no_other() {
     let slow: Vec<TcpStream> = (0..24).map(half).collect();
     let begun = Instant::now();
     assert_eq!(node.get("/health/live").0, 200);
-    assert!(begun.elapsed() < Duration::from_secs(4), "nobody waits for a slow client");
+    assert!(begun.elapsed() < Duration::from_secs(4), "slow clients must not delay other requests");
     let mut more: Vec<TcpStream> = (0..8).map(half).collect();
     // An earlier request may have released its slot only after these arrived.
     while node.get("/health/live").0 != 503 {
@@ -503,11 +505,11 @@ fn bad_http_is_refused_and_slow_clients_block_no_other() {
     let _held = TcpStream::connect(admin).unwrap();
     let begun = Instant::now();
     assert!(node.stop().success());
-    assert!(begun.elapsed() < Duration::from_secs(5), "a client that says nothing does not keep the node");
+    assert!(begun.elapsed() < Duration::from_secs(5), "an idle client must not delay shutdown");
 }
 
 #[test]
-fn a_busy_admin_port_is_one_clear_line() {
+fn admin_port_in_use_gives_a_one_line_error() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -521,7 +523,7 @@ fn a_busy_admin_port_is_one_clear_line() {
 #[test]
 fn the_endpoint_listens_on_ipv6() {
     if TcpListener::bind("[::1]:0").is_err() {
-        // This machine has no IPv6, so there is nothing that could be listened on.
+        // This machine has no IPv6.
         return;
     }
     let node = Node::start(&["--admin", "[::1]:0"]);
@@ -530,7 +532,7 @@ fn the_endpoint_listens_on_ipv6() {
 }
 
 #[test]
-fn the_log_tells_of_requests_at_debug_only_and_without_colours() {
+fn requests_are_logged_only_at_debug_and_without_colours() {
     let quiet = Node::start(&[]);
     let mut client = Client::connect(&quiet);
     client.create("t");

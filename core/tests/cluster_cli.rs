@@ -1,5 +1,5 @@
-//! `chronik-server cluster …` against real nodes: one alone, three that form a cluster, and three that one is
-//! drained of, taken out, and let in again.
+//! Tests `chronik-server cluster …` against real nodes: a single node, three nodes that form a cluster, and
+//! draining, removing and re-adding one of three nodes.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
@@ -20,7 +20,7 @@ use chronik_net::codec::{ApiKey, StrBytes};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use serde_json::Value;
 
-/// What a debug build on a busy machine may need for anything.
+/// Timeout for any step, long enough for a debug build on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Nodes of one cluster, each with three ports of its own. Killed when dropped.
@@ -30,8 +30,8 @@ struct Nodes {
     children: Vec<Option<Child>>,
 }
 
-/// Below the range that Linux gives to outgoing connections, so that no client takes one in between, and
-/// below those that the test crate gives to brokers of its own.
+/// Below Linux's ephemeral port range, so that no client takes a port before a node binds it, and below the
+/// ports that the test crate gives to its brokers.
 const PORTS: std::ops::Range<u16> = 12_000..15_000;
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
@@ -39,7 +39,7 @@ static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 /// A port of 127.0.0.1 that no process listens on and that no other test of this process was given.
 fn free_port() -> u16 {
     let count = PORTS.end - PORTS.start;
-    // Processes begin at different places; threads of one process take turns.
+    // Each process starts at a different port; threads of one process share a counter.
     let start = u16::try_from(u64::from(std::process::id()) * 97 % u64::from(count)).unwrap();
     let ports =
         (0..count).map(|_| PORTS.start + (start + NEXT_PORT.fetch_add(1, Ordering::Relaxed) % count) % count);
@@ -55,7 +55,7 @@ impl Nodes {
     }
 
     fn prepare(count: usize) -> Self {
-        // The target directory lies on a real disk, which the WAL's O_DIRECT needs.
+        // The target directory is on a real disk, which the WAL needs for O_DIRECT.
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let ports = (0..count).map(|_| std::array::from_fn(|_| free_port())).collect();
         Self { directory, ports, children: (0..count).map(|_| None).collect() }
@@ -94,13 +94,13 @@ impl Nodes {
 
     fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.children[node - 1].take() {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 
-    /// Runs a `cluster` command by way of this node.
+    /// Runs a `cluster` command with this node as the bootstrap server.
     fn cluster(&self, node: usize, arguments: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
         command.arg("cluster").args(arguments).args(["--bootstrap", &self.kafka(node), "--timeout", "60"]);
@@ -135,7 +135,7 @@ impl Nodes {
         }
     }
 
-    /// Waits until `cluster health` by way of this node says this, and gives how it ended.
+    /// Waits until the output of `cluster health` through this node contains `said`. Returns the exit code.
     fn wait_for_health(&self, node: usize, said: &str) -> Option<i32> {
         let begun = Instant::now();
         loop {
@@ -153,8 +153,8 @@ impl Nodes {
         TcpStream::connect(self.kafka(node)).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     }
 
-    /// Asks for the metadata the moment that the port opens: the nodes that are named, and whether a
-    /// controller is among them.
+    /// Requests metadata as soon as the port opens. Returns the brokers listed, and whether the controller is
+    /// among them.
     fn first_answer(&self, node: usize) -> (Vec<i32>, bool) {
         let begun = Instant::now();
         let mut stream = loop {
@@ -190,7 +190,7 @@ impl Nodes {
     }
 }
 
-/// One request and its answer.
+/// Sends one request and returns its response.
 fn ask<A: Encodable, B: Decodable>(stream: &mut TcpStream, api: ApiKey, version: i16, request: &A) -> B {
     let header = RequestHeader::default()
         .with_request_api_key(api.key())
@@ -223,7 +223,7 @@ fn holds(status: &Value, node: usize) -> u64 {
 }
 
 #[test]
-fn one_node_alone() {
+fn commands_on_a_single_node() {
     let mut nodes = Nodes::start(1);
     nodes.wait_until_healthy(1);
     nodes.create_topic(1, "orders", 3, 1);
@@ -234,7 +234,7 @@ fn one_node_alone() {
     assert_eq!(nodes.done(1, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
     assert!(nodes.done(1, &["move-leader", "orders", "0", "1"]).contains("is led by node 1"));
     for (refused, why) in [
-        (&["drain", "1"][..], "no other node to go to"),
+        (&["drain", "1"][..], "no other node to move to"),
         (&["remove", "1"], "holds replicas of 3 partition(s)"),
         (&["move-leader", "orders", "9", "1"], "there is no partition orders-9"),
         (&["drain", "7"], "there is no node 7; the nodes are [1]"),
@@ -246,22 +246,22 @@ fn one_node_alone() {
     let data = nodes.data(1);
     let recover = ["recover", "--unsafe", "--data-dir", data.to_str().unwrap(), "--yes"];
     let running = nodes.cluster(1, &recover);
-    assert_eq!(running.status.code(), Some(1), "a node that runs is left alone: {running:?}");
+    assert_eq!(running.status.code(), Some(1), "recover must reject a running node: {running:?}");
     nodes.kill(1);
     let unreachable = nodes.cluster(1, &["health"]);
     assert_eq!(unreachable.status.code(), Some(3), "{unreachable:?}");
     let unconfirmed = nodes.cluster(1, &recover[..4]);
     assert_eq!(unconfirmed.status.code(), Some(1), "nobody typed the phrase: {unconfirmed:?}");
-    assert!(nodes.done(1, &recover).contains("goes on alone with 3 partition(s)"));
+    assert!(nodes.done(1, &recover).contains("is now the only node, with 3 partition(s)"));
     nodes.start_node(1);
     nodes.wait_until_healthy(1);
-    assert_eq!(nodes.status(1)["partitions"]["all"], 3, "what it had, it has");
+    assert_eq!(nodes.status(1)["partitions"]["all"], 3, "the node keeps its partitions");
 }
 
-/// Clients are refused until the cluster has formed, and their first answer is whole. The status of a waiting
-/// node says what it waits for.
+/// Clients are rejected until the cluster has formed, and their first Metadata response is complete. A
+/// waiting node reports what it is waiting for.
 #[test]
-fn a_node_lets_clients_in_once_its_cluster_has_formed() {
+fn node_accepts_clients_once_its_cluster_has_formed() {
     let mut nodes = Nodes::prepare(3);
     nodes.start_node(1);
     assert_eq!(nodes.wait_for_health(1, "not formed yet, waiting for nodes 2, 3"), Some(1));
@@ -275,7 +275,7 @@ fn a_node_lets_clients_in_once_its_cluster_has_formed() {
     assert_eq!(health["healthy"], false);
     assert!(health["problems"][0].as_str().unwrap().ends_with("waiting for nodes 2, 3"), "{health}");
 
-    // A port that a waiting node holds is in use, and said to be at once.
+    // A waiting node already holds its port, so a second node fails immediately with "in use".
     let mut second = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
     second.args(["start", "--kafka", &nodes.kafka(1), "--admin", "127.0.0.1:0", "--data-dir"]);
     let refused = second.arg(nodes.data(9)).output().unwrap();
@@ -291,7 +291,7 @@ fn a_node_lets_clients_in_once_its_cluster_has_formed() {
     }
     nodes.wait_until_healthy(1);
 
-    // A node that starts and cannot reach a majority of the others would name itself as all there is.
+    // A restarted node without a majority must reject clients, or it would report itself as the only broker.
     (1..=3).for_each(|node| nodes.kill(node));
     nodes.start_node(1);
     nodes.wait_for_health(1, "has lost its majority");
@@ -302,7 +302,7 @@ fn a_node_lets_clients_in_once_its_cluster_has_formed() {
 }
 
 #[test]
-fn a_node_of_three_is_drained_taken_out_and_let_in_again() {
+fn one_of_three_nodes_is_drained_removed_and_added_again() {
     let mut nodes = Nodes::start(3);
     nodes.wait_until_healthy(1);
     nodes.create_topic(2, "orders", 6, 2);
@@ -317,8 +317,8 @@ fn a_node_of_three_is_drained_taken_out_and_let_in_again() {
     nodes.done(2, &["remove", "3"]);
     nodes.wait_for_status(1, |status| status["nodes"].as_array().unwrap().len() == 2);
 
-    // Started again on what it has, it is not let in, though it stands in the lists of peers; it says so once
-    // for all nodes.
+    // Restarted with its old data, the node is rejected although it is in the peer lists. It logs this once,
+    // not once per peer.
     nodes.kill(3);
     nodes.start_node(3);
     let says =

@@ -1,6 +1,6 @@
-//! Damage, end to end: the real binary on a real directory, spoken to over TCP. What is damaged is refused,
-//! never guessed (core/docs/safety.md, rules 3, 8 and 25); what is not damaged is served; `log repair` brings
-//! the rest back.
+//! End-to-end corruption tests: the real binary on a real directory, accessed over TCP. Corrupt data is never
+//! served or guessed at (core/docs/safety.md, rules 3, 8 and 25), valid data is served, and `log repair`
+//! brings the affected partitions back online.
 
 mod damage_rig;
 
@@ -13,8 +13,8 @@ use damage_rig::{Client, Server, free_segments, repair, start_fails};
 const STORAGE_ERROR: i16 = 56;
 const NONE: i16 = 0;
 
-/// Flips one bit of the file that holds `needle`, within it. Needles are record values: unique in the data
-/// directory.
+/// Flips one bit of `needle` in the file that contains it. Needles are record values, which are unique in the
+/// data directory.
 fn flip(dir: &Path, extension: &str, needle: &str) -> PathBuf {
     for path in files(dir, extension) {
         let mut bytes = std::fs::read(&path).unwrap();
@@ -54,12 +54,12 @@ fn value(partition: i32, number: i64) -> String {
     format!("record-{number:05}-of-partition-{partition}")
 }
 
-/// The target directory lies on a real disk, which the WAL's O_DIRECT needs.
+/// The target directory is on a real disk, which the WAL needs for O_DIRECT.
 fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-/// Two partitions with `count` records each, one a batch.
+/// Creates two partitions with `count` records each, one record per batch.
 fn fill(client: &mut Client, count: i64) {
     client.create("orders", 2, &[]);
     for number in 0..count {
@@ -79,7 +79,7 @@ fn assert_offline(client: &mut Client, partition: i32) {
     assert_eq!(client.produce("orders", partition, "refused").0, STORAGE_ERROR);
     assert_eq!(client.fetch("orders", partition, 0, -1).error, STORAGE_ERROR);
     assert_eq!(client.end_offset("orders", partition).0, STORAGE_ERROR);
-    assert_eq!(client.partitions("orders"), BTreeSet::from([0, 1]), "Metadata lists it still");
+    assert_eq!(client.partitions("orders"), BTreeSet::from([0, 1]), "Metadata still lists the partition");
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn a_flipped_bit_in_the_wal_takes_one_partition_offline_until_it_is_repaired() {
         client.epoch("orders", 0)
     };
     server.kill();
-    // Killed before a checkpoint: the WAL alone counts. The partition's files are taken away, so that it
-    // alone has it.
+    // The node was killed before a checkpoint, so recovery depends on the WAL. Remove the partition's files,
+    // so that the WAL has the only copy.
     flip(&dir, "wal", &value(0, 12));
     std::fs::remove_dir_all(dir.join("data/orders-0")).ok();
 
@@ -141,15 +141,15 @@ fn a_flipped_bit_in_the_wal_takes_one_partition_offline_until_it_is_repaired() {
 }
 
 #[test]
-fn what_the_files_have_beyond_the_damage_in_the_wal_is_not_lost() {
+fn records_in_partition_files_survive_wal_corruption() {
     let root = scratch();
     let dir = root.path().join("data");
     let server = Server::start(&dir);
     fill(&mut server.client(), 20);
-    // Write-behind is in no hurry with so little.
+    // With so little data, write-behind takes a while.
     let begun = Instant::now();
     while !holds(&dir.join("data"), "log", &value(0, 19)) {
-        assert!(begun.elapsed() < Duration::from_secs(60), "nothing is written behind");
+        assert!(begun.elapsed() < Duration::from_secs(60), "write-behind never wrote the records");
         std::thread::sleep(Duration::from_millis(20));
     }
     server.stop();
@@ -165,13 +165,13 @@ fn what_the_files_have_beyond_the_damage_in_the_wal_is_not_lost() {
 }
 
 #[test]
-fn a_torn_tail_after_a_kill_is_no_damage() {
+fn torn_tail_after_a_kill_is_not_corruption() {
     let root = scratch();
     let dir = root.path().join("data");
     let server = Server::start(&dir);
     fill(&mut server.client(), 30);
     server.kill();
-    // Garbage right after the last turn, where the next one would have been torn.
+    // Write garbage right after the last WAL write, where the next one would have been torn.
     let path = files(&dir, "wal").into_iter().next().unwrap();
     let mut bytes = std::fs::read(&path).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 4096 * 4096 + 4096;
@@ -248,7 +248,8 @@ fn a_missing_segment_takes_the_partition_offline_and_stays_so_until_repaired() {
     let logs = files(&dir.join("data/orders-0"), "log");
     assert!(logs.len() > 3, "{logs:?}");
     std::fs::remove_file(&logs[1]).unwrap();
-    // Many starts, with checkpoints between: none may delete the remaining files as leftovers.
+    // Restart many times, with checkpoints in between. No restart may delete the remaining files as
+    // leftovers.
     free_segments(&dir);
     let server = Server::start(&dir);
     let mut client = server.client();
@@ -267,7 +268,7 @@ fn a_missing_segment_takes_the_partition_offline_and_stays_so_until_repaired() {
 }
 
 #[test]
-fn a_damaged_metadata_log_stops_the_start_until_it_is_repaired() {
+fn corrupt_metadata_log_prevents_startup_until_repaired() {
     let root = scratch();
     let dir = root.path().join("data");
     let server = Server::start(&dir);
@@ -290,7 +291,7 @@ fn a_damaged_metadata_log_stops_the_start_until_it_is_repaired() {
 }
 
 #[test]
-fn a_start_on_what_is_not_its_own_is_refused_in_one_line() {
+fn start_on_a_foreign_data_directory_fails_with_one_line() {
     let root = scratch();
     let dir = root.path().join("data");
     let server = Server::start(&dir);

@@ -1,5 +1,5 @@
-//! What lies in `deploy/` is read by our own configuration reader, says what the manual says, and agrees with
-//! itself.
+//! Checks that the files in `deploy/` parse with chronik's configuration reader, match the manual, and are
+//! consistent with each other.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -40,13 +40,14 @@ fn the_three_node_files_are_three_nodes_of_one_cluster() {
         assert_eq!(config.admin, endpoint("127.0.0.1", 9643 + node));
         assert_eq!(config.peers, configs[0].peers, "all lists are the same");
         let own = &config.peers[&config.node_id];
-        assert_eq!((&own.kafka, &own.raft), (&kafka.advertise, &raft.advertise), "and true");
+        assert_eq!((&own.kafka, &own.raft), (&kafka.advertise, &raft.advertise), "the peer list matches the node's own addresses");
         assert_eq!(config.kafka["default.replication.factor"], "3");
         assert_eq!(config.kafka["min.insync.replicas"], "2");
     }
 }
 
-/// The services of the compose file, each with its lines; no YAML reader is in the tree.
+/// Returns the services of the compose file, each with its lines. Parsed manually, because the project has no
+/// YAML dependency.
 fn services() -> BTreeMap<String, Vec<String>> {
     let text = deployed("compose.yaml");
     let body = text.split("\nservices:\n").nth(1).and_then(|rest| rest.split("\nvolumes:\n").next()).unwrap();
@@ -85,7 +86,7 @@ fn the_services_of_the_compose_file_are_three_nodes_of_one_cluster() {
         let own = &config.peers[&config.node_id];
         assert_eq!(own.raft, config.raft.as_ref().unwrap().advertise);
         assert_eq!(own.kafka, config.listeners["PLAINTEXT"].advertise);
-        assert_eq!(own.kafka.host, *name, "the network of the file knows it by its service");
+        assert_eq!(own.kafka.host, *name, "the host name is the compose service name");
         let outside = &config.listeners["EXTERNAL"];
         assert_eq!(outside.advertise, endpoint("localhost", 9091 + node));
         let ports = entries(service, "ports");

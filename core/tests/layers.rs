@@ -1,9 +1,9 @@
-//! The crate as its header describes it: imports go down only, and the files that a request passes are where
-//! it says.
+//! Checks the claims in the crate's header: modules import only from lower layers, and the files on the
+//! request paths exist.
 
 use std::path::Path;
 
-/// From top to bottom. What stands in one line may not name each other.
+/// The layers from top to bottom. Modules in the same layer may not import each other.
 const LAYERS: &[&[&str]] = &[
     &["bin"],
     &["cli"],
@@ -61,9 +61,9 @@ fn imports_go_down_only() {
     assert_eq!(wrong, [""; 0], "imports that go up, or sideways");
 }
 
-/// The walks in the header of `lib.rs`: every file is there, and none is entered more than twice.
+/// Checks the request paths in the header of `lib.rs`: every file exists, and none is listed more than twice.
 #[test]
-fn requests_go_the_way_that_the_header_shows() {
+fn request_paths_in_the_header_name_existing_files() {
     let crate_root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let header = std::fs::read_to_string(crate_root.join("src/lib.rs")).unwrap();
     let walks: Vec<&str> = header.split("```").skip(1).step_by(2).collect();

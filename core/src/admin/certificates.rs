@@ -1,4 +1,4 @@
-//! When the certificates of the node end, and what is said of that in time.
+//! Expiry dates of the node's certificates, and warnings ahead of expiry.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use super::protection::Protection;
 
 const DAY_S: i64 = 24 * 60 * 60;
 
-/// A certificate that ends sooner is worth a warning: time enough for people who are away for a week.
+/// Remaining validity below which a warning is given. Long enough for an operator who is away for a week.
 const SOON_S: i64 = 14 * DAY_S;
 
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Certificate {
-    /// What it is for: `listener NAME`, `links` or `admin`.
+    /// Where the certificate is used: `listener NAME`, `links` or `admin`.
     pub(super) place: String,
-    /// Its end, in seconds since 1970.
+    /// Expiry time, in seconds since 1970.
     pub(super) expires_at_s: i64,
 }
 
-/// Those that new connections of this node use now.
+/// Returns the certificates that this node uses for new connections.
 pub(super) fn in_use(protection: &Protection) -> Vec<Certificate> {
     let certificate = |place: String, expires_at_s| Certificate { place, expires_at_s };
     let gates = protection.security.gates.iter();
@@ -33,7 +33,7 @@ pub(super) fn in_use(protection: &Protection) -> Vec<Certificate> {
     listeners.chain(links).chain(admin).collect()
 }
 
-/// A line for each that ends soon. One that serves several places has one line.
+/// Returns one warning per certificate that expires soon, even if it is used in several places.
 pub(super) fn warnings(certificates: &[Certificate], now_s: i64) -> Vec<String> {
     let mut by_end: BTreeMap<i64, Vec<&str>> = BTreeMap::new();
     for Certificate { place, expires_at_s } in certificates {
@@ -42,20 +42,20 @@ pub(super) fn warnings(certificates: &[Certificate], now_s: i64) -> Vec<String> 
     by_end.iter().filter_map(|(end_s, places)| warning(&places.join(", "), *end_s, now_s)).collect()
 }
 
-/// What is to be said of a certificate that ends then; none while there is time.
+/// Returns the warning for a certificate with this expiry time, or `None` if it does not expire soon.
 #[must_use]
 pub fn warning(place: &str, expires_at_s: i64, now_s: i64) -> Option<String> {
     let left_s = expires_at_s.saturating_sub(now_s);
     let end = match left_s {
-        ..=0 => "has ended: it is refused".to_owned(),
-        1..DAY_S => "ends within a day".to_owned(),
-        DAY_S..SOON_S => format!("ends in {} days", left_s / DAY_S),
+        ..=0 => "has expired and is rejected".to_owned(),
+        1..DAY_S => "expires within a day".to_owned(),
+        DAY_S..SOON_S => format!("expires in {} days", left_s / DAY_S),
         _ => return None,
     };
-    Some(format!("the certificate for {place} {end}; a new one in its files is taken over without a restart"))
+    Some(format!("the certificate for {place} {end}; replace its files, which are reloaded without a restart"))
 }
 
-/// For `/v1/status`.
+/// Returns the certificates as JSON for `/v1/status`.
 pub(super) fn json(certificates: &[Certificate], now_s: i64) -> Value {
     let one = |certificate: &Certificate| {
         let end = jiff::Timestamp::from_second(certificate.expires_at_s);
@@ -73,24 +73,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_warning_comes_two_weeks_before_the_end_and_stays() {
+    fn warns_from_two_weeks_before_expiry_onwards() {
         let told = |left_s| warning("links", 1_000 + left_s, 1_000);
         assert_eq!(told(SOON_S), None);
         let text = told(SOON_S - 1).unwrap();
-        assert!(text.starts_with("the certificate for links ends in 13 days; a new one"), "{text}");
-        assert!(told(DAY_S - 1).unwrap().contains("ends within a day"));
-        assert!(told(0).unwrap().contains("has ended") && told(-DAY_S).unwrap().contains("has ended"));
+        assert!(text.starts_with("the certificate for links expires in 13 days; replace its files"), "{text}");
+        assert!(told(DAY_S - 1).unwrap().contains("expires within a day"));
+        assert!(told(0).unwrap().contains("has expired") && told(-DAY_S).unwrap().contains("has expired"));
     }
 
     #[test]
-    fn one_certificate_in_several_places_is_told_once() {
+    fn certificate_used_in_several_places_gets_one_warning() {
         let of = |place: &str, expires_at_s| Certificate { place: place.to_owned(), expires_at_s };
         let certificates = [of("listener A", DAY_S * 2), of("links", i64::MAX), of("admin", DAY_S * 2)];
         let told = warnings(&certificates, 0);
         assert_eq!(told.len(), 1);
-        assert!(told[0].starts_with("the certificate for listener A, admin ends in 2 days"), "{told:?}");
+        assert!(told[0].starts_with("the certificate for listener A, admin expires in 2 days"), "{told:?}");
         let rows = json(&certificates, 0);
         assert_eq!(rows[0], json!({ "place": "listener A", "ends": "1970-01-03T00:00:00Z", "days_left": 2 }));
-        assert_eq!(rows[1]["ends"], Value::Null, "beyond all calendars");
+        assert_eq!(rows[1]["ends"], Value::Null, "the timestamp is out of range");
     }
 }

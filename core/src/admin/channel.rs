@@ -1,5 +1,5 @@
-//! One connection of the endpoint, plain or secured: bytes in and out. Blocks its thread, but never past the
-//! deadline that it was given; a TLS handshake is under the same one as the request that follows.
+//! One plaintext or TLS connection of the admin endpoint. I/O blocks the thread, but never past the
+//! connection's deadline. The TLS handshake and the following request share one deadline.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -12,12 +12,12 @@ use rustls::{ServerConfig, ServerConnection, Stream};
 /// The type of the first record of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// After a response: how long, and how much, is read of what the client still sends, so that its kernel does
-/// not throw the response away (RFC 9112, section 9.6).
+/// Limits on how long and how much client input is drained after a response, so that the client's kernel does
+/// not discard the response (RFC 9112, section 9.6).
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_BYTES_MAX: usize = 64 << 10;
 
-/// A socket each of whose reads and writes ends by the deadline.
+/// A socket whose reads and writes all time out at one deadline.
 struct Timed {
     socket: TcpStream,
     deadline: Instant,
@@ -30,7 +30,7 @@ impl Timed {
     }
 }
 
-/// The kernel calls a timeout `WouldBlock`, which rustls takes for a reason to go on.
+/// Maps `WouldBlock` to `TimedOut`. The kernel reports a timeout as `WouldBlock`, which rustls would retry.
 fn timed_out(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
@@ -56,16 +56,16 @@ impl Write for Timed {
     }
 }
 
-/// Why a connection is not secured.
+/// The reason why a TLS handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unsecured {
-    /// The client can still be told so, in plain text.
-    #[error("the client speaks plain text")]
+    /// The client sent plaintext. It can still be sent a plaintext error.
+    #[error("the client sent plaintext")]
     Plain,
-    /// The two sides do not agree, or the client's certificate is not good.
+    /// Negotiation failed, or the client certificate is invalid.
     #[error("TLS: {0}")]
     Refused(io::Error),
-    /// The client is gone, or took too long.
+    /// The client disconnected or timed out.
     #[error("{0}")]
     Gone(#[from] io::Error),
 }
@@ -77,20 +77,21 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    /// In plain text for now. All that follows has to end in this time.
+    /// Creates a plaintext channel. All further I/O must finish within `time`.
     pub(super) fn new(socket: TcpStream, time: Duration) -> Self {
         Self { socket: Timed { socket, deadline: Instant::now() + time }, tls: None }
     }
 
-    /// All that follows has to end in this time.
+    /// Resets the deadline: all further I/O must finish within `time`.
     pub(super) fn allow(&mut self, time: Duration) {
         self.socket.deadline = Instant::now() + time;
     }
 
-    /// Shakes hands.
+    /// Performs the TLS handshake.
     ///
     /// # Errors
-    /// When the connection stays in plain text. An alert has been sent where the client understands one.
+    /// If the handshake fails; the connection then remains plaintext. A TLS alert has been sent if the client
+    /// understands alerts.
     pub(super) fn secure(&mut self, config: Arc<ServerConfig>) -> Result<(), Unsecured> {
         self.socket.socket.set_read_timeout(Some(self.socket.left()?))?;
         let mut first = [0];
@@ -111,15 +112,16 @@ impl Channel {
         Ok(())
     }
 
-    /// The certificates that the client has shown, its own first; none where it has shown none.
+    /// Returns the client's certificate chain, leaf first, or `None` if the client presented none.
     pub(super) fn certificates(&self) -> Option<Vec<CertificateDer<'static>>> {
         self.tls.as_ref()?.peer_certificates().map(<[_]>::to_vec)
     }
 
-    /// Says that nothing more comes, and waits a moment until the client has seen it.
+    /// Shuts down the write side and waits briefly for the client to close.
     pub(super) fn close(mut self) {
         if let Some(tls) = &mut self.tls {
-            // Without this farewell, the client could not tell the end from an attack.
+            // Without close_notify, the client could not distinguish the end of the stream from a truncation
+            // attack.
             tls.send_close_notify();
             while tls.wants_write() && tls.write_tls(&mut self.socket).is_ok() {}
         }

@@ -1,4 +1,4 @@
-//! `/v1/cluster`: the cluster as this node sees it, and its links to the others, in JSON.
+//! `/v1/cluster`: this node's view of the cluster and its peer connections, as JSON.
 
 use chronik_wal::types::NodeId;
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ pub(super) fn cluster(view: &NodeView) -> Response {
     Response::json(200, &body)
 }
 
-/// What shard 0 says of the metadata group.
+/// Returns shard 0's report on the metadata quorum.
 pub(super) fn metadata(answers: &Answers) -> Option<&MetadataReport> {
     answers.reports.iter().find_map(|report| report.metadata.as_ref())
 }
@@ -50,7 +50,7 @@ fn node(snapshot: &Snapshot, own: NodeId, id: NodeId) -> Value {
     })
 }
 
-/// A Raft group's standing on this node.
+/// Returns the state of a Raft group on this node as JSON.
 pub(super) fn raft(report: &RaftReport) -> Value {
     let member = |member: &MemberReport| {
         json!({

@@ -1,8 +1,8 @@
-//! Metric families of one scrape, and their way through `prometheus-client`'s encoder.
+//! Collects the metric families of one scrape and encodes them with `prometheus-client`.
 //!
-//! The encoder appends `_total` to counters only below a `# TYPE` line without it, as OpenMetrics wants. The
-//! classic text format, which every scraper reads, has the same name in both places: so counters are given
-//! their whole name and are encoded as plain values under the type `counter`.
+//! The encoder follows OpenMetrics: it appends `_total` to a counter's samples but not to its `# TYPE` line.
+//! The classic text format, which every scraper reads, uses the same name in both places. Counters are
+//! therefore given their full name and encoded as plain values under the type `counter`.
 
 use std::fmt;
 
@@ -41,7 +41,7 @@ pub(super) struct Families {
 impl Families {
     /// Begins a counter. Its name ends in `_total`.
     pub(super) fn counter(&mut self, name: &'static str, help: &'static str) -> &mut Self {
-        debug_assert!(name.ends_with("_total"), "{name} counts");
+        debug_assert!(name.ends_with("_total"), "counter {name} must end in _total");
         self.family(name, help, MetricType::Counter)
     }
 
@@ -60,17 +60,17 @@ impl Families {
         self
     }
 
-    /// A whole number for the family begun last.
+    /// Adds an integer sample to the most recently begun family.
     pub(super) fn set(&mut self, labels: Labels, value: impl TryInto<i64>) -> &mut Self {
         self.sample(labels, Value::Integer(value.try_into().unwrap_or(i64::MAX)))
     }
 
-    /// A number for the family begun last.
+    /// Adds a floating-point sample to the most recently begun family.
     pub(super) fn set_float(&mut self, labels: Labels, value: f64) -> &mut Self {
         self.sample(labels, Value::Float(value))
     }
 
-    /// The sum of latencies for the family begun last, in seconds.
+    /// Adds the sum of the given latency histograms, in seconds, to the most recently begun family.
     pub(super) fn set_latency<'a>(
         &mut self,
         labels: Labels,
@@ -94,10 +94,10 @@ impl Families {
         self
     }
 
-    /// The families as Prometheus text. A family without samples is left out.
+    /// Encodes the families as Prometheus text. Families without samples are omitted.
     ///
     /// # Errors
-    /// When the encoder refuses a value.
+    /// If the encoder rejects a value.
     pub(super) fn encode(self) -> Result<String, fmt::Error> {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));

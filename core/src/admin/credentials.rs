@@ -1,17 +1,17 @@
-//! What a request shows of its sender: the header `Authorization`, read. Pure.
+//! Parses the `Authorization` header of a request. Pure.
 //!
-//! Only the two schemes that have a counterpart among the Kafka listeners' mechanisms are known. A header of
-//! another scheme counts as none: proxies add such ones for themselves.
+//! Only the two schemes that correspond to a SASL mechanism of the Kafka listeners are supported. A header
+//! with another scheme is ignored, because proxies add such headers for their own use.
 
 use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// What is to be checked.
+/// The credentials to verify.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Credentials {
-    /// `Basic`: user and password as the mechanism PLAIN takes them.
+    /// `Basic`: user name and password, in the format of SASL/PLAIN.
     Password(Vec<u8>),
     /// `Bearer`: a signed token.
     Token(String),
@@ -24,7 +24,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// From the head of a request. Of several headers the first counts.
+    /// Extracts the credentials from a request head. If there are several headers, the first is used.
     pub(super) fn of(head: &[u8]) -> Option<Self> {
         let lines = head.split(|byte| *byte == b'\n').skip(1);
         let value = lines.filter_map(|line| std::str::from_utf8(line).ok()).find_map(|line| {
@@ -33,7 +33,7 @@ impl Credentials {
         })?;
         let (scheme, value) = value.split_once(' ')?;
         match scheme.to_ascii_lowercase().as_str() {
-            // What cannot be read is a wrong password: no user has an empty one.
+            // A malformed value is treated as a wrong password: no user has an empty password.
             "basic" => Some(Self::Password(plain(value.trim()).unwrap_or_default())),
             "bearer" => Some(Self::Token(value.trim().to_owned())),
             _ => None,
@@ -41,7 +41,7 @@ impl Credentials {
     }
 }
 
-/// `user:password` in base64, as `NUL user NUL password`.
+/// Converts base64 `user:password` to `NUL user NUL password`.
 fn plain(value: &str) -> Option<Vec<u8>> {
     let pair = STANDARD.decode(value).ok()?;
     let colon = pair.iter().position(|byte| *byte == b':')?;
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn both_schemes_are_read_however_they_are_written() {
+    fn parses_both_schemes_regardless_of_case_and_spacing() {
         let password = |text: &str| Some(Credentials::Password(text.as_bytes().to_vec()));
         for header in ["Authorization: Basic YWxpY2U6YTpi", "authorization:basic  YWxpY2U6YTpi "] {
             assert_eq!(of(header), password("\0alice\0a:b"), "only the first colon ends the name");
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_secret_is_shown() {
+    fn debug_output_hides_secrets() {
         assert_eq!(format!("{:?}", of("Authorization: Basic YWxpY2U6YTpi")), "Some([hidden])");
     }
 }

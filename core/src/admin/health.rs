@@ -1,10 +1,12 @@
 //! Liveness and readiness.
 //!
-//! *Live*: every shard answers within a second; a node that is not live should be restarted. *Ready*: the
-//! metadata group has a leader, the listeners accept, no partition is damaged, ACLs are current, and the node's
-//! replicas have caught up since its start. Clients may be sent here, and a rolling restart may go on.
+//! *Live*: every shard replies within a second. A node that is not live should be restarted. *Ready*: the
+//! metadata quorum has a leader, the listeners accept connections, no partition is corrupt, ACLs are current,
+//! and the node's replicas have caught up since startup. A ready node can serve clients, and a rolling
+//! restart may continue.
 //!
-//! Everybody may ask. Where the rest of the endpoint is not for everybody, no topic is named here.
+//! These paths need no authentication. If the rest of the endpoint does, their responses contain no topic
+//! names.
 
 use std::sync::atomic::Ordering;
 
@@ -18,16 +20,16 @@ use super::{NodeView, State, certificates};
 use crate::metadata::snapshot::{PartitionView, Snapshot};
 use crate::shard::report::{MetadataReport, ReportScope, Totals};
 
-/// Damaged partitions named in an answer; their number is always whole.
+/// Maximum number of corrupt partitions named in a response. The reported count always includes all of them.
 const DEGRADED_NAMED_MAX: usize = 100;
 
 /// The reasons why a node is not live or not ready, and other faults.
 #[derive(Clone, Debug, Default)]
 struct Verdict {
     reasons: Vec<String>,
-    /// Faults that do not keep clients away.
+    /// Faults that do not affect readiness.
     warnings: Vec<String>,
-    /// Damaged partitions: name and what is wrong.
+    /// Corrupt partitions: name and reason.
     degraded: Vec<(String, String)>,
 }
 
@@ -76,12 +78,12 @@ fn respond(verdict: &Verdict, what: &str) -> Response {
 }
 
 fn ask(state: &State) -> Option<Answers> {
-    // A shard that has stopped does not answer any more; that is no fault.
+    // A shard that has shut down does not reply, which is not a fault.
     state.view.get().filter(|_| !state.is_stopping()).map(|view| inspect(view, &ReportScope::default()))
 }
 
 fn silent(answers: &Answers) -> impl Iterator<Item = String> {
-    answers.silent.iter().map(|shard| format!("shard {} did not answer within a second", shard.0))
+    answers.silent.iter().map(|shard| format!("shard {} did not respond within a second", shard.0))
 }
 
 fn liveness(answers: Option<&Answers>) -> Verdict {
@@ -98,15 +100,16 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
         reasons.push("stopping: no new connections are accepted".to_owned());
     }
     let Some(NodeView { snapshot, .. }) = state.view.get() else {
-        reasons.push("starting: the data is being recovered, the listeners do not accept yet".to_owned());
+        reasons.push("starting: recovery is in progress, the listeners do not accept connections yet".to_owned());
         return verdict;
     };
-    // ORDER: first. The snapshot of an open node has its registration, and so the replicas of a new disk.
+    // ORDER: read before the snapshot. Once the node is open, its snapshot contains its registration, and
+    // therefore the replicas assigned to a new disk.
     let is_open = state.is_open();
     let snapshot = snapshot.load();
     let Some(answers) = answers else {
         if snapshot.controller.is_none() {
-            reasons.push("the metadata group has no leader".to_owned());
+            reasons.push("the metadata quorum has no leader".to_owned());
         }
         return verdict;
     };
@@ -119,23 +122,25 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     if count > 0 {
         verdict
             .reasons
-            .push(format!("{count} damaged partitions are offline; the log says how each is mended"));
+            .push(format!("{count} corrupt partitions are offline; the server log explains how to repair each"));
     }
     if state.protection.is_on() {
-        // `/v1/status` has the names, for those who may see them.
+        // Authorized users can get the names from `/v1/status`.
         verdict.degraded.clear();
     }
     if verdict.holds() && !is_open {
-        let why = "starting: clients are let in once this node is registered in its cluster";
+        let why = "starting: clients are accepted once this node is registered in its cluster";
         verdict.reasons.push(why.to_owned());
     }
-    // Only until it has caught up once: a later lag or election must not take every node out of service.
+    // Checked only until the node has caught up once: a later lag or election must not take every node out of
+    // service.
     if verdict.holds() && !state.caught_up.load(Ordering::Relaxed) {
         verdict.reasons.extend(catching_up(&snapshot, answers));
         state.caught_up.fetch_or(verdict.holds(), Ordering::Relaxed);
     }
     if verdict.holds() && state.protection.security.is_behind(clock::boottime_ms) {
-        let why = "only super users are served, until a majority has confirmed that no change of rights is missing here";
+        let why = "only super users are served until a majority confirms that this node's ACLs and credentials \
+             are up to date";
         verdict.reasons.push(why.to_owned());
     }
     verdict
@@ -144,28 +149,28 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
 /// The reason why the next node must not be restarted yet, if any.
 fn catching_up(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
     if super::cluster::metadata(answers).is_some_and(|metadata| metadata.is_joining) {
-        return Some("catching up: this node is not yet a voter of the metadata group".to_owned());
+        return Some("catching up: this node is not yet a voter in the metadata quorum".to_owned());
     }
     let partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
     let here = partitions.filter(|partition| partition.replica_on(snapshot.node).is_some());
     let (possible, without_quorum): (Vec<_>, Vec<_>) =
         here.partition(|partition| has_quorum(snapshot, partition));
-    // The ISR of a partition whose leader has not been heard yet is the one from before the start.
+    // Until a partition's leader has contacted this node, the known ISR is the one from before the restart.
     let leaderless: usize = answers.reports.iter().map(|report| report.totals.offline).sum();
     let behind = possible.into_iter().filter(|partition| is_behind(snapshot.node, partition)).count();
     let count = behind.max(leaderless.saturating_sub(without_quorum.len()));
     (count > 0).then(|| {
-        format!("catching up: {count} replicas on this node are not yet in sync; cluster health names them")
+        format!("catching up: {count} replicas on this node are not yet in sync; `cluster health` lists them")
     })
 }
 
-/// Whether a majority of a partition's brokers is up. Without one, waiting for it would not end.
+/// Whether a majority of a partition's brokers is up. Without a majority, the replica could never catch up.
 fn has_quorum(snapshot: &Snapshot, partition: &PartitionView) -> bool {
     2 * partition.nodes().filter(|node| !snapshot.fenced.contains(node)).count() > partition.nodes().count()
 }
 
-/// Whether the node's replica is outside the ISR, or still replaces a lost one. One that a reassignment adds or
-/// removes does not count.
+/// Whether the node's replica is outside the ISR, or is still replacing a lost replica. A replica that a
+/// reassignment adds or removes does not count.
 fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
     let [joins, leaves] =
         [&partition.adding, &partition.removing].map(|replicas| replicas.iter().any(|one| one.node == node));
@@ -176,27 +181,27 @@ fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
     }
 }
 
-/// The reason why the metadata cannot be changed, if any: the metadata group has no leader. Clients that only
-/// produce and consume may not notice.
+/// Returns a reason if the metadata quorum has no leader, so that metadata cannot be changed. Clients that
+/// only produce and consume may not notice.
 fn leaderless(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
     let Some(metadata) = super::cluster::metadata(answers) else {
-        return snapshot.controller.is_none().then(|| "the metadata group has no leader".to_owned());
+        return snapshot.controller.is_none().then(|| "the metadata quorum has no leader".to_owned());
     };
     match metadata.raft.role {
         "leader" | "follower" => None,
-        // A cluster that has not been formed has a reason of its own.
+        // A cluster that has not formed yet reports its own reason.
         "absent" if answers.reports.iter().any(|report| report.obstacle.is_some()) => None,
         _ => {
             let away: Vec<String> = unreachable(snapshot, metadata).iter().map(ToString::to_string).collect();
             let members = snapshot.brokers.len();
             Some(match away.len() * 2 >= members.max(1) && members > 1 {
                 true => format!(
-                    "the metadata group has lost its majority: of {members} nodes these cannot be reached from here: {}; \
-                     nothing can be changed and nothing is acknowledged until one of them is back (if their disks are lost: \
-                     chronik-server cluster recover --unsafe)",
+                    "the metadata quorum has lost its majority: of {members} nodes, these are unreachable \
+                     from this node: {}; no changes are possible and no writes are acknowledged until one \
+                     of them is back (if their disks are lost, run chronik-server cluster recover --unsafe)",
                     away.join(", ")
                 ),
-                false => "the metadata group has no leader: an election is due or under way".to_owned(),
+                false => "the metadata quorum has no leader: an election is pending or in progress".to_owned(),
             })
         }
     }
@@ -211,26 +216,26 @@ fn warnings(snapshot: &Snapshot, answers: &Answers) -> Vec<String> {
     let mut warnings = Vec::new();
     let away = super::cluster::metadata(answers).map(|metadata| unreachable(snapshot, metadata));
     for node in away.unwrap_or_default() {
-        warnings.push(format!("node {node} cannot be reached from here"));
+        warnings.push(format!("node {node} is unreachable from this node"));
     }
     let sum = |figure: fn(&Totals) -> usize| {
         answers.reports.iter().map(|report| figure(&report.totals)).sum::<usize>()
     };
     let figures: [(&str, usize); 4] = [
-        ("replicas here have no leader", sum(|totals| totals.offline)),
-        ("partitions led here lack a replica in sync", sum(|totals| totals.under_replicated)),
+        ("replicas on this node have no leader", sum(|totals| totals.offline)),
+        ("partitions led by this node are under-replicated", sum(|totals| totals.under_replicated)),
         (
-            "partitions led here are below min.insync.replicas: acks=all is refused",
+            "partitions led by this node are below min.insync.replicas: acks=all is rejected",
             sum(|totals| totals.under_min_isr),
         ),
-        ("partitions led here are being moved", sum(|totals| totals.moving)),
+        ("partitions led by this node are being reassigned", sum(|totals| totals.moving)),
     ];
     let told = figures.iter().filter(|(_, count)| *count > 0);
     warnings.extend(told.map(|(what, count)| format!("{count} {what}")));
     warnings
 }
 
-/// The damaged partitions of all shards: name and what is wrong.
+/// Returns the name and reason of each corrupt partition, across all shards.
 pub(super) fn damaged(snapshot: &Snapshot, answers: &Answers) -> Vec<(String, String)> {
     let damaged = answers.reports.iter().flat_map(|report| &report.damaged);
     damaged.map(|(group, reason)| (name_of(snapshot, *group), reason.clone())).collect()

@@ -1,9 +1,8 @@
-//! The HTTP server: one thread that accepts, one short-lived thread a connection, one request a connection.
+//! The HTTP server: one accepting thread, one short-lived thread per connection, one request per connection.
 //!
-//! Written here and not taken from a crate because of its bounds (tiny_http has none of them): a bounded
-//! count of threads, a bounded head, and a deadline for the whole of reading (with the TLS handshake) and the
-//! whole of writing, so that neither a slow nor a hostile client holds resources for long, or keeps another
-//! client from an answer.
+//! It is not taken from a crate because it needs limits that tiny_http lacks: a bounded number of threads, a
+//! bounded request head, and one deadline each for all reading (including the TLS handshake) and all writing.
+//! A slow or hostile client therefore cannot hold resources for long or block other clients.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -22,46 +21,46 @@ use rustls::pki_types::CertificateDer;
 use super::channel::{Channel, Unsecured};
 use super::request::{Get, Response, head_end, parse, wants_body};
 
-/// Connections served at once: some scrapers, probes and people.
+/// Maximum number of connections served concurrently. Enough for a few scrapers, probes and people.
 const CONNECTIONS_MAX: usize = 32;
 
-/// Connections beyond these that are told 503 at once.
+/// Maximum number of additional connections, which get an immediate 503.
 const REFUSALS_MAX: usize = 8;
 
-/// A request that has not arrived after this long is answered 408.
+/// Time within which a request must arrive. After that the client gets 408.
 const READ_DEADLINE: Duration = Duration::from_secs(5);
 
-/// A response that is not taken after this long is given up.
+/// Time within which the client must read the response. After that the connection is closed.
 const WRITE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Pause when the process has no descriptor left.
+/// Pause when the process is out of file descriptors.
 const BACK_OFF: Duration = Duration::from_millis(50);
 
-/// Who asks, as far as the connection tells.
+/// The client, as identified by its connection.
 #[derive(Debug)]
 pub(super) struct Visitor {
-    /// Where it comes from.
+    /// The client's IP address.
     pub(super) address: IpAddr,
-    /// What it has shown in the TLS handshake, its own certificate first.
+    /// The certificate chain presented in the TLS handshake, leaf first.
     pub(super) certificates: Option<Vec<CertificateDer<'static>>>,
 }
 
-/// What is served.
+/// The application that the server serves.
 pub(super) trait Site: Send + Sync {
-    /// What a new connection is secured with; none for plain HTTP.
+    /// Returns the TLS configuration for a new connection, or `None` for plain HTTP.
     fn tls(&self) -> Option<Arc<ServerConfig>>;
 
-    /// A handshake has ended.
+    /// Called when a TLS handshake has finished.
     fn shook_hands(&self, succeeded: bool);
 
-    /// Bytes of a request's head at most; a longer one is answered 431.
+    /// Returns the maximum size of a request head, in bytes. A longer head gets 431.
     fn head_bytes_max(&self) -> usize;
 
-    /// Answers a request.
+    /// Handles a request.
     fn answer(&self, get: &Get, visitor: &Visitor) -> Response;
 }
 
-/// The running server. Dropping it closes the port; connections that are being answered end by themselves.
+/// The running server. Dropping it closes the port; connections in progress finish on their own.
 #[derive(Debug)]
 pub(super) struct Server {
     stop: Arc<Stop>,
@@ -75,10 +74,10 @@ struct Stop {
 }
 
 impl Server {
-    /// Starts to accept.
+    /// Starts accepting connections.
     ///
     /// # Errors
-    /// When the thread or its eventfd cannot be had.
+    /// If the thread or its eventfd cannot be created.
     pub(super) fn start(listener: BoundListener, site: Arc<dyn Site>) -> io::Result<Self> {
         let bell = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let stop = Arc::new(Stop { asked: AtomicBool::new(false), bell });
@@ -100,13 +99,13 @@ impl Drop for Server {
     }
 }
 
-/// The place of one connection under the bound; given back when it is dropped.
+/// A slot under the connection limit, released on drop.
 struct Place(Arc<AtomicUsize>);
 
 impl Place {
-    /// A place, and whether it is one of those whose connections are only told that there are too many.
+    /// Takes a slot. The flag is true for an overflow slot, whose connection only gets a 503.
     fn take(open: &Arc<AtomicUsize>) -> Option<(Self, bool)> {
-        // One thread alone takes places, so the count cannot grow in between.
+        // Only one thread takes slots, so the count cannot grow between the load and the add.
         let taken = open.load(Ordering::Acquire);
         (taken < CONNECTIONS_MAX + REFUSALS_MAX).then(|| {
             open.fetch_add(1, Ordering::AcqRel);
@@ -136,27 +135,27 @@ fn accept_all(listener: &BoundListener, stop: &Stop, site: &Arc<dyn Site>) {
             Err(rustix::io::Errno::MFILE | rustix::io::Errno::NFILE | rustix::io::Errno::NOMEM) => {
                 thread::sleep(BACK_OFF);
             }
-            // The client gave up while it waited in the backlog.
+            // The client disconnected while it was in the backlog.
             Err(_) => {}
         }
     }
 }
 
 fn begin(socket: TcpStream, open: &Arc<AtomicUsize>, site: &Arc<dyn Site>) {
-    // Beyond all bounds a connection is closed without an answer.
+    // When the overflow slots are full too, the connection is closed without a response.
     let Some((place, is_refused)) = Place::take(open) else { return };
     let site = site.clone();
     let serve = move || {
         serve(socket, &*site, is_refused);
         drop(place);
     };
-    // Without a thread no answer can be sent, so the connection is closed.
+    // Without a thread no response can be sent, so the connection is closed.
     if let Err(error) = thread::Builder::new().name("admin-connection".to_owned()).spawn(serve) {
-        tracing::warn!(%error, "no thread for an admin connection");
+        tracing::warn!(%error, "cannot spawn a thread for an admin connection");
     }
 }
 
-/// Answers one connection. Whatever goes wrong on it ends it and nothing else.
+/// Serves one connection. An error closes only this connection.
 fn serve(socket: TcpStream, site: &dyn Site, is_refused: bool) {
     let Ok(address) = socket.peer_addr() else { return };
     let mut channel = Channel::new(socket, READ_DEADLINE);
@@ -174,7 +173,7 @@ fn serve(socket: TcpStream, site: &dyn Site, is_refused: bool) {
             let visitor = Visitor { address: address.ip(), certificates: channel.certificates() };
             (answer(&head, site, &visitor), wants_body(&head))
         }
-        Ok(None) => (Response::error(431, "the head of the request is too long"), true),
+        Ok(None) => (Response::error(431, "the request headers are too long"), true),
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             (Response::error(408, "the request did not arrive in time"), true)
         }
@@ -184,14 +183,14 @@ fn serve(socket: TcpStream, site: &dyn Site, is_refused: bool) {
 }
 
 fn turn_away(channel: Channel, site: &dyn Site, client: SocketAddr, failure: &Unsecured) {
-    tracing::debug!(%client, %failure, "admin connection not secured");
+    tracing::debug!(%client, %failure, "TLS handshake of an admin connection failed");
     if let Unsecured::Gone(_) = failure {
         return;
     }
     site.shook_hands(false);
     match failure {
         Unsecured::Plain => {
-            respond(channel, &Response::error(400, "this port speaks HTTPS: ask by https://"), true);
+            respond(channel, &Response::error(400, "this port requires HTTPS: use https://"), true);
         }
         _ => channel.close(),
     }
@@ -216,7 +215,7 @@ fn respond(mut channel: Channel, response: &Response, with_body: bool) {
     }
 }
 
-/// The head of the request; none when it is too long.
+/// Reads the request head. Returns `None` if it is too long.
 fn read_head(channel: &mut Channel, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     let mut head = Vec::with_capacity(1024);
     let mut buffer = [0; 1024];

@@ -1,6 +1,6 @@
-//! Requests a report from every shard, with one deadline; and through shard 0 what only other nodes know.
+//! Requests a report from every shard under one deadline, and queries other nodes through shard 0.
 //!
-//! Called on the endpoint's threads. A shard that does not answer in time is missing from the answers.
+//! Called on the endpoint's threads. A shard that does not reply in time is missing from the result.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc;
@@ -17,22 +17,22 @@ use crate::runtime::pump::Mail;
 use crate::shard::message::{Reply, Request};
 use crate::shard::report::{Inquiry, ReportScope, ShardReport};
 
-/// A shard that has not answered after this long does not live.
+/// Time after which a shard that has not replied is considered not live.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Pause before a full mailbox is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
-/// The answers of the shards, in order, without those that did not answer.
+/// The replies of the shards.
 #[derive(Debug)]
 pub(super) struct Answers {
-    /// In the order of the shards.
+    /// The reports, in shard order.
     pub(super) reports: Vec<ShardReport>,
-    /// The shards that did not answer.
+    /// The shards that did not reply.
     pub(super) silent: Vec<ShardId>,
 }
 
-/// Asks every shard.
+/// Requests a report from every shard.
 pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Answers {
     let deadline = Instant::now() + ANSWER_DEADLINE;
     let (answer, answers) = mpsc::channel();
@@ -43,7 +43,7 @@ pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Answers {
     let mut reports = BTreeMap::new();
     while reports.len() < view.shards.len() {
         let left = deadline.saturating_duration_since(Instant::now());
-        // Ends early when every shard has answered or is gone.
+        // Returns early when every shard has replied or exited.
         let Ok(report) = answers.recv_timeout(left) else { break };
         reports.insert(report.shard, report);
     }
@@ -52,7 +52,8 @@ pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Answers {
     Answers { reports: reports.into_values().collect(), silent }
 }
 
-/// The high watermarks of partitions that other nodes lead, in their order; empty where shard 0 does not answer.
+/// Returns the high watermarks of partitions that other nodes lead, in the order given. Empty if shard 0 does
+/// not reply.
 pub(super) fn watermarks_elsewhere(
     view: &NodeView,
     answers: &Answers,
@@ -79,8 +80,8 @@ fn post(shard: &Sender<Mail>, mut mail: Mail, deadline: Instant) {
     }
 }
 
-/// The name of a partition by its Raft group, as `topic-partition`. Walks all topics: for the few damaged
-/// ones only.
+/// Returns the name of a Raft group's partition, as `topic-partition`. Scans all topics, so use it only for
+/// the few corrupt partitions.
 pub(super) fn name_of(snapshot: &Snapshot, group: RaftGroupId) -> String {
     for (name, topic) in snapshot.topics.iter() {
         if let Some(index) = topic.partitions.iter().position(|partition| partition.group == group) {

@@ -1,7 +1,8 @@
-//! The lag of groups: how far their offsets are behind the high watermarks of their partitions.
+//! Consumer group lag: the distance between committed offsets and the partitions' high watermarks.
 //!
-//! Called on the endpoint's threads. A high watermark is that of the partition's leader, on whichever node; where
-//! that does not answer, that of a replica here. Without either the lag is not known, and is never shown as 0.
+//! Called on the endpoint's threads. The high watermark comes from the partition's leader, on any node. If
+//! the leader does not respond, the local replica's is used. If neither is available, the lag is unknown and
+//! is never reported as 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::inspect::{Answers, watermarks_elsewhere};
 use crate::coordinator::report::{CommittedOffset, GroupReport};
 use crate::metadata::snapshot::Snapshot;
 
-/// The high watermarks of the partitions that some groups read.
+/// The high watermarks of the partitions that a set of groups consumes.
 #[derive(Debug)]
 pub(super) struct Watermarks {
     snapshot: Arc<Snapshot>,
@@ -21,7 +22,8 @@ pub(super) struct Watermarks {
 }
 
 impl Watermarks {
-    /// Of the partitions of these offsets. Waits for other nodes where they lead some.
+    /// Finds the high watermarks for the partitions of `offsets`. Waits for other nodes that lead any of
+    /// them.
     pub(super) fn find<'a>(
         view: &NodeView,
         answers: &Answers,
@@ -43,14 +45,14 @@ impl Watermarks {
         Self { snapshot, by_group }
     }
 
-    /// The number of records that a group has not read yet in one partition; none when that is gone, or its end is
-    /// not known.
+    /// Returns the number of records that a group has not yet read in one partition, or `None` if the
+    /// partition is deleted or its high watermark is unknown.
     pub(super) fn lag(&self, at: &CommittedOffset) -> Option<i64> {
         let end = self.by_group.get(&self.group_of(at)?)?;
         Some(end.0.saturating_sub(at.offset).max(0))
     }
 
-    /// The same of all its partitions that exist; none unless it is known of each.
+    /// Returns a group's total lag over its existing partitions, or `None` if any partition's lag is unknown.
     pub(super) fn total_lag(&self, group: &GroupReport) -> Option<i64> {
         let mut existing = group.offsets.iter().filter(|at| self.group_of(at).is_some());
         let total = existing.try_fold(0, |sum: i64, at| Some(sum.saturating_add(self.lag(at)?)));

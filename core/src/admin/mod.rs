@@ -1,26 +1,26 @@
-//! The admin endpoint: metrics, health and status of this node over HTTP, on a port of its own.
+//! The admin endpoint: metrics, health and status of this node over HTTP, on a separate port.
 //!
 //! ```text
 //! GET /metrics                     Prometheus text (prometheus.rs)
 //! GET /health, /health/live|ready  200 or 503, with the reasons in JSON (health.rs)
-//! GET /v1/status                   the node at a glance (status.rs)
-//! GET /v1/cluster                  nodes, the metadata group, links (cluster.rs)
-//! GET /v1/partitions?after=&limit= partitions of this node, page by page
-//! GET /v1/groups?after=&limit=     consumer groups of this node, page by page
+//! GET /v1/status                   summary of the node (status.rs)
+//! GET /v1/cluster                  nodes, metadata quorum, peer connections (cluster.rs)
+//! GET /v1/partitions?after=&limit= partitions of this node, paginated
+//! GET /v1/groups?after=&limit=     consumer groups of this node, paginated
 //! ```
-//! Over plain HTTP for everybody, or over HTTPS for those who may see the cluster (protection.rs); `/health` is
-//! always for everybody.
+//! The endpoint is either open over plain HTTP, or served over HTTPS to principals that may describe the
+//! cluster (protection.rs). `/health` never requires authentication.
 //!
-//! Runs on plain threads, never on a shard. Figures that change all the time are atomics; figures from inside
-//! a shard are requested by mailbox (inspect.rs) with a deadline, so that a shard that hangs never makes this
-//! endpoint hang.
+//! Runs on ordinary threads, never on a shard. Frequently changing values are atomics. Shard-internal values
+//! are requested through the shard's mailbox (inspect.rs) with a deadline, so a hung shard cannot hang this
+//! endpoint.
 //!
-//! Reading order: `http.rs` (the server; `channel.rs` has its connections), this file (the paths and their
-//! answers), `protection.rs`, `inspect.rs`, `lag.rs`, then one file an answer; the `cluster` commands find the endpoint by
-//! `signpost.rs`.
+//! Reading order: `http.rs` (the server; its connections are in `channel.rs`), this file (routing),
+//! `protection.rs`, `inspect.rs`, `lag.rs`, then one file per response. The `cluster` commands discover the
+//! endpoint through `signpost.rs`.
 //!
-//! Invariants: a scrape never blocks a shard; every answer is bounded by a named limit; the endpoint serves
-//! from before recovery to the end of a clean stop.
+//! Invariants: a scrape never blocks a shard; every response is bounded by a named limit; the endpoint is
+//! available from before recovery until the end of a clean shutdown.
 
 pub mod certificates;
 mod channel;
@@ -62,22 +62,23 @@ use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::runtime::pump::Mail;
 
-/// Bytes of a request's head at most.
+/// Maximum size of a request head, in bytes.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 
-/// The same where requests show who sends them: a bearer's token with many groups in it is long.
+/// Maximum size of a request head when authentication is on, in bytes. A bearer token that lists many groups
+/// is long.
 const HEAD_WITH_TOKEN_BYTES_MAX: usize = 128 << 10;
 
-/// The parts of a running node that the endpoint looks at.
+/// The parts of a running node that the endpoint reads.
 #[derive(Debug)]
 pub struct NodeView {
     /// This node.
     pub node: NodeId,
-    /// Where its data lies.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where its write-ahead log lies, if not there.
+    /// The WAL directory, if separate from the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// Its Kafka listeners: name and address.
+    /// Name and address of each Kafka listener.
     pub listeners: Vec<(String, SocketAddr)>,
     /// The mailbox of every shard, in order.
     pub shards: Vec<Sender<Mail>>,
@@ -89,16 +90,16 @@ pub struct NodeView {
     pub acceptor: Arc<AcceptorStats>,
 }
 
-/// What the endpoint's threads share.
+/// State shared by the endpoint's threads.
 #[derive(Debug)]
 struct State {
     started_ms: u64,
     protection: Protection,
     /// Empty until the shards run.
     view: OnceLock<NodeView>,
-    /// Whether clients are let in.
+    /// Whether client connections are accepted.
     open: AtomicBool,
-    /// Whether all replicas have been in sync at some time since the start.
+    /// Whether all replicas have been in sync at some point since startup.
     caught_up: AtomicBool,
     stopping: AtomicBool,
 }
@@ -156,44 +157,45 @@ pub struct AdminEndpoint {
 }
 
 impl AdminEndpoint {
-    /// Serves on a port that is bound. Until [`AdminEndpoint::runs`] everything but liveness is answered 503.
+    /// Starts serving on a bound port. Until [`AdminEndpoint::runs`] is called, every request except liveness
+    /// gets 503.
     ///
     /// # Errors
-    /// When the thread or its eventfd cannot be had.
+    /// If the thread or its eventfd cannot be created.
     pub fn start(listener: BoundListener, protection: Protection) -> io::Result<Self> {
         let address = listener.address();
         if protection.takes_plain_passwords() && !address.ip().is_loopback() {
-            tracing::warn!(%address, "passwords come to the admin endpoint in plain text: set tls.admin = true");
+            tracing::warn!(%address, "the admin endpoint accepts passwords over plain HTTP: set tls.admin = true");
         }
         let state = Arc::new(State::new(protection));
         let server = Server::start(listener, state.clone())?;
         Ok(Self { state, address, _server: server })
     }
 
-    /// The address it listens on, with the port that the system chose.
+    /// Returns the listening address, including the port that the OS assigned.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The shards run from now on. To be called once.
+    /// Records that the shards are running. Must be called only once.
     pub fn runs(&self, view: NodeView) {
         let first = self.state.view.set(view).is_ok();
-        debug_assert!(first, "a node begins to run once");
+        debug_assert!(first, "runs() must be called only once");
     }
 
-    /// Clients are let in from now on.
+    /// Records that client connections are accepted.
     pub fn opens(&self) {
         self.state.open.store(true, Ordering::Release);
     }
 
-    /// The node stops: it is not ready any more.
+    /// Records that the node is shutting down, which makes it not ready.
     pub fn stops(&self) {
         self.state.stopping.store(true, Ordering::Release);
     }
 }
 
-/// Every path and what answers it once the shards run.
+/// Routes a request to the handler of its path.
 fn answer(state: &State, get: &Get, visitor: &Visitor) -> Response {
     match get.path() {
         "/health" => return health::both(state),
@@ -202,10 +204,10 @@ fn answer(state: &State, get: &Get, visitor: &Visitor) -> Response {
         "/" if !state.protection.is_on() => return Response::json(200, &status::index()),
         "/" | "/metrics" | "/v1/status" | "/v1/cluster" | "/v1/partitions" | "/v1/groups"
         | "/v1/transactions" => {}
-        _ => return Response::error(404, "no such path; GET / lists them"),
+        _ => return Response::error(404, "no such path; GET / lists the available paths"),
     }
     let Some(view) = state.view.get() else {
-        return Response::error(503, "starting: the data is being recovered");
+        return Response::error(503, "starting: recovery is in progress");
     };
     let security = view.snapshot.load().security.clone();
     if let Err(refusal) = state.protection.admit(get, visitor, &security) {

@@ -1,34 +1,34 @@
-//! What the operating system says of this process and of the disk under the data directory.
+//! Operating system statistics for this process and for the data directory's disk.
 
 use std::fs;
 use std::path::Path;
 
 use chronik_net::rt::clock;
 
-/// Figures of the process; each is none where the system does not tell.
+/// Process statistics. A field is `None` if the OS does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Process {
-    /// Memory in RAM, in bytes.
+    /// Resident memory, in bytes.
     pub(super) resident_bytes: Option<u64>,
-    /// Processor time of all threads, in seconds.
+    /// CPU time of all threads, in seconds.
     pub(super) cpu_seconds: Option<f64>,
     /// Open file descriptors.
     pub(super) open_files: Option<u64>,
-    /// How many it may have.
+    /// Maximum number of open file descriptors.
     pub(super) open_files_max: Option<u64>,
-    /// Threads.
+    /// Number of threads.
     pub(super) threads: Option<u64>,
 }
 
 impl Process {
-    /// As of now.
+    /// Reads the current values.
     pub(super) fn read() -> Self {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
         Self {
             resident_bytes: field(&status, "VmRSS:").map(|kibibytes| kibibytes * 1024),
             cpu_seconds: Some(clock::process_cpu_ns() as f64 / 1e9),
-            // The directory that is being read is one of them.
+            // Do not count the descriptor of the directory being read.
             open_files: fs::read_dir("/proc/self/fd")
                 .ok()
                 .map(|files| files.count().saturating_sub(1) as u64),
@@ -38,13 +38,13 @@ impl Process {
     }
 }
 
-/// The number behind a name in `/proc/self/status`.
+/// Returns the number that follows `name` in `/proc/self/status`.
 fn field(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Total and free bytes of the file system that holds `path`; free is what this user may still take.
+/// Returns the total and free bytes of the file system that holds `path`. Free means available to this user.
 pub(super) fn disk(path: &Path) -> Option<(u64, u64)> {
     let found = rustix::fs::statvfs(path).ok()?;
     Some((found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize))
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_tells_of_this_process() {
+    fn reads_statistics_of_this_process() {
         let process = Process::read();
         assert!(process.resident_bytes.unwrap() > 1 << 20);
         assert!(process.cpu_seconds.unwrap() > 0.0);

@@ -1,12 +1,12 @@
-//! `/metrics`: every series of the node, gathered anew for each scrape.
+//! `/metrics`: all series of the node, collected on each scrape.
 //!
-//! Names: `chronik_` and the thing, base units, `_total` for what only grows; the process's own figures have
-//! the names that every Prometheus client library gives them (`process_…`). The usual figures of Kafka
-//! dashboards have counterparts: under-replicated and offline partitions, active controller, bytes in and
-//! out, request latency, log end offsets, group lag.
+//! Names have the prefix `chronik_`, use base units, and end in `_total` for counters. Process metrics use
+//! the standard names of the Prometheus client libraries (`process_…`). The usual metrics of Kafka dashboards
+//! have counterparts: under-replicated and offline partitions, active controller, bytes in and out, request
+//! latency, log end offsets, group lag.
 //!
-//! Bounded: series per partition, group and committed offset up to a limit each, and a gauge of what was left
-//! out.
+//! The number of series per partition, per group and per committed offset is limited. A gauge reports how
+//! many were omitted.
 
 use std::sync::atomic::Ordering;
 
@@ -23,16 +23,17 @@ use crate::metrics::pauses::{Cause, Pause};
 use crate::metrics::{Counter, ShardMetrics};
 use crate::shard::report::{GroupPage, PartitionPage, PartitionReport, ReportScope, Totals};
 
-/// Partitions with series of their own: five lines each, so that a scrape stays below some megabytes.
+/// Maximum number of partitions with their own series. Each takes five lines, so a scrape stays within a few
+/// megabytes.
 const PARTITIONS_MAX: usize = 5_000;
 
-/// Groups with series of their own.
+/// Maximum number of groups with their own series.
 const GROUPS_MAX: usize = 2_000;
 
-/// Committed offsets with series of their own.
+/// Maximum number of committed offsets with their own series.
 const OFFSETS_MAX: usize = 10_000;
 
-/// The states of consumer groups; each always has its series.
+/// The consumer group states. A series is always exported for each.
 const GROUP_STATES: [&str; 8] = [
     "Empty",
     "PreparingRebalance",
@@ -44,10 +45,10 @@ const GROUP_STATES: [&str; 8] = [
     "NotReady",
 ];
 
-/// APIs whose latency always has its series.
+/// APIs whose latency series is always exported.
 const ALWAYS_TIMED: [ApiKey; 2] = [ApiKey::Produce, ApiKey::Fetch];
 
-/// A family: its name, its help, and where its value is found.
+/// A metric family: name, help text, and the function that reads its value.
 pub(super) type Figure<Read> = (&'static str, &'static str, Read);
 type CounterOf = fn(&ShardMetrics) -> &Counter;
 type TotalOf = fn(&Totals) -> usize;
@@ -79,7 +80,8 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
     families
         .gauge(
             "chronik_metrics_left_out",
-            "Things without series of their own because there are too many, by kind.",
+            "Partitions, groups and committed offsets omitted from the metrics because there are too many, \
+             by kind.",
         )
         .set(label("kind", "partition"), partitions_left_out)
         .set(label("kind", "group"), groups_left_out)
@@ -100,40 +102,40 @@ fn sum(view: &NodeView, counter: impl Fn(&ShardMetrics) -> &Counter) -> u64 {
 
 fn node(families: &mut Families, state: &State, view: &NodeView) {
     let build = vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("node", view.node.0.to_string())];
-    families.gauge("chronik_build_info", "1; the labels say which version runs on which node.").set(build, 1);
+    families.gauge("chronik_build_info", "Always 1. The labels give the version and the node id.").set(build, 1);
     families
         .gauge("chronik_uptime_seconds", "Time since this node was started.")
         .set_float(vec![], state.uptime_ms() as f64 / 1e3);
     let process = Process::read();
     if let Some(bytes) = process.resident_bytes {
-        families.gauge("process_resident_memory_bytes", "Memory of the process in RAM.").set(vec![], bytes);
+        families.gauge("process_resident_memory_bytes", "Resident memory size of the process.").set(vec![], bytes);
     }
     if let Some(seconds) = process.cpu_seconds {
         families
-            .counter("process_cpu_seconds_total", "Processor time of all threads of the process.")
+            .counter("process_cpu_seconds_total", "CPU time of all threads of the process.")
             .set_float(vec![], seconds);
     }
     if let Some(files) = process.open_files {
         families.gauge("process_open_fds", "Open file descriptors of the process.").set(vec![], files);
     }
     if let Some(files) = process.open_files_max {
-        families.gauge("process_max_fds", "File descriptors that the process may have.").set(vec![], files);
+        families.gauge("process_max_fds", "Maximum number of open file descriptors.").set(vec![], files);
     }
     if let Some(threads) = process.threads {
         families.gauge("process_threads", "Threads of the process.").set(vec![], threads);
     }
     if let Some((total, free)) = disk(&view.data_dir) {
         families.gauge("chronik_disk_total_bytes", "Size of the data directory's disk.").set(vec![], total);
-        families.gauge("chronik_disk_free_bytes", "What is free of it for this node.").set(vec![], free);
+        families.gauge("chronik_disk_free_bytes", "Free space available to this node on the data directory's disk.").set(vec![], free);
     }
     if let Some((_, free)) = view.wal_dir.as_deref().and_then(disk) {
         families
-            .gauge("chronik_wal_disk_free_bytes", "What is free of the disk of wal_dir, where that is set.")
+            .gauge("chronik_wal_disk_free_bytes", "Free space on the disk of wal_dir, if wal_dir is set.")
             .set(vec![], free);
     }
 }
 
-/// One sample a shard, from a counter.
+/// Adds one sample per shard from a counter.
 pub(super) fn by_shard(
     families: &mut Families,
     view: &NodeView,
@@ -144,14 +146,14 @@ pub(super) fn by_shard(
     }
 }
 
-/// One sample a shard in seconds, from a counter of microseconds.
+/// Adds one sample per shard, in seconds, from a counter of microseconds.
 fn seconds_by_shard(families: &mut Families, view: &NodeView, counter: impl Fn(&ShardMetrics) -> &Counter) {
     for (number, metrics) in view.metrics.iter().enumerate() {
         families.set_float(label("shard", number), counter(metrics).get() as f64 / 1e6);
     }
 }
 
-/// One sample a shard and cause of pauses.
+/// Adds one sample per shard and pause cause.
 fn by_cause(families: &mut Families, view: &NodeView, set: impl Fn(&mut Families, Labels, &Pause)) {
     for (number, metrics) in view.metrics.iter().enumerate() {
         for cause in Cause::ALL {
@@ -161,7 +163,7 @@ fn by_cause(families: &mut Families, view: &NodeView, set: impl Fn(&mut Families
     }
 }
 
-/// One sample a shard, from what it answered.
+/// Adds one sample per shard from the shard's report.
 pub(super) fn by_answer(families: &mut Families, answers: &Answers, value: impl Fn(&Totals) -> u64) {
     for report in &answers.reports {
         families.set(label("shard", report.shard.0), value(&report.totals));
@@ -169,7 +171,7 @@ pub(super) fn by_answer(families: &mut Families, answers: &Answers, value: impl 
 }
 
 fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
-    families.gauge("chronik_shard_up", "1 when the shard answered this scrape within a second, else 0.");
+    families.gauge("chronik_shard_up", "1 if the shard responded to this scrape within a second, otherwise 0.");
     for report in &answers.reports {
         families.set(label("shard", report.shard.0), 1);
     }
@@ -178,61 +180,62 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
     }
     families.counter(
         "chronik_shard_busy_seconds_total",
-        "Processor time of the shard's thread; 1 a second is a full core.",
+        "CPU time of the shard's thread. A rate of 1 per second is a fully used core.",
     );
     seconds_by_shard(families, view, |metrics| &metrics.busy_us);
     families.gauge("chronik_shard_leaders", "Partitions that the shard leads.");
     by_answer(families, answers, |totals| totals.leaders as u64);
     families.gauge("chronik_shard_partitions", "Partition replicas on the shard.");
     by_answer(families, answers, |totals| totals.partitions as u64);
-    families.gauge("chronik_shard_size_bytes", "Size of the logs of all replicas on the shard.");
+    families.gauge("chronik_shard_size_bytes", "Size of the partition logs of all replicas on the shard.");
     by_answer(families, answers, |totals| totals.log_bytes);
     families.counter(
         "chronik_shard_mail_total",
-        "Pieces of mail to other shards of the node; what is asked where it belongs needs none.",
+        "Message batches sent to other shards of this node. A request that arrives on the owning shard \
+         needs none.",
     );
     by_shard(families, view, |metrics| &metrics.mail_out);
     families.counter(
         "chronik_shard_safety_wakes_total",
-        "Wake-ups that only the safety timer brought; they should stay rare.",
+        "Shard wake-ups caused only by the safety timer. These should be rare.",
     );
     by_shard(families, view, |metrics| &metrics.safety_wakes);
     families.gauge(
         "chronik_shard_timer_late_seconds_max",
-        "How late the shard's timer was at worst since the start.",
+        "Longest delay of the shard's timer since startup.",
     );
     seconds_by_shard(families, view, |metrics| &metrics.safety_late_us);
     families.counter(
         "chronik_shard_pauses_total",
-        "Pauses of more than 10 ms, by what held up the shard's answers.",
+        "Pauses of more than 10 ms that delayed the shard's responses, by cause.",
     );
     by_cause(families, view, |families, labels, pause| {
         families.set(labels, pause.count.get());
     });
     families.counter(
         "chronik_shard_pause_seconds_total",
-        "Time of all pauses of more than 10 ms, by what held up the shard's answers.",
+        "Total duration of pauses of more than 10 ms that delayed the shard's responses, by cause.",
     );
     by_cause(families, view, |families, labels, pause| {
         families.set_float(labels, pause.took_us.get() as f64 / 1e6);
     });
     families.gauge(
         "chronik_tail_bytes",
-        "Bytes of log entries in memory: not yet in files, or cached for consumers.",
+        "Bytes of partition log entries in memory: not yet written to files, or cached for consumers.",
     );
     by_answer(families, answers, |totals| totals.tail_bytes);
-    families.gauge("chronik_produce_waiting", "Produce slices whose batches are on their way to the disks.");
+    families.gauge("chronik_produce_waiting", "Produce requests (counted per shard) waiting for their batches to become durable.");
     by_answer(families, answers, |totals| totals.produces as u64);
-    families.gauge("chronik_produce_stalled", "Produce slices that wait for room in memory or in the WAL.");
+    families.gauge("chronik_produce_stalled", "Produce requests (counted per shard) waiting for free memory or WAL space.");
     by_answer(families, answers, |totals| totals.stalled as u64);
-    families.gauge("chronik_fetch_waiting", "Fetches that wait for records or for a file.");
+    families.gauge("chronik_fetch_waiting", "Fetch requests waiting for records or for a file read.");
     by_answer(families, answers, |totals| totals.fetches as u64);
-    families.gauge("chronik_file_jobs", "Jobs on files that helper threads have or will get.");
+    families.gauge("chronik_file_jobs", "File jobs queued for or running on helper threads.");
     by_answer(families, answers, |totals| totals.jobs as u64);
 }
 
 fn wal(families: &mut Families, view: &NodeView, answers: &Answers) {
-    families.histogram("chronik_wal_write_seconds", "One write and one fdatasync of the WAL.");
+    families.histogram("chronik_wal_write_seconds", "Duration of one WAL write, including its fdatasync.");
     for (number, metrics) in view.metrics.iter().enumerate() {
         families.set_latency(label("shard", number), [&metrics.wal_sync]);
     }
@@ -240,26 +243,26 @@ fn wal(families: &mut Families, view: &NodeView, answers: &Answers) {
     by_shard(families, view, |metrics| &metrics.wal_bytes);
     families.counter(
         "chronik_file_written_bytes_total",
-        "Bytes of records written to the partitions' files: behind the WAL, and large batches beside it.",
+        "Record bytes written to partition files, by write-behind and by direct writes of large batches.",
     );
     by_shard(families, view, |metrics| &metrics.file_bytes);
     families.gauge("chronik_wal_used_bytes", "Bytes of the WAL that a restart would read.");
     by_answer(families, answers, |totals| totals.wal_used_bytes);
-    families.gauge("chronik_wal_pending_bytes", "Bytes that wait for the next write of the WAL.");
+    families.gauge("chronik_wal_pending_bytes", "Bytes waiting for the next WAL write.");
     by_answer(families, answers, |totals| totals.wal_pending_bytes);
 }
 
 fn compaction(families: &mut Families, view: &NodeView) {
-    families.counter("chronik_compactions_total", "Logs of compacted topics that were compacted.");
+    families.counter("chronik_compactions_total", "Completed compactions of partition logs.");
     by_shard(families, view, |metrics| &metrics.compactions);
-    families.counter("chronik_compaction_bytes_total", "Bytes of log that compaction has read.");
+    families.counter("chronik_compaction_bytes_total", "Partition log bytes read by compaction.");
     by_shard(families, view, |metrics| &metrics.compacted_bytes);
     families.gauge(
         "chronik_uncompactable_partitions",
-        "Partitions that are not compacted because a batch of theirs cannot be read: the log names it.",
+        "Partitions that cannot be compacted because of an unreadable batch. The server log names the batch.",
     );
     by_shard(families, view, |metrics| &metrics.uncompactable_partitions);
-    families.gauge("chronik_uncompactable_bytes", "Bytes of log of these partitions.");
+    families.gauge("chronik_uncompactable_bytes", "Size of the partition logs that cannot be compacted.");
     by_shard(families, view, |metrics| &metrics.uncompactable_bytes);
     families.gauge("chronik_producers", "Producers with idempotence state, counted once for each partition.");
     by_shard(families, view, |metrics| &metrics.producers);
@@ -275,12 +278,12 @@ fn requests(families: &mut Families, view: &NodeView) {
     let apis = || SUPPORTED.iter().map(|range| range.api);
     families.histogram(
         "chronik_request_seconds",
-        "From a whole request in memory to its response ready, by API.",
+        "Time from receiving a complete request until its response is ready, by API.",
     );
     for api in apis().filter(|api| ALWAYS_TIMED.contains(api) || count(*api) > 0) {
         families.set_latency(label("api", api.name()), of(api).map(|metrics| &metrics.latency));
     }
-    families.counter("chronik_requests_total", "Requests answered, by API.");
+    families.counter("chronik_requests_total", "Requests completed, by API.");
     for api in apis() {
         families.set(label("api", api.name()), count(api));
     }
@@ -293,13 +296,13 @@ fn requests(families: &mut Families, view: &NodeView) {
 
 fn traffic(families: &mut Families, view: &NodeView) {
     let counters: [Figure<CounterOf>; 5] = [
-        ("chronik_record_bytes_in_total", "Bytes of record batches taken in.", |m| &m.bytes_in),
-        ("chronik_records_in_total", "Records taken in.", |m| &m.records_in),
-        ("chronik_record_bytes_out_total", "Bytes of record batches handed out.", |m| &m.bytes_out),
-        ("chronik_produce_failed_total", "Partitions of produce requests that were refused.", |m| {
+        ("chronik_record_bytes_in_total", "Bytes of record batches received.", |m| &m.bytes_in),
+        ("chronik_records_in_total", "Records received.", |m| &m.records_in),
+        ("chronik_record_bytes_out_total", "Bytes of record batches sent.", |m| &m.bytes_out),
+        ("chronik_produce_failed_total", "Partition-level errors in produce responses.", |m| {
             &m.produce_failed
         }),
-        ("chronik_fetch_failed_total", "Partitions of fetch requests that were refused.", |m| {
+        ("chronik_fetch_failed_total", "Partition-level errors in fetch responses.", |m| {
             &m.fetch_failed
         }),
     ];
@@ -307,19 +310,19 @@ fn traffic(families: &mut Families, view: &NodeView) {
         families.counter(name, help).set(vec![], sum(view, counter));
     }
     families
-        .gauge("chronik_connections", "Kafka connections that are open.")
+        .gauge("chronik_connections", "Open Kafka connections.")
         .set(vec![], sum(view, |metrics| &metrics.connections));
     families
         .counter("chronik_connections_accepted_total", "Kafka connections accepted.")
         .set(vec![], sum(view, |metrics| &metrics.connections_accepted));
     families.counter(
         "chronik_connections_moved_total",
-        "Kafka connections that came to the shard from another one, because their requests are for it.",
+        "Kafka connections moved to this shard from another shard because their requests target this shard.",
     );
     by_shard(families, view, |metrics| &metrics.connections_moved);
     families.counter(
         "chronik_group_heartbeats_at_rest_total",
-        "Heartbeats in consumer and share groups that changed nothing and were answered at once.",
+        "Consumer and share group heartbeats that changed nothing and got an immediate response.",
     );
     by_shard(families, view, |metrics| &metrics.heartbeats_at_rest);
     families.counter(
@@ -329,17 +332,17 @@ fn traffic(families: &mut Families, view: &NodeView) {
     by_shard(families, view, |metrics| &metrics.early_acks);
     families.counter(
         "chronik_write_cache_lost_replicas_total",
-        "Replicas on this node whose write cache was lost with the machine before this start.",
+        "Replicas on this node that lost their write cache in a machine failure before this start.",
     );
     by_shard(families, view, |metrics| &metrics.cache_losses);
     families.counter(
         "chronik_read_ahead_bytes_total",
-        "Bytes of fetched records that were read from files before the fetch came.",
+        "Bytes of fetched records that were read ahead from files before the fetch arrived.",
     );
     by_shard(families, view, |metrics| &metrics.read_ahead_bytes);
     families.counter(
         "chronik_segments_reused_total",
-        "Log segments that began in the file of a deleted segment.",
+        "Log segments that reused the file of a deleted segment.",
     );
     by_shard(families, view, |metrics| &metrics.segments_reused);
     families
@@ -349,7 +352,7 @@ fn traffic(families: &mut Families, view: &NodeView) {
         .gauge("chronik_fetch_sessions", "Incremental fetch sessions in the cache.")
         .set(vec![], sum(view, |metrics| &metrics.fetch_sessions));
     families
-        .counter("chronik_leadership_changes_total", "New leaders of partitions that have a replica here.")
+        .counter("chronik_leadership_changes_total", "Leader changes of partitions that have a replica on this node.")
         .set(vec![], sum(view, |metrics| &metrics.leadership_changes));
 }
 
@@ -359,10 +362,10 @@ fn cluster(families: &mut Families, view: &NodeView, answers: &Answers) {
     families
         .gauge(
             "chronik_active_controller",
-            "1 on the node that leads the metadata group; the cluster's sum must be 1.",
+            "1 on the active controller, otherwise 0. The sum over the cluster must be 1.",
         )
         .set(vec![], i64::from(is_controller));
-    families.gauge("chronik_brokers", "Brokers that are registered.").set(vec![], snapshot.brokers.len());
+    families.gauge("chronik_brokers", "Registered brokers.").set(vec![], snapshot.brokers.len());
     families
         .gauge("chronik_topics", "Topics of the cluster, internal ones included.")
         .set(vec![], snapshot.topics.len());
@@ -370,32 +373,33 @@ fn cluster(families: &mut Families, view: &NodeView, answers: &Answers) {
         answers.reports.iter().map(|report| figure(&report.totals)).sum::<usize>()
     };
     families
-        .gauge("chronik_fenced_brokers", "Registered brokers that cannot be reached, as this node knows.")
+        .gauge("chronik_fenced_brokers", "Registered brokers that are fenced as unreachable, according to this node's metadata.")
         .set(vec![], snapshot.fenced.len());
     let gauges: [Figure<TotalOf>; 9] = [
         ("chronik_partitions", "Partition replicas on this node.", |t| t.partitions),
         ("chronik_leaders", "Partitions led by this node.", |t| t.leaders),
-        ("chronik_offline_partitions", "Replicas here without a leader, damaged ones included.", |t| {
+        ("chronik_offline_partitions", "Replicas on this node whose partition has no leader, including corrupt replicas.", |t| {
             t.offline
         }),
-        ("chronik_under_replicated_partitions", "Partitions led here that lack a replica in sync.", |t| {
+        ("chronik_under_replicated_partitions", "Partitions led by this node that have a replica outside the ISR.", |t| {
             t.under_replicated
         }),
         (
             "chronik_under_min_isr_partitions",
-            "Partitions led here with fewer replicas in sync than acks=all wants: it is refused.",
+            "Partitions led by this node with fewer in-sync replicas than acks=all requires. Such writes \
+             are rejected.",
             |t| t.under_min_isr,
         ),
         (
             "chronik_at_min_isr_partitions",
-            "Partitions led here with just as many replicas in sync as acks=all wants.",
+            "Partitions led by this node with exactly as many in-sync replicas as acks=all requires.",
             |t| t.at_min_isr,
         ),
-        ("chronik_reassigning_partitions", "Partitions led here whose replicas are being moved.", |t| {
+        ("chronik_reassigning_partitions", "Partitions led by this node that are being reassigned.", |t| {
             t.moving
         }),
-        ("chronik_resting_groups", "Raft groups here that are at rest: nothing is in flight.", |t| t.resting),
-        ("chronik_coordinators_loading", "Group coordinators that still read their log.", |t| {
+        ("chronik_resting_groups", "Quiescent Raft groups on this node (no messages in flight).", |t| t.resting),
+        ("chronik_coordinators_loading", "Group coordinators that are still loading their state.", |t| {
             t.coordinators_loading
         }),
     ];
@@ -406,12 +410,12 @@ fn cluster(families: &mut Families, view: &NodeView, answers: &Answers) {
     families
         .gauge(
             "chronik_damaged_partitions",
-            "Replicas here whose log has lost something; /health names them.",
+            "Replicas on this node whose partition log is corrupt or has lost data. /health lists them.",
         )
         .set(vec![], damaged);
 }
 
-/// Series of partitions. Gives how many have none.
+/// Adds the per-partition series. Returns the number of partitions omitted.
 fn partitions(families: &mut Families, answers: &Answers) -> usize {
     let mut rows: Vec<&PartitionReport> =
         answers.reports.iter().flat_map(|report| &report.partitions).collect();
@@ -423,7 +427,7 @@ fn partitions(families: &mut Families, answers: &Answers) -> usize {
         ("chronik_partition_size_bytes", "Bytes of the partition's log.", |row| row.bytes as i64),
         ("chronik_partition_log_start_offset", "First offset that can be read.", |row| row.log_start.0),
         ("chronik_partition_log_end_offset", "Offset of the next record.", |row| row.log_end.0),
-        ("chronik_partition_high_watermark", "End of what consumers may read.", |row| row.high_watermark.0),
+        ("chronik_partition_high_watermark", "High watermark: the offset up to which consumers may read.", |row| row.high_watermark.0),
         ("chronik_partition_segments", "Segment files of the partition.", |row| row.segment_count as i64),
     ];
     for (name, help, value) in gauges {
@@ -436,10 +440,10 @@ fn partitions(families: &mut Families, answers: &Answers) -> usize {
     all.saturating_sub(rows.len())
 }
 
-/// Series of consumer groups. Gives how many groups, and how many committed offsets, have none.
+/// Adds the per-group series. Returns the number of groups and of committed offsets omitted.
 fn groups(families: &mut Families, view: &NodeView, answers: &Answers) -> (usize, usize) {
     let totals = || answers.reports.iter().map(|report| &report.totals);
-    families.gauge("chronik_groups", "Groups of all kinds whose coordinator is here, by state.");
+    families.gauge("chronik_groups", "Groups of all types coordinated by this node, by state.");
     for state in GROUP_STATES {
         let count: usize = totals().filter_map(|totals| totals.group_states.get(state)).sum();
         families.set(label("state", state), count);

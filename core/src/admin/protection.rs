@@ -1,12 +1,13 @@
-//! Who may read what the endpoint tells. `/health` is for everybody; for the rest it depends on the node:
+//! Access control of the admin endpoint. `/health` is always open. Access to other paths depends on the
+//! node's configuration:
 //!
 //! ```text
-//! plain HTTP, no [authorization]  everybody
-//! plain HTTP, [authorization]     whoever may DESCRIBE the cluster; who does not log in is User:ANONYMOUS
-//! HTTPS                           a certificate, a password or a bearer's token, and the same right if lists are used
+//! plain HTTP, no [authorization]  open
+//! plain HTTP, [authorization]     needs DESCRIBE on the cluster; unauthenticated clients are User:ANONYMOUS
+//! HTTPS                           needs a certificate, password or bearer token, and DESCRIBE if ACLs are on
 //! ```
-//! Runs on the endpoint's threads. Passwords and rights are those of the Kafka listeners (`security/`), by the
-//! newest metadata that this node has.
+//! Runs on the endpoint's threads. Passwords and ACLs are those of the Kafka listeners (`security/`), taken
+//! from this node's latest metadata.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,20 +32,20 @@ use crate::security::verifiers::Known;
 /// The endpoint's name in the audit log.
 const NAME: &str = "admin endpoint";
 
-/// From a request to the answer that its password was wrong: guessing is to take time, and the time is not to
-/// tell what was wrong.
+/// Minimum time from a request to an authentication failure response. It slows down guessing, and keeps the
+/// response time from revealing the cause.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 
-/// How the endpoint is protected. The default is plain HTTP for everybody.
+/// The security settings of the endpoint. The default is plain HTTP without authentication.
 #[derive(Default)]
 pub struct Protection {
-    /// Who may come in, and what each may do.
+    /// The node's authentication and authorization settings.
     pub(super) security: Arc<NodeSecurity>,
-    /// What the endpoint shows; none for plain HTTP.
+    /// The endpoint's TLS certificate and key, or `None` for plain HTTP.
     pub(super) identity: Option<Arc<ArcSwap<ServerIdentity>>>,
-    /// What the node shows to others.
+    /// The TLS identity that the node presents on peer connections.
     pub(super) links: Option<Arc<ArcSwap<LinkIdentity>>>,
-    /// Held by the thread that checks a password: it takes milliseconds of CPU, which the shards need.
+    /// Held while a password is verified. Verification takes milliseconds of CPU time, which the shards need.
     check: Mutex<()>,
 }
 
@@ -55,7 +56,8 @@ impl std::fmt::Debug for Protection {
 }
 
 impl Protection {
-    /// HTTPS where the endpoint has an identity. That of the links is only looked at.
+    /// Creates the settings. The endpoint uses HTTPS if `identity` is set. `links` is used only to report
+    /// certificate expiry.
     #[must_use]
     pub fn new(
         security: Arc<NodeSecurity>,
@@ -65,20 +67,20 @@ impl Protection {
         Self { security, identity, links, ..Self::default() }
     }
 
-    /// Whether anybody is asked who it is.
+    /// Whether authentication is on.
     pub(super) fn is_on(&self) -> bool {
         self.identity.is_some() || self.security.authorization.is_some()
     }
 
-    /// Whether people log in over plain HTTP.
+    /// Whether passwords are accepted over plain HTTP.
     pub(super) fn takes_plain_passwords(&self) -> bool {
         self.is_on() && self.identity.is_none()
     }
 
-    /// Whether this request may be answered. `state` is the newest that is known.
+    /// Authenticates and authorizes a request. `state` is the latest known security state.
     ///
     /// # Errors
-    /// The answer instead.
+    /// The error response to send.
     pub(super) fn admit(&self, get: &Get, visitor: &Visitor, state: &SecurityState) -> Result<(), Response> {
         if !self.is_on() {
             return Ok(());
@@ -92,7 +94,7 @@ impl Protection {
         if is_stranger && self.identity.is_some() {
             return Err(Response::error(
                 401,
-                "show a client certificate, or log in as a user of the cluster",
+                "present a client certificate, or authenticate as a user of the cluster",
             ));
         }
         let identity = known.unwrap_or_else(Identity::anonymous);
@@ -100,7 +102,7 @@ impl Protection {
         match access.may_on_cluster(Operation::Describe) {
             true => Ok(()),
             false if is_stranger => {
-                Err(Response::error(401, "log in as a user of the cluster that may DESCRIBE it"))
+                Err(Response::error(401, "authenticate as a user with DESCRIBE permission on the cluster"))
             }
             false => {
                 let why = format!("{} may not DESCRIBE the cluster", identity.principal);
@@ -109,12 +111,12 @@ impl Protection {
         }
     }
 
-    /// The owner of the certificate that was shown, if a user is known by it.
+    /// Returns the identity of the client certificate, if it is unexpired and maps to a principal.
     fn certified(visitor: &Visitor) -> Option<Arc<Identity>> {
         let chain = visitor.certificates.as_deref()?;
-        // A resumed session brings a certificate that was good when it began.
+        // A resumed TLS session carries a certificate that was validated only when the session began.
         let is_over = expires_at_s(chain.first()?).is_none_or(|end_s| end_s <= clock::wall_ms() / 1_000);
-        // By its whole subject: the listeners' rules are made for the authorities of the listeners.
+        // Use the full subject: the listeners' mapping rules are written for the listeners' CAs.
         let principal = principal(Some(chain), &MappingRules::default()).filter(|_| !is_over)?;
         Some(Identity::of_certificate(principal, None))
     }
@@ -137,7 +139,7 @@ impl Protection {
             Err(why) => {
                 audit.failed_login(from, NAME, &why);
                 thread::sleep(FAILURE_DELAY.saturating_sub(came.elapsed()));
-                Err(Response::error(401, "the password or token is wrong, or its user is not known here"))
+                Err(Response::error(401, "invalid password or token, or unknown user"))
             }
         }
     }
@@ -161,7 +163,7 @@ impl Protection {
         if let Some(login) = check.remembered(passwords) {
             return Ok(login);
         }
-        // No more threads can wait here than the endpoint has.
+        // The number of waiters is bounded by the endpoint's thread limit.
         let _turn = self.check.lock().unwrap_or_else(PoisonError::into_inner);
         check.run(passwords)
     }

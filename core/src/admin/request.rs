@@ -1,17 +1,17 @@
-//! A request and a response of the admin endpoint, as bytes. Pure.
+//! Parses requests and encodes responses of the admin endpoint. Pure.
 //!
-//! Only what a GET or HEAD without a body takes: the request line is read, headers are skipped over (but for
-//! `credentials.rs`), every response ends its connection. That keeps all of HTTP that can go wrong in one short
-//! file.
+//! Implements only what a GET or HEAD without a body needs: the request line is parsed, headers are skipped
+//! (except by `credentials.rs`), and every response closes its connection. This keeps all error-prone HTTP
+//! handling in one short file.
 
 use serde_json::{Value, json};
 
 use super::credentials::Credentials;
 
-/// Prometheus' text format, version 0.0.4: what every scraper reads.
+/// The Prometheus text format, version 0.0.4, which every scraper reads.
 pub(super) const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A GET request, or a HEAD one: the two differ only in what is sent of the response.
+/// A GET or HEAD request. They differ only in whether the response body is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Get {
     path: String,
@@ -25,7 +25,7 @@ impl Get {
         &self.path
     }
 
-    /// By what the sender wants to be known.
+    /// Returns the credentials of the `Authorization` header.
     pub(super) fn credentials(&self) -> Option<&Credentials> {
         self.credentials.as_ref()
     }
@@ -36,22 +36,22 @@ impl Get {
     }
 }
 
-/// Where the head of a request ends (behind the empty line), if all of it is there.
+/// Returns the position after the empty line that ends the request head, or `None` if the head is incomplete.
 pub(super) fn head_end(bytes: &[u8]) -> Option<usize> {
     let crlf = bytes.windows(4).position(|window| window == b"\r\n\r\n").map(|place| place + 4);
     let bare = bytes.windows(2).position(|window| window == b"\n\n").map(|place| place + 2);
     [crlf, bare].into_iter().flatten().min()
 }
 
-/// Whether a response to this head has a body: one to a HEAD request has none, whatever it says.
+/// Whether the response to this request has a body. A response to HEAD has none, regardless of its status.
 pub(super) fn wants_body(head: &[u8]) -> bool {
     !head.starts_with(b"HEAD ")
 }
 
-/// Reads the head of a request.
+/// Parses a request head.
 ///
 /// # Errors
-/// The response to anything that is no GET or HEAD of HTTP 1.
+/// The error response, if the request is not an HTTP/1 GET or HEAD.
 pub(super) fn parse(head: &[u8]) -> Result<Get, Response> {
     let bad = || Response::error(400, "this is not an HTTP request");
     let line = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -67,10 +67,10 @@ pub(super) fn parse(head: &[u8]) -> Result<Get, Response> {
         return Err(bad());
     }
     if !matches!(version, "HTTP/1.0" | "HTTP/1.1") {
-        return Err(Response::error(505, "only HTTP/1.0 and HTTP/1.1 are spoken here"));
+        return Err(Response::error(505, "only HTTP/1.0 and HTTP/1.1 are supported"));
     }
     if !matches!(method, "GET" | "HEAD") {
-        return Err(Response::error(405, "only GET and HEAD are allowed: nothing can be changed here"));
+        return Err(Response::error(405, "only GET and HEAD are allowed: the admin endpoint is read-only"));
     }
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let parameter = |item: &str| {
@@ -82,7 +82,7 @@ pub(super) fn parse(head: &[u8]) -> Result<Get, Response> {
     Ok(Get { path: decoded(path).ok_or_else(bad)?, query, credentials: Credentials::of(head) })
 }
 
-/// Undoes percent encoding; none when it is broken or no UTF-8.
+/// Decodes percent encoding. Returns `None` if the encoding is malformed or the result is not UTF-8.
 fn decoded(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -101,7 +101,7 @@ fn decoded(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Response {
     pub(super) status: u16,
@@ -110,23 +110,23 @@ pub(super) struct Response {
 }
 
 impl Response {
-    /// JSON.
+    /// Creates a JSON response.
     pub(super) fn json(status: u16, body: &Value) -> Self {
         Self { status, content_type: "application/json", body: format!("{body:#}\n") }
     }
 
-    /// JSON that says why not.
+    /// Creates a JSON error response.
     pub(super) fn error(status: u16, reason: &str) -> Self {
         Self::json(status, &json!({ "error": reason }))
     }
 
-    /// Metrics.
+    /// Creates a response in the Prometheus text format.
     pub(super) fn prometheus(body: String) -> Self {
         Self { status: 200, content_type: PROMETHEUS_TEXT, body }
     }
 
-    /// The response as it goes out; one to a HEAD request says how long its body would be and has none (RFC
-    /// 9110, 9.3.2).
+    /// Encodes the response. A response to HEAD has the body's `Content-Length` but no body (RFC 9110,
+    /// 9.3.2).
     pub(super) fn encode(&self, with_body: bool) -> Vec<u8> {
         let Self { status, content_type, body } = self;
         let phrase = phrase(*status);
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_get_is_read_with_its_parameters() {
+    fn parses_a_get_with_its_parameters() {
         let get = parse(b"GET /v1/groups?after=a%20b+c&limit=7 HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
         assert_eq!(get.path(), "/v1/groups");
         assert_eq!(get.parameter("after"), Some("a b c"));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_get_is_refused_by_its_own_status() {
+    fn unsupported_requests_get_a_specific_status() {
         let status = |head: &[u8]| parse(head).unwrap_err().status;
         assert_eq!(status(b"POST / HTTP/1.1\r\n\r\n"), 405);
         assert_eq!(status(b"HEADER / HTTP/1.1\r\n\r\n"), 405);
@@ -197,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_head_is_found_only_when_it_is_there() {
+    fn head_end_is_found_only_in_a_complete_head() {
         assert_eq!(head_end(b"GET / HTTP/1.1\r\nA: b\r\n"), None);
         assert_eq!(head_end(b"GET / HTTP/1.1\r\n\r\nrest"), Some(18));
         assert_eq!(head_end(b"GET / HTTP/1.0\n\nrest"), Some(16));
     }
 
     #[test]
-    fn a_response_says_its_length_and_closes() {
+    fn response_has_content_length_and_connection_close() {
         let bytes = Response::error(405, "no").encode(true);
         let text = String::from_utf8(bytes).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();

@@ -1,4 +1,4 @@
-//! The series of `/metrics` about security: certificates, who comes in and how, what is refused.
+//! The `/metrics` series for security: certificates, authentication and authorization.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::{NodeView, certificates};
 use crate::metrics::limits::Limit;
 use crate::metrics::security::Outcomes;
 
-/// All of them.
+/// Adds all security series.
 pub(super) fn security(families: &mut Families, protection: &Protection, view: &NodeView) {
     certificates(families, protection);
     arrivals(families, protection);
@@ -20,7 +20,7 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
     families
         .counter(
             "chronik_acl_refusals_total",
-            "What access control lists did not allow, by what became of it.",
+            "Operations that ACLs did not allow, by outcome.",
         )
         .set(label("outcome", "refused"), counts.refused.get())
         .set(label("outcome", "let_through"), counts.let_through.get());
@@ -35,11 +35,11 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
     let users: BTreeSet<&str> = state.credentials.keys().map(|key| key.user.as_str()).collect();
     families.gauge("chronik_users", "Users of the cluster that have a password.").set(vec![], users.len());
     families
-        .gauge("chronik_acls", "Access control lists' bindings of the cluster.")
+        .gauge("chronik_acls", "ACL bindings in the cluster.")
         .set(vec![], state.acls.len());
     let quotas = state.quotas.describe(&Filter::default()).len();
     families.gauge("chronik_quotas", "Users, clients and addresses that have quotas.").set(vec![], quotas);
-    families.counter("chronik_throttled_seconds_total", "Time that quotas have made clients wait, by quota.");
+    families.counter("chronik_throttled_seconds_total", "Time for which clients were throttled, by quota.");
     for quota in QuotaKey::ALL {
         let wait_ms: u64 = view.metrics.iter().map(|metrics| metrics.throttled_ms(quota)).sum();
         families.set_float(label("quota", quota.name()), wait_ms as f64 / 1e3);
@@ -49,7 +49,7 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
 fn certificates(families: &mut Families, protection: &Protection) {
     families.gauge(
         "chronik_certificate_remaining_seconds",
-        "Time until the certificate ends, by what it is for; below 0 it is refused.",
+        "Time until the certificate expires, by where it is used. Below 0 the certificate is rejected.",
     );
     for certificate in certificates::in_use(protection) {
         let left_s = certificate.expires_at_s.saturating_sub(clock::wall_ms() / 1_000);
@@ -61,7 +61,7 @@ fn arrivals(families: &mut Families, protection: &Protection) {
     let counts = &protection.security.audit.counts;
     families.gauge(
         "chronik_listener_connections",
-        "Kafka connections that are open, by listener and whether TLS secures them.",
+        "Open Kafka connections, by listener and whether they use TLS.",
     );
     for (name, listener) in counts.listeners() {
         for (secured, count) in [("false", &listener.plain), ("true", &listener.secured)] {
@@ -70,7 +70,7 @@ fn arrivals(families: &mut Families, protection: &Protection) {
     }
     families.counter(
         "chronik_tls_handshakes_total",
-        "TLS handshakes with clients, by what the port is for and outcome.",
+        "TLS handshakes with clients, by endpoint and outcome.",
     );
     for (name, listener) in counts.listeners() {
         if protection.security.gate(name).is_some_and(|gate| gate.identity.is_some()) {
@@ -82,7 +82,8 @@ fn arrivals(families: &mut Families, protection: &Protection) {
     }
     families.counter(
         "chronik_logins_total",
-        "Logins by mechanism and outcome; HTTP is this endpoint, none are clients that sent something else.",
+        "Authentication attempts, by mechanism and outcome. HTTP is the admin endpoint; none counts clients \
+         that sent something other than a supported mechanism.",
     );
     for (mechanism, logins) in counts.logins() {
         outcomes(families, &label("mechanism", mechanism), logins);

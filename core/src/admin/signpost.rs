@@ -1,42 +1,44 @@
-//! Finds the admin endpoint of a node on this machine by the node's Kafka address.
+//! Finds the admin endpoint of a local node from the node's Kafka address.
 //!
-//! A node refuses Kafka clients until it is registered in a formed cluster; its admin endpoint says what it
-//! waits for, but listens where the node file says. So the node puts up a signpost: a Unix socket in the
-//! abstract namespace whose name holds both addresses, and which does nothing else. The `cluster` commands
-//! read the names in `/proc/net/unix`. The socket needs no file, vanishes with the process, and is seen just
-//! where the node's loopback addresses are (the same network namespace).
+//! A node rejects Kafka clients until it is registered in a formed cluster. Its admin endpoint reports what
+//! it is waiting for, but the admin address is known only from the node file. The node therefore creates a
+//! *signpost*: an otherwise unused Unix socket in the abstract namespace whose name contains both addresses.
+//! The `cluster` commands read these names from `/proc/net/unix`. The socket needs no file, disappears with
+//! the process, and is visible exactly where the node's loopback addresses are (in the same network
+//! namespace).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 
-/// What the names begin with; then come the Kafka address, a slash and the admin address.
+/// Prefix of the socket names. It is followed by the Kafka address, a slash and the admin address.
 const PREFIX: &str = "chronik/";
 
-/// Where the kernel lists the names, abstract ones behind an `@`.
+/// The kernel's list of Unix socket names. Abstract names are prefixed with `@`.
 const NAMES: &str = "/proc/net/unix";
 
-/// The signposts of one node. They are gone when this is dropped.
+/// The signposts of one node. Dropping this removes them.
 #[derive(Debug)]
 pub struct Signposts {
     _posts: Vec<UnixDatagram>,
 }
 
 impl Signposts {
-    /// Puts up one for each Kafka address. Only the `cluster` commands miss one that cannot be put up.
+    /// Creates one signpost per Kafka address. Failures are ignored, since only the `cluster` commands use
+    /// signposts.
     #[must_use]
     pub fn put_up(kafka: impl Iterator<Item = SocketAddr>, admin: SocketAddr) -> Self {
         let post = |kafka: SocketAddr| {
             let name = UnixAddress::from_abstract_name(format!("{PREFIX}{kafka}/{admin}"));
             let post = name.and_then(|name| UnixDatagram::bind_addr(&name));
-            post.inspect_err(|error| tracing::debug!(%kafka, %error, "no signpost to the admin endpoint"))
+            post.inspect_err(|error| tracing::debug!(%kafka, %error, "cannot publish the admin address for local discovery"))
                 .ok()
         };
         Self { _posts: kafka.filter_map(post).collect() }
     }
 }
 
-/// The admin address of the node of this machine that has, or will have, this Kafka address.
+/// Returns the admin address of the local node that listens, or will listen, on this Kafka address.
 #[must_use]
 pub fn admin_of(kafka: SocketAddr) -> Option<SocketAddr> {
     let names = std::fs::read_to_string(NAMES).ok()?;
@@ -61,7 +63,7 @@ fn find(names: &str, wanted: SocketAddr, is_own: impl Fn(IpAddr) -> bool) -> Opt
     Some(SocketAddr::new(host, admin.port()))
 }
 
-/// Whether an address is one of this machine's: only those can be bound.
+/// Whether an address belongs to this machine. Only local addresses can be bound.
 fn is_own(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
@@ -75,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signpost_is_found_by_the_kafka_address_until_it_is_taken_down() {
+    fn signpost_is_found_by_kafka_address_until_dropped() {
         // A port that is held for the test, so that no other test's signpost names it.
         let held = UdpSocket::bind("127.0.0.1:0").unwrap();
         let (kafka, admin) = (held.local_addr().unwrap(), address("127.0.0.1:9644"));
@@ -86,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_listens_everywhere_is_found_by_the_addresses_of_its_machine() {
+    fn wildcard_listener_is_found_by_any_local_address() {
         let names = "Num       RefCount Protocol Flags    Type St Inode Path\n\
                      0000: 00000002 00000000 00000000 0002 01 1 @chronik/0.0.0.0:9092/0.0.0.0:9644\n\
                      0000: 00000002 00000000 00000000 0002 01 2 @chronik/10.0.0.7:9093/[::]:9645\n\
@@ -96,7 +98,7 @@ mod tests {
         let found = |kafka: &str| find(names, address(kafka), own);
         assert_eq!(found("127.0.0.1:9092"), Some(address("127.0.0.1:9644")));
         assert_eq!(found("10.0.0.7:9093"), Some(address("[::1]:9645")));
-        assert_eq!(found("10.0.0.8:9092"), None, "another machine's node is not this one's");
+        assert_eq!(found("10.0.0.8:9092"), None, "an address of another machine must not match");
         assert_eq!(found("127.0.0.1:9093"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Answers for people and scripts: the node at a glance, its partitions and its groups, in JSON.
+//! JSON responses for operators and scripts: a summary of the node, its partitions and its groups.
 
 use std::sync::atomic::Ordering;
 
@@ -15,16 +15,17 @@ use crate::coordinator::report::GroupReport;
 use crate::metrics::ShardMetrics;
 use crate::shard::report::{GroupPage, PartitionPage, PartitionReport, ReportScope, ShardReport};
 
-/// Rows of a page when the request does not say.
+/// Default number of rows per page.
 const PAGE_ROWS_USUAL: usize = 100;
 
-/// Rows of a page at most.
+/// Maximum number of rows per page.
 const PAGE_ROWS_MAX: usize = 1_000;
 
-/// Committed offsets that are looked at for the lags of one page; a group beyond has no total.
+/// Maximum number of committed offsets examined to compute the lags of one page. Groups beyond the limit have
+/// no total lag.
 const PAGE_OFFSETS_MAX: usize = 50_000;
 
-/// `/`: what there is.
+/// `/`: the list of available paths.
 pub(super) fn index() -> Value {
     json!({
         "server": "chronik",
@@ -120,15 +121,15 @@ fn shard(number: usize, metrics: &ShardMetrics, answers: &Answers) -> Value {
     })
 }
 
-/// The `limit` of a page.
+/// Returns the request's `limit` parameter, or the default.
 pub(super) fn limit(get: &Get) -> Result<usize, Response> {
     let Some(text) = get.parameter("limit") else { return Ok(PAGE_ROWS_USUAL) };
     let limit = text.parse().ok().filter(|limit| (1..=PAGE_ROWS_MAX).contains(limit));
     limit.ok_or_else(|| Response::error(400, &format!("limit must be a number from 1 to {PAGE_ROWS_MAX}")))
 }
 
-/// A page of rows in the order of their keys. One row more than `limit` was asked for, which tells whether
-/// there is a next page.
+/// Returns one page of rows, sorted by key. The caller must request `limit + 1` rows: the extra row shows
+/// whether there is a next page.
 pub(super) fn paged<'a, T, K: Ord + ToString>(
     name: &str,
     mut rows: Vec<&'a T>,
@@ -144,14 +145,14 @@ pub(super) fn paged<'a, T, K: Ord + ToString>(
     Response::json(200, &json!({ name: show(rows), "next": next, "silent_shards": silent(answers) }))
 }
 
-/// `/v1/partitions`: pages in the order of Raft groups, `after` is a group's number.
+/// `/v1/partitions`: paginated by Raft group id; `after` is a Raft group id.
 pub(super) fn partitions(view: &NodeView, get: &Get) -> Response {
     let after = get.parameter("after").map(|text| text.parse::<u64>().map(RaftGroupId));
     let (limit, after) = match (limit(get), after.transpose()) {
         (Ok(limit), Ok(after)) => (limit, after),
         (Err(refusal), _) => return refusal,
         (_, Err(_)) => {
-            return Response::error(400, "after must be the group number that the last page ended with");
+            return Response::error(400, "after must be the Raft group id of the last row of the previous page");
         }
     };
     let page = PartitionPage { after, limit: limit + 1 };
@@ -185,7 +186,7 @@ fn silent(answers: &Answers) -> Vec<u16> {
     answers.silent.iter().map(|shard| shard.0).collect()
 }
 
-/// `/v1/groups`: pages in the order of group ids, `after` is an id.
+/// `/v1/groups`: paginated by group id; `after` is a group id.
 pub(super) fn groups(view: &NodeView, get: &Get) -> Response {
     let limit = match limit(get) {
         Ok(limit) => limit,

@@ -1,5 +1,5 @@
-//! The endpoint over shards that are played by plain threads: silent ones, damaged ones, more than a scrape
-//! may list.
+//! Tests the endpoint against fake shards on plain threads: unresponsive shards, corrupt partitions, and more
+//! partitions than a scrape may list.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,7 +29,7 @@ mod secured;
 
 type Report = Box<dyn Fn(&ReportScope) -> ShardReport + Send>;
 
-/// A serving node whose shards answer as they are told; without a report a shard is silent.
+/// A serving node whose shards return scripted reports. A shard without a report does not reply.
 struct World {
     state: Arc<State>,
     silent: Vec<Unbound<Mail>>,
@@ -133,7 +133,7 @@ fn raft(role: &'static str, members: Vec<MemberReport>) -> RaftReport {
     RaftReport { role, leader, term: Term(1), commit, applied, last, is_resting: false, members }
 }
 
-/// Shard 0 of a node of three, whose metadata group has this role and which reaches these others.
+/// Shard 0 of one of three nodes, with this role in the metadata quorum and connections to `nodes_up`.
 fn of_three(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
     Some(Box::new(move |_| {
         let member = MemberReport { node: Some(NodeId(2)), peer: PeerId(5), is_voter: true, lag: 3 };
@@ -184,24 +184,24 @@ fn world_of_three(role: &'static str, nodes_up: &'static [i32]) -> World {
 }
 
 #[test]
-fn a_lost_majority_is_named_with_the_nodes_that_are_away() {
+fn lost_majority_reason_lists_the_unreachable_nodes() {
     let (status, body) = world_of_three("unknown", &[]).json("/health");
     assert_eq!(status, 503);
     let reason = body["reasons"][0].as_str().unwrap();
-    assert!(reason.starts_with("the metadata group has lost its majority: of 3 nodes"), "{reason}");
+    assert!(reason.starts_with("the metadata quorum has lost its majority: of 3 nodes"), "{reason}");
     assert!(reason.contains(": 2, 3;") && reason.contains("recover --unsafe"), "{reason}");
     let (status, body) = world_of_three("unknown", &[2, 3]).json("/health");
     assert_eq!((status, body["reasons"][0].as_str().unwrap().contains("election")), (503, true));
 }
 
 #[test]
-fn what_is_amiss_elsewhere_is_a_warning_and_keeps_no_client_away() {
+fn problems_on_other_nodes_are_warnings_and_keep_the_node_ready() {
     let (status, body) = world_of_three("leader", &[2]).json("/health/ready");
     assert_eq!((status, &body["reasons"]), (200, &serde_json::json!([])));
     let warnings = [
-        "node 3 cannot be reached from here",
-        "2 partitions led here lack a replica in sync",
-        "1 partitions led here are being moved",
+        "node 3 is unreachable from this node",
+        "2 partitions led by this node are under-replicated",
+        "1 partitions led by this node are being reassigned",
     ];
     assert_eq!(body["warnings"], serde_json::json!(warnings));
 }
@@ -235,7 +235,7 @@ fn healthy(shard: u16) -> Option<Report> {
     Some(Box::new(move |_| empty(shard)))
 }
 
-/// A shard with `count` partitions of which it hands out the page that was asked for.
+/// A shard with `count` partitions that returns the requested page.
 fn full(shard: u16, count: u64) -> Option<Report> {
     Some(Box::new(move |scope| {
         let groups: Vec<RaftGroupId> =
@@ -273,8 +273,8 @@ fn a_healthy_node_is_live_and_ready() {
         assert_eq!((status, &body["status"]), (200, &"ok".into()), "{path}");
     }
     world.state.stopping.store(true, Ordering::Release);
-    assert_eq!(world.get("/health/live").0, 200, "a node that stops need not be killed");
-    assert_eq!(world.get("/health/ready").0, 503, "but takes no new clients");
+    assert_eq!(world.get("/health/live").0, 200, "a stopping node is still live");
+    assert_eq!(world.get("/health/ready").0, 503, "a stopping node is not ready");
 }
 
 #[test]
@@ -351,11 +351,11 @@ fn a_node_that_still_recovers_is_live_but_not_ready() {
 }
 
 #[test]
-fn a_node_that_waits_for_its_cluster_says_so_and_can_be_looked_into() {
+fn node_waiting_for_its_cluster_reports_why_and_serves_status() {
     let waits = |_: &ReportScope| ShardReport { obstacle: Some("waiting for node 2".into()), ..empty(0) };
     for (report, reason) in [
         (Some(Box::new(waits) as Report), "waiting for node 2"),
-        (healthy(0), "starting: clients are let in once this node is registered in its cluster"),
+        (healthy(0), "starting: clients are accepted once this node is registered in its cluster"),
     ] {
         let world = World::new(vec![report], true);
         world.state.open.store(false, Ordering::Release);
@@ -367,24 +367,24 @@ fn a_node_that_waits_for_its_cluster_says_so_and_can_be_looked_into() {
 }
 
 #[test]
-fn a_silent_shard_costs_a_second_and_the_liveness() {
+fn unresponsive_shard_fails_liveness_after_a_second() {
     let world = World::new(vec![healthy(0), None], true);
     let begun = Instant::now();
     let (status, body) = world.json("/health/live");
     let took = begun.elapsed();
     assert!(took >= Duration::from_millis(900) && took < Duration::from_secs(4), "{took:?}");
     assert_eq!(status, 503);
-    assert_eq!(body["reasons"], serde_json::json!(["shard 1 did not answer within a second"]));
+    assert_eq!(body["reasons"], serde_json::json!(["shard 1 did not respond within a second"]));
     assert!(world.silent[0].try_recv().is_some(), "the shard was asked");
 
     let (status, metrics) = world.get("/metrics");
-    assert_eq!(status, 200, "what is known is told");
+    assert_eq!(status, 200, "the available metrics are still served");
     assert!(metrics.contains("\nchronik_shard_up{shard=\"0\"} 1\n"));
     assert!(metrics.contains("\nchronik_shard_up{shard=\"1\"} 0\n"));
 }
 
 #[test]
-fn a_full_mailbox_does_not_hold_the_endpoint() {
+fn full_mailbox_does_not_block_the_endpoint() {
     let world = World::new(vec![None], true);
     let (sender, _inbox) = mailbox::<Mail>(1).unwrap();
     sender.try_send(Mail::Stop).unwrap();
@@ -417,7 +417,7 @@ fn empty_view() -> NodeView {
 }
 
 #[test]
-fn damage_and_a_missing_controller_are_named() {
+fn readiness_reports_corruption_and_a_missing_controller() {
     let damaged = |_: &ReportScope| ShardReport {
         damaged: vec![(RaftGroupId(9), "entries are lost".into())],
         ..empty(0)
@@ -425,17 +425,17 @@ fn damage_and_a_missing_controller_are_named() {
     let world = World::new(vec![Some(Box::new(damaged))], false);
     let (status, body) = world.json("/health/ready");
     assert_eq!(status, 503);
-    assert_eq!(body["reasons"][0], "the metadata group has no leader");
+    assert_eq!(body["reasons"][0], "the metadata quorum has no leader");
     assert_eq!(
         body["degraded"],
         serde_json::json!([{ "partition": "group 9", "reason": "entries are lost" }])
     );
-    assert_eq!(world.get("/health/live").0, 200, "a restart would not mend it");
+    assert_eq!(world.get("/health/live").0, 200, "a restart would not fix corruption");
     assert!(world.get("/metrics").1.contains("\nchronik_damaged_partitions 1\n"));
 }
 
 #[test]
-fn a_scrape_lists_no_more_than_its_limit_and_says_so() {
+fn scrape_is_limited_and_counts_omitted_partitions() {
     let world = World::new(vec![full(0, 3_000), full(1, 3_000)], true);
     let (_, metrics) = world.get("/metrics");
     let listed = metrics.lines().filter(|line| line.starts_with("chronik_partition_size_bytes{")).count();

@@ -1,4 +1,4 @@
-//! Transactions, for people and for Prometheus: those whose coordinator is on this node.
+//! JSON listing and Prometheus metrics of the transactions that this node coordinates.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use super::{NodeView, status};
 use crate::coordinator::transaction::{TopicPartition, TransactionFigures, TransactionView};
 use crate::shard::report::{ReportScope, TransactionPage};
 
-/// `/v1/transactions`: pages in the order of transactional ids, `after` is an id.
+/// `/v1/transactions`: paginated by transactional id; `after` is a transactional id.
 pub(super) fn transactions(view: &NodeView, get: &Get) -> Response {
     let limit = match status::limit(get) {
         Ok(limit) => limit,
@@ -37,25 +37,26 @@ fn transaction(row: &TransactionView) -> Value {
     })
 }
 
-/// The series of transactions.
+/// Adds the transaction series.
 pub(super) fn metrics(families: &mut Families, answers: &Answers) {
     let totals = || answers.reports.iter().map(|report| &report.totals);
     let all = totals().fold(TransactionFigures::default(), |all, totals| all.and(totals.transactions));
     families
-        .gauge("chronik_transactions_open", "Transactions whose coordinator is here and that have not ended.")
+        .gauge("chronik_transactions_open", "Open transactions that this node coordinates.")
         .set(vec![], all.open);
     families
-        .gauge("chronik_transaction_oldest_seconds", "How long the oldest of them has lasted.")
+        .gauge("chronik_transaction_oldest_seconds", "Age of the oldest open transaction that this node coordinates.")
         .set_float(vec![], all.oldest_ms as f64 / 1e3);
     families
-        .counter("chronik_transactions_total", "Transactions whose coordinator is here, by how they ended.")
+        .counter("chronik_transactions_total", "Completed transactions that this node coordinated, by outcome.")
         .set(label("outcome", "committed"), all.committed)
         .set(label("outcome", "aborted"), all.aborted);
     let open: usize = totals().map(|totals| totals.open_in_partitions).sum();
     families
         .gauge(
             "chronik_partition_transactions_open",
-            "Open transactions over all partitions led here; readers of committed records wait for their ends.",
+            "Open transactions, summed over the partitions that this node leads. read_committed consumers \
+             wait until they complete.",
         )
         .set(vec![], open);
 }

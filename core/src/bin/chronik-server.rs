@@ -1,4 +1,4 @@
-//! The broker's binary: command line, log output, and one line for whatever is in the way.
+//! The broker binary: parses the command line, sets up logging, and prints a fatal error as one line.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
@@ -51,7 +51,7 @@ fn fail(message: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Success is that nothing is damaged any more.
+/// Runs `log repair`. Succeeds if no corruption remains.
 fn repair_log(args: &RepairArgs) -> ExitCode {
     let report = match repair::run(args) {
         Ok(report) => report,
@@ -86,7 +86,8 @@ fn configuration(args: &StartArgs) -> Result<ServerConfig, String> {
     server::resolve(file, &variables, args).map_err(|error| error.to_string())
 }
 
-/// The environment. What is no text concerns other programs, unless it is meant for this one.
+/// Returns the environment variables. A value that is not UTF-8 is ignored, unless the name starts with
+/// `CHRONIK_`.
 fn variables() -> Result<BTreeMap<String, String>, String> {
     let mut variables = BTreeMap::new();
     for (name, value) in std::env::vars_os() {
@@ -94,7 +95,7 @@ fn variables() -> Result<BTreeMap<String, String>, String> {
         match value.into_string() {
             Ok(value) => variables.insert(name, value),
             Err(_) if name.starts_with("CHRONIK_") => {
-                return Err(format!("{name}: its value is no UTF-8 text"));
+                return Err(format!("{name}: the value is not valid UTF-8"));
             }
             Err(_) => None,
         };
@@ -106,7 +107,7 @@ fn log_to_stderr(config: &ServerConfig) -> Result<(), String> {
     let filter = EnvFilter::try_new(&config.log).map_err(|error| {
         format!("--log (or CHRONIK_LOG) '{}': {error}; try 'info' or 'info,chronik_core=debug'", config.log)
     })?;
-    // Colours are for people: a file, a pipe or a journal gets none, nor does any output if NO_COLOR is set
+    // Use colours only on a terminal (not in a file, pipe or journal), and never if NO_COLOR is set
     // (no-color.org).
     let wants_colour = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let builder = tracing_subscriber::fmt()

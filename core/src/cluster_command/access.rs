@@ -1,5 +1,5 @@
-//! How a command gets into a cluster: where it looks first, and what it shows and demands there. Read once, from
-//! the command line and from the properties file that Kafka's own tools take.
+//! Connection settings of a command: bootstrap addresses, TLS and SASL. Read once, from the command line and
+//! from a client properties file in the format of Kafka's tools.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -18,12 +18,13 @@ use crate::config::cli::{COMMAND_CONFIG_VARIABLE, ClientArgs};
 /// The Kafka address of a node with the default configuration.
 pub(crate) const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 
-/// The way into a cluster. Cheap to clone. It has no `Debug`: the configuration of TLS holds a key.
+/// Connection settings for a cluster. Cheap to clone. Does not implement `Debug`, because the TLS
+/// configuration holds a private key.
 #[derive(Clone)]
 pub(crate) struct Access {
-    /// Addresses to look at first, separated by commas.
+    /// Comma-separated bootstrap addresses.
     pub(crate) bootstrap: String,
-    /// Some where listeners speak TLS.
+    /// The TLS configuration, if the security protocol uses TLS.
     pub(super) tls: Option<Arc<ClientConfig>>,
     security: Arc<ClientSecurity>,
     file: Option<PathBuf>,
@@ -32,10 +33,10 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// What the command line says.
+    /// Creates the settings from the command line.
     ///
     /// # Errors
-    /// The properties file cannot be followed.
+    /// If the properties file cannot be read or is invalid.
     pub(crate) fn of(args: &ClientArgs) -> Result<Self, Failure> {
         let variable = std::env::var_os(COMMAND_CONFIG_VARIABLE);
         Self::read(args, variable.filter(|file| !file.is_empty()))
@@ -45,7 +46,7 @@ impl Access {
         let file = args.command_config.clone().or(variable.map(PathBuf::from));
         let text = match &file {
             Some(file) => file::read(file, Latin1::Everywhere).map_err(|error| {
-                Failure::Refused(format!("cannot read the client's properties {}: {error}", file.display()))
+                Failure::Refused(format!("cannot read the client properties file {}: {error}", file.display()))
             })?,
             None => String::new(),
         };
@@ -78,7 +79,7 @@ impl Access {
         })
     }
 
-    /// The way to listeners that ask for nothing.
+    /// Creates settings for listeners without TLS or SASL.
     #[cfg(test)]
     pub(crate) fn plain(bootstrap: &str) -> Self {
         Self {
@@ -90,18 +91,18 @@ impl Access {
         }
     }
 
-    /// The way that a properties file describes.
+    /// Creates settings from the text of a properties file.
     #[cfg(test)]
     pub(crate) fn with(bootstrap: &str, properties: &str) -> Result<Self, Failure> {
         Self::from_text(Some(bootstrap), None, properties)
     }
 
-    /// What the command shows and demands.
+    /// Returns the client's TLS and SASL settings.
     pub(crate) fn security(&self) -> &ClientSecurity {
         &self.security
     }
 
-    /// Whether somebody between here and the cluster could read what is sent.
+    /// Whether traffic could be intercepted: TLS is off and a bootstrap address is not local.
     pub(crate) fn is_overheard(&self) -> bool {
         let is_local = |address: &str| {
             let host = host_of(address.trim());
@@ -110,10 +111,10 @@ impl Access {
         !self.security.protocol.has_tls() && !self.bootstrap.split(',').all(is_local)
     }
 
-    /// What to log in with, if anything.
+    /// Returns the SASL credentials, if any.
     pub(super) fn login(&self) -> Option<ClientLogin> {
         let login = self.security.login.clone()?;
-        // Tokens are short-lived: whoever renews the file that holds one expects the new one to be taken.
+        // Bearer tokens are short-lived, so re-read the file in case the token in it has been renewed.
         let renewed = || {
             let text = file::read(self.file.as_ref()?, Latin1::Everywhere).ok()?;
             ClientSecurity::from_properties(&text).ok()?.login
@@ -124,19 +125,19 @@ impl Access {
         }
     }
 
-    /// The same way without a login, to find out what a listener asks for.
+    /// Returns these settings without SASL credentials, to probe what a listener requires.
     pub(super) fn without_login(&self) -> Self {
         let security = ClientSecurity { login: None, ..ClientSecurity::clone(&self.security) };
         Self { security: Arc::new(security), ..self.clone() }
     }
 
-    /// The same way in plain text.
+    /// Returns these settings without TLS and SASL credentials.
     pub(super) fn without_tls(&self) -> Self {
         Self { tls: None, ..self.without_login() }
     }
 
-    /// The flags that this command was given to find the cluster, with a space before each: they lead another
-    /// command there as well.
+    /// Returns the connection flags that this command was given, each preceded by a space, for use in a
+    /// suggested command line.
     pub(crate) fn flags(&self) -> &str {
         &self.flags
     }
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flag_wins_over_the_file_and_that_over_the_default() {
+    fn bootstrap_precedence_is_flag_then_file_then_default() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("admin.properties");
         std::fs::write(&path, "bootstrap.servers = a:1,b:2\nclient.id=x\n").unwrap();
@@ -179,10 +180,10 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_file_is_named_with_its_line() {
+    fn properties_errors_name_the_file_and_line() {
         let missing = refusal(Access::read(&args(None, Some(Path::new("/nowhere/a.properties"))), None));
         assert!(
-            missing.starts_with("cannot read the client's properties /nowhere/a.properties: "),
+            missing.starts_with("cannot read the client properties file /nowhere/a.properties: "),
             "{missing}"
         );
         let wrong = |text: &str| refusal(Access::from_text(None, Some("a.properties".into()), text));
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn properties_in_latin1_mean_what_they_mean_in_utf8() {
+    fn latin1_and_utf8_properties_are_equivalent() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("client.properties");
         let login = |bytes: &[u8]| {

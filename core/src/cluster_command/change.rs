@@ -1,8 +1,8 @@
-//! Carries plans out: sends requests to the cluster, and waits until the changes are made.
+//! Executes plans: sends requests to the cluster and waits until the changes are complete.
 //!
-//! The cluster drives every move by itself; a command that is broken off, or whose time is up, has lost
-//! nothing, and goes on from there when it is run again. Progress goes to standard error, the outcome to
-//! standard output.
+//! The cluster completes every started reassignment on its own. A command that is interrupted or times out
+//! loses nothing, and resumes when it is run again. Progress goes to standard error, the outcome to standard
+//! output.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -31,13 +31,13 @@ use super::view::{Partition, View};
 use super::{Failure, Outcome, error_name};
 use crate::metadata::tags;
 
-/// Partitions that are moved at once: enough to keep the disks busy, few enough to leave them to the clients.
+/// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
 const MOVES_AT_ONCE: usize = 50;
-/// Replicas of internal topics in a cluster of at least as many nodes.
+/// Replication factor of internal topics, once the cluster has that many nodes.
 const INTERNAL_REPLICAS: usize = 3;
-/// How long the cluster may take to answer a single change.
+/// Timeout of a single change request, in milliseconds.
 const ANSWER_MS: i32 = 30_000;
-/// Moves that are shown one by one.
+/// Maximum number of moves listed individually.
 const SHOWN_MAX: usize = 100;
 
 /// A change of the cluster.
@@ -47,18 +47,19 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    /// Changes by way of `client`, for so many seconds.
+    /// Creates a change that uses `client` and times out after `timeout_secs`.
     pub(crate) fn new(client: Client, timeout_secs: u64) -> Self {
         Self { client, deadline: Deadline::after(Duration::from_secs(timeout_secs)) }
     }
 
-    /// Gives every partition of a topic so many replicas. Gives how many partitions changed.
+    /// Sets the replication factor of every partition of a topic. Returns the number of partitions changed.
     pub(crate) fn replicate(&mut self, topic: &str, replicas: usize) -> Result<usize, Failure> {
         let view = self.view()?;
         let up = view.eligible().len();
         if replicas > up {
             return Err(Failure::Refused(format!(
-                "{replicas} replicas need as many nodes, and {up} are up and not drained: add nodes first (cluster add)"
+                "{replicas} replicas need as many nodes, but only {up} are up and not drained: add nodes \
+                 first (cluster add)"
             )));
         }
         let moves = plan::replicate(&view, topic, replicas);
@@ -80,7 +81,7 @@ impl Change {
             self.carry_out(&moves)?;
         }
         let text = format!(
-            "node {node} holds nothing any more ({count} replicas moved); take it out with: cluster remove {node}\n"
+            "node {node} is drained ({count} replicas moved); remove it with: cluster remove {node}\n"
         );
         Ok(Outcome::done(text, json!({ "node": node, "moved": count })))
     }
@@ -92,14 +93,15 @@ impl Change {
         if !drain.stuck.is_empty() {
             let (count, some) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));
             return Err(Failure::Refused(format!(
-                "{count} partition(s) have no other node to go to ({some}): add a node first (cluster add), or let them \
-                 go on with fewer replicas (--shrink), which a partition with a single replica cannot"
+                "{count} partition(s) have no other node to move to ({some}): add a node first (cluster \
+                 add), or reduce their replica count (--shrink; not possible for a partition with a single \
+                 replica)"
             )));
         }
         Ok(drain.moves)
     }
 
-    /// Sets or lifts the mark that keeps new partitions off an empty node.
+    /// Sets or clears the draining mark, which keeps new partitions off an empty node.
     fn mark_draining(&mut self, node: i32, draining: bool) -> Result<(), Failure> {
         let mark = tags::encode_drain_mark(NodeId(node), draining);
         let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(ANSWER_MS);
@@ -143,18 +145,19 @@ impl Change {
         Ok(Outcome::done(text, json!({ "topic": topic, "partition": index, "leader": node })))
     }
 
-    /// `cluster add`: waits for a node that was started fresh, makes it a full member, gives it its part of
-    /// the internal topics.
+    /// `cluster add`: waits for a newly started node, makes it a voter, and assigns it replicas of the
+    /// internal topics.
     pub(super) fn add(&mut self, node: i32, rebalance: bool) -> Result<Outcome, Failure> {
         let view = self.view()?;
         if !view.nodes.get(&node).is_some_and(|node| node.is_up) {
             how_to_start(&view, node, self.client.is_secured()).lines().for_each(progress);
         }
-        let what = format!("node {node} has not been started, or is not let in: its log says why");
+        let what = format!("node {node} has not been started or was rejected by the cluster (its server log gives the \
+             reason)");
         self.wait_until(&what, |view| view.nodes.get(&node).is_some_and(|node| node.is_up))?;
         progress(&format!("node {node} is registered"));
         self.make_voter(node)?;
-        progress(&format!("node {node} is a voter of the metadata group"));
+        progress(&format!("node {node} is a voter in the metadata quorum"));
         if view.nodes.get(&node).is_some_and(|node| node.is_draining) {
             self.mark_draining(node, false)?;
             let what = format!("node {node} is still drained: the controller runs an older version");
@@ -170,12 +173,12 @@ impl Change {
             self.spread(&moves)?;
             moved += moves.len();
         }
-        let hint = if rebalance { "" } else { "; give it its share with: cluster rebalance" };
+        let hint = if rebalance { "" } else { "; move partitions to it with: cluster rebalance" };
         let text = format!("node {node} is a member ({moved} partition(s) moved){hint}\n");
         Ok(Outcome::done(text, json!({ "node": node, "moved": moved })))
     }
 
-    /// `cluster remove`: for a node that holds nothing any more.
+    /// `cluster remove`: unregisters a node that has no replicas.
     pub(super) fn remove(&mut self, node: i32) -> Result<Outcome, Failure> {
         let view = self.view()?;
         known(&view, node)?;
@@ -194,10 +197,11 @@ impl Change {
             }
             self.again(answer.error_code, answer.error_message.as_ref())?;
         }
-        let what = format!("node {node} is still a member of the metadata group");
+        let what = format!("node {node} is still a member of the metadata quorum");
         self.wait_until(&what, |view| !view.nodes.contains_key(&node))?;
         let text = format!(
-            "node {node} is no member any more: stop it, and empty its data directory before it is used again\n"
+            "node {node} is removed from the cluster: stop it, and empty its data directory before reusing \
+             it\n"
         );
         Ok(Outcome::done(text, json!({ "node": node })))
     }
@@ -214,13 +218,14 @@ impl Change {
             }
             if !self.deadline.pause() {
                 return Err(Failure::NotInTime(format!(
-                    "{what}; the time (--timeout) is up, run it again to go on"
+                    "{what}; timed out (--timeout), run the command again to continue"
                 )));
             }
         }
     }
 
-    /// A node that registers joins the metadata group by itself; one that was removed from it is added again.
+    /// Waits until the node is a voter. A newly registered node joins the metadata quorum on its own; a node
+    /// that was removed from it is added again.
     fn make_voter(&mut self, node: i32) -> Result<(), Failure> {
         let view = self.view()?;
         if view.quorum_error.is_none() && view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {
@@ -241,11 +246,11 @@ impl Change {
             let member = view.nodes.get(&node).and_then(|node| node.member.as_ref());
             member.is_some_and(|member| member.is_voter)
         };
-        self.wait_until(&format!("node {node} is not yet a voter of the metadata group"), is_voter)?;
+        self.wait_until(&format!("node {node} is not yet a voter in the metadata quorum"), is_voter)?;
         Ok(())
     }
 
-    /// Moves replicas, then brings leaders to where they are preferred. Gives how many leaders changed.
+    /// Moves replicas, then elects the preferred leaders. Returns the number of leaders changed.
     fn spread(&mut self, moves: &[Move]) -> Result<usize, Failure> {
         self.carry_out(moves)?;
         let view = self.view()?;
@@ -267,7 +272,7 @@ impl Change {
         Ok(wanted.len())
     }
 
-    /// Moves replicas, some at a time, and waits for each.
+    /// Moves replicas in batches, and waits for each batch to complete.
     fn carry_out(&mut self, moves: &[Move]) -> Result<(), Failure> {
         let mut done = 0;
         for some in moves.chunks(MOVES_AT_ONCE) {
@@ -285,8 +290,8 @@ impl Change {
                 }
                 if !self.deadline.pause() {
                     return Err(Failure::NotInTime(format!(
-                        "{} of {} partition(s) moved, {} are on their way; the time (--timeout) is up, run it again to \
-                         go on",
+                        "{} of {} partition(s) moved, {} in progress; timed out (--timeout), run the \
+                         command again to continue",
                         done + arrived,
                         moves.len(),
                         some.len() - arrived
@@ -339,13 +344,13 @@ impl Change {
             return match failed.first() {
                 None => Ok(()),
                 Some(first) => {
-                    Err(Failure::Refused(format!("{} partition(s) refused: {first}", failed.len())))
+                    Err(Failure::Refused(format!("reassignment of {} partition(s) was rejected: {first}", failed.len())))
                 }
             };
         }
     }
 
-    /// Brings leaders to the first of the replicas, and waits until the cluster says so.
+    /// Elects the preferred leaders, and waits until the cluster's metadata shows them.
     fn elect(&mut self, moves: &[Move]) -> Result<(), Failure> {
         let mut left: Vec<&Move> = moves.iter().collect();
         loop {
@@ -359,7 +364,7 @@ impl Change {
             let why = self.ask_for_leaders(&left)?;
             if !self.deadline.pause() {
                 return Err(Failure::NotInTime(format!(
-                    "{} leader(s) have not changed, {name} among them{}; the time (--timeout) is up",
+                    "{} leader(s) have not changed, including {name}{}; timed out (--timeout)",
                     left.len(),
                     why.map(|why| format!(" ({why})")).unwrap_or_default()
                 )));
@@ -367,7 +372,7 @@ impl Change {
         }
     }
 
-    /// Gives why one of them cannot lead just now, if so.
+    /// Requests preferred leader elections. Returns the reason if one of them cannot be held at present.
     fn ask_for_leaders(&mut self, moves: &[&Move]) -> Result<Option<String>, Failure> {
         let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         moves.iter().for_each(|one| topics.entry(&one.topic).or_default().push(one.index));
@@ -379,7 +384,7 @@ impl Change {
             .with_topic_partitions(Some(topics.collect()));
         let answer: ElectLeadersResponse = self.client.ask(ApiKey::ElectLeaders, &request)?;
         if answer.error_code == ResponseError::ClusterAuthorizationFailed.code() {
-            return Err(Failure::Refused(format!("no leader is changed: {}", said(answer.error_code, None))));
+            return Err(Failure::Refused(format!("no leader was changed: {}", said(answer.error_code, None))));
         }
         if answer.error_code != 0 {
             return Ok(Some(error_name(answer.error_code)));
@@ -390,7 +395,8 @@ impl Change {
         Ok(failed.map(|row| said(row.error_code, row.error_message.as_ref())).next())
     }
 
-    /// Whether to ask again after this error: it passes, and there is time left.
+    /// Pauses and returns `Ok` if the error is retriable and the deadline has not passed; otherwise returns
+    /// the error.
     fn again(&self, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
         let passes = ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable());
         match passes && self.deadline.pause() {
@@ -400,7 +406,7 @@ impl Change {
     }
 }
 
-/// An error as it was told, or else its name.
+/// Formats an error as its name, followed by the broker's message if there is one.
 pub(crate) fn said(code: i16, message: Option<&StrBytes>) -> String {
     use ResponseError::{
         ClusterAuthorizationFailed, GroupAuthorizationFailed, TopicAuthorizationFailed,
@@ -417,7 +423,7 @@ pub(crate) fn said(code: i16, message: Option<&StrBytes>) -> String {
                 | TopicAuthorizationFailed
                 | TransactionalIdAuthorizationFailed,
             ),
-        ) => format!("{name}: no access control list allows it to this user"),
+        ) => format!("{name}: no ACL allows this operation for this user"),
         (None, _) => name,
     }
 }
@@ -461,14 +467,15 @@ fn shown(view: &View, moves: &[Move]) -> Outcome {
 fn how_to_start(view: &View, node: i32, is_secured: bool) -> String {
     if is_secured {
         return format!(
-            "node {node} is not there yet: make its files in the directory that has the cluster's ca.key, and start it:\n  \
-             chronik-server security init --dir DIR --node {node}=KAFKA-ADDRESS,RAFT-ADDRESS\nwaiting for it"
+            "node {node} is not running yet: generate its files in the directory that contains the \
+             cluster's ca.key, then start it:\n  chronik-server security init --dir DIR --node \
+             {node}=KAFKA-ADDRESS,RAFT-ADDRESS\nwaiting for it"
         );
     }
     let mut text = format!(
-        "node {node} is not there yet: start it with an empty data directory and with the nodes of this cluster as peers, \
-         itself included:\n  chronik-server start --node-id {node} --data-dir DIR --kafka HOST:PORT --raft HOST:PORT \
-         --advertise HOST:PORT --advertise-raft HOST:PORT \\\n"
+        "node {node} is not running yet: start it with an empty data directory, and list all nodes of this \
+         cluster, including itself, as peers:\n  chronik-server start --node-id {node} --data-dir DIR \
+         --kafka HOST:PORT --raft HOST:PORT --advertise HOST:PORT --advertise-raft HOST:PORT \\\n"
     );
     for (id, other) in view.nodes.iter().filter(|(id, _)| **id != node) {
         let raft = other.member.as_ref().and_then(|member| member.raft.clone());
@@ -480,6 +487,6 @@ fn how_to_start(view: &View, node: i32, is_secured: bool) -> String {
 }
 
 pub(crate) fn progress(line: &str) {
-    // A closed standard error is no failure.
+    // A closed standard error is not a failure.
     let _ = writeln!(io::stderr(), "{}", printable(line));
 }

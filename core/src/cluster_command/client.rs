@@ -1,8 +1,8 @@
-//! A small blocking Kafka client for the commands that look at a running cluster: one request at a time, to
-//! whichever node answers.
+//! A small blocking Kafka client for the cluster commands. Sends one request at a time, to any reachable
+//! node.
 //!
-//! The client remembers every address that it has learnt: when its node goes away, the next request finds
-//! another one. Every node answers for the cluster, and passes changes on to the metadata leader by itself.
+//! The client remembers every address it has learned, so the next request fails over when its node becomes
+//! unavailable. Any node can serve any request, and forwards changes to the active controller.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,22 +19,22 @@ use super::transport::{is_denied, is_denied_by_all};
 
 /// Pause before all known nodes are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How often all known nodes are tried for one request.
+/// Maximum number of rounds over all known nodes for one request.
 const ROUNDS_MAX: usize = 25;
 
-/// The way to a cluster, through whichever of its nodes answers.
+/// A client that connects to any reachable node of a cluster.
 pub struct Client {
-    /// Where to look, the ones given first.
+    /// Known addresses, bootstrap addresses first.
     addresses: Vec<String>,
     known: BTreeSet<String>,
     connection: Option<(String, Connection)>,
     access: Access,
-    /// Some node has answered before.
+    /// Whether any node has responded so far.
     has_met: bool,
 }
 
 impl Client {
-    /// A client that gets in this way.
+    /// Creates a client with these connection settings.
     #[must_use]
     pub(crate) fn new(access: &Access) -> Self {
         let mut client = Self {
@@ -54,23 +54,23 @@ impl Client {
         &self.access
     }
 
-    /// Whether the cluster is reached by TLS.
+    /// Whether the client uses TLS.
     #[must_use]
     pub fn is_secured(&self) -> bool {
         self.access.tls.is_some()
     }
 
-    /// Another address at which the cluster can be found.
+    /// Adds the address of another node of the cluster.
     pub fn learn(&mut self, address: &str) {
         if self.known.insert(address.to_owned()) {
             self.addresses.push(address.to_owned());
         }
     }
 
-    /// Asks some node; one that goes away before it has answered is followed by the next one.
+    /// Sends a request to any node. If a node disconnects before responding, the next node is tried.
     ///
     /// # Errors
-    /// When no node can be reached or lets this program in, or none knows the API.
+    /// If no node is reachable, the client is rejected, or the node does not support the API.
     pub fn ask<A: Encodable + Message, B: Decodable>(
         &mut self,
         api: ApiKey,
@@ -89,7 +89,7 @@ impl Client {
                         return Ok(answer);
                     }
                     Ok(None) => {
-                        return Err(Failure::Refused(format!("{address} does not serve {}", api.name())));
+                        return Err(Failure::Refused(format!("{address} does not support {}", api.name())));
                     }
                     Err(error) if is_denied_by_all(&error) => {
                         return Err(Failure::Refused(format!("{address}: {error}")));
@@ -111,10 +111,10 @@ impl Client {
         Err(Failure::Unreachable(last))
     }
 
-    /// Asks this very node, once.
+    /// Sends a request to one specific node, without retries.
     ///
     /// # Errors
-    /// When it cannot be reached.
+    /// If the node cannot be reached.
     pub(crate) fn ask_only<A: Encodable + Message, B: Decodable>(
         address: &str,
         access: &Access,
@@ -152,18 +152,18 @@ impl Client {
     }
 }
 
-/// A time by which something has to be done.
+/// The time by which an operation must complete.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline(Instant);
 
 impl Deadline {
-    /// So long from now.
+    /// Creates a deadline `time` from now.
     #[must_use]
     pub fn after(time: Duration) -> Self {
         Self(Instant::now() + time)
     }
 
-    /// Waits a moment; false when the time is up.
+    /// Sleeps for one poll interval. Returns `false` if the deadline has passed.
     #[must_use]
     pub fn pause(self) -> bool {
         let left = self.0.saturating_duration_since(Instant::now());
@@ -172,5 +172,5 @@ impl Deadline {
     }
 }
 
-/// Between two looks at how far something has come.
+/// Interval between progress checks.
 const POLL_PAUSE: Duration = Duration::from_millis(250);

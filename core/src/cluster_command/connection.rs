@@ -1,4 +1,4 @@
-//! One connection to one node, one request at a time: secured and logged in as [`Access`] says.
+//! One connection to one node, with one request in flight. TLS and SASL follow [`Access`].
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -14,34 +14,34 @@ use super::access::Access;
 use super::transport::{Transport, host_of, is_closed};
 use super::{login, probe};
 
-/// A node that does not take a connection in this time is tried no longer.
+/// Timeout for establishing a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// An answer that takes longer than this, and what the request itself allows, does not come.
+/// Timeout for a response. Longer than the timeouts that the requests themselves carry.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// The highest version that is asked with where the messages of later ones differ: from there on topics go by
-/// their id, and the commands know them by name. Fetch goes by id, in the first version that does.
+/// Highest version used for APIs whose later versions identify topics by id, because the commands know topics
+/// by name. Fetch is the exception: it uses the first version with topic ids.
 const BY_NAME: [(ApiKey, i16); 4] =
     [(ApiKey::Produce, 12), (ApiKey::Fetch, 13), (ApiKey::OffsetCommit, 9), (ApiKey::OffsetFetch, 9)];
-/// An answer holds at most what a request may, and what is said around it.
+/// Maximum response size: the maximum request size plus a margin for the surrounding fields.
 const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT + (16 << 20);
 
 /// One connection to one node.
 pub(crate) struct Connection {
     transport: Transport,
     correlation_id: i32,
-    /// Highest version of each API that the node serves.
+    /// Highest version of each API that the node supports.
     versions: BTreeMap<i16, i16>,
     address: String,
     access: Access,
-    /// When to log in again; none when the login holds for good, or there was none.
+    /// Time of the next re-authentication, or `None` if the session does not expire or SASL is not used.
     renew_at: Option<Instant>,
-    /// A request has been answered that is not part of getting in.
+    /// Whether a request other than the connection setup has received a response.
     is_let_in: bool,
 }
 
 impl Connection {
-    /// Connects, learns what the node serves, and logs in.
+    /// Connects, fetches the supported API versions, and authenticates.
     pub(crate) fn open(address: &str, access: &Access) -> io::Result<Self> {
         let mut connection =
             Self::greet(address, access).map_err(|error| probe::why_closed(address, access, error))?;
@@ -49,7 +49,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Connects, and learns what the node serves.
+    /// Connects and fetches the supported API versions.
     pub(super) fn greet(address: &str, access: &Access) -> io::Result<Self> {
         let stream = connect(address)?;
         let transport = Transport::open(stream, host_of(address), access.tls.as_ref())?;
@@ -77,7 +77,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Asks, and waits for the answer; none when the node does not serve the API.
+    /// Sends a request and waits for the response. Returns `None` if the node does not support the API.
     pub(crate) fn ask<A: Encodable + Message, B: Decodable>(
         &mut self,
         api: ApiKey,
@@ -85,13 +85,13 @@ impl Connection {
     ) -> io::Result<Option<B>> {
         let by_name = BY_NAME.iter().find(|(other, _)| *other == api).map(|(_, version)| *version);
         let ours = by_name.unwrap_or(api.versions().max);
-        // The general codec ends below what nodes serve of some APIs.
+        // For some APIs, the general-purpose codec supports fewer versions than the nodes do.
         let Some(version) = self.version(api, ours.min(A::VERSIONS.max)) else { return Ok(None) };
         if self.renew_at.is_some_and(|renew_at| Instant::now() >= renew_at) {
             self.log_in()?;
         }
         match self.call(api, version, request) {
-            // A listener that wants a login hangs up on whoever asks for something else.
+            // A listener that requires SASL closes the connection on any other request.
             Err(error) if is_closed(&error) && !self.is_let_in => {
                 Err(probe::why_refused(&self.address, &self.access, error))
             }
@@ -102,12 +102,13 @@ impl Connection {
         }
     }
 
-    /// The highest version up to this one that the node serves; none when it has no such API.
+    /// Returns the highest version up to `ours` that the node supports, or `None` if it does not support the
+    /// API.
     pub(super) fn version(&self, api: ApiKey, ours: i16) -> Option<i16> {
         self.versions.get(&api.key()).map(|theirs| ours.min(*theirs))
     }
 
-    /// Asks with this very version.
+    /// Sends a request with exactly this version.
     pub(super) fn call<A: Encodable, B: Decodable>(
         &mut self,
         api: ApiKey,
@@ -127,13 +128,13 @@ impl Connection {
         self.transport.write_all(&[&length.to_be_bytes()[..], &body].concat())?;
         self.transport.flush()?;
         let mut answer = self.receive().map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "it hung up without an answer"),
+            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "the node closed the connection without a response"),
             _ => error,
         })?;
         let header =
             ResponseHeader::decode(&mut answer, api.response_header_version(version)).map_err(malformed)?;
         if header.correlation_id != self.correlation_id {
-            return Err(malformed("an answer to another request"));
+            return Err(malformed("the response has the wrong correlation id"));
         }
         B::decode(&mut answer, version).map_err(malformed)
     }
@@ -148,16 +149,16 @@ impl Connection {
         }
         let length = (&length[..]).get_i32();
         let length = usize::try_from(length).ok().filter(|length| *length <= ANSWER_BYTES_MAX);
-        let mut frame = BytesMut::zeroed(length.ok_or_else(|| malformed("an answer of no sane length"))?);
+        let mut frame = BytesMut::zeroed(length.ok_or_else(|| malformed("the response has an invalid length"))?);
         self.transport.read_exact(&mut frame)?;
         Ok(frame.freeze())
     }
 }
 
-/// How an alert of TLS begins. As the length of an answer it would be 352 MB.
+/// The first bytes of a TLS alert. Read as a response length, they would mean 352 MB.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
-/// Tries all addresses of a host in turn.
+/// Connects to a host, trying each of its addresses in order.
 pub(super) fn connect(address: &str) -> io::Result<TcpStream> {
     let mut last = io::Error::from(io::ErrorKind::NotFound);
     for address in address.to_socket_addrs()? {

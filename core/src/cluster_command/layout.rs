@@ -15,7 +15,7 @@ use super::client::Client;
 use super::view::{Partition, View};
 use crate::metadata::tags;
 
-/// Where partitions are within the nodes.
+/// The distribution of partitions over the shards of each node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layout {
     pub(super) shard_counts: BTreeMap<i32, u16>,
@@ -34,7 +34,7 @@ pub(super) struct ShardUse {
 }
 
 impl Layout {
-    /// Asks every node that is up.
+    /// Queries every node that is up.
     pub(super) fn read(view: &View, access: &Access) -> Self {
         let request = DescribeLogDirsRequest::default()
             .with_topics(None)
@@ -79,12 +79,12 @@ impl Layout {
         self.groups.get(&partition.topic)?.get(&partition.index).copied()
     }
 
-    /// The shard on which a node has a Raft group, or would have it.
+    /// Returns the shard that hosts, or would host, a Raft group on a node.
     pub(super) fn shard(&self, node: i32, group: u64) -> Option<u16> {
         self.shard_counts.get(&node).map(|count| shard_of(RaftGroupId(group), *count).0)
     }
 
-    /// Each shard of a node.
+    /// Returns the usage of each shard of a node.
     pub(super) fn shards_of(&self, view: &View, node: i32) -> Vec<ShardUse> {
         let bytes = |shard| self.bytes.get(&(node, shard)).copied().unwrap_or(0);
         let mut shards: Vec<_> = (0..self.shard_count(node))

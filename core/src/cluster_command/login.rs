@@ -1,5 +1,5 @@
-//! Says who this program is: SaslHandshake, then SaslAuthenticate until both sides are content. The same again
-//! on the same connection renews a login that does not hold for good (KIP-368).
+//! Client-side SASL authentication: SaslHandshake, then SaslAuthenticate until the exchange is complete.
+//! Repeating it on the same connection renews a session that expires (KIP-368).
 
 use std::io;
 use std::time::Duration;
@@ -16,19 +16,20 @@ use super::connection::Connection;
 use super::error_name;
 use super::transport::{Stranger, denied};
 
-/// The first version after which tokens come in requests of their own.
+/// The first SaslHandshake version with which SASL tokens are sent in SaslAuthenticate requests.
 const HANDSHAKE_VERSION: i16 = 1;
-/// The highest version of SaslAuthenticate that is known here.
+/// The highest SaslAuthenticate version that this client supports.
 const AUTHENTICATE_VERSION: i16 = 2;
-/// Nodes refuse a renewal that comes within a second.
+/// Minimum time before re-authentication. Nodes reject a re-authentication within a second.
 const RENEW_AFTER_MIN: Duration = Duration::from_millis(1_100);
 
-/// When to renew a login that holds for so long: while there is still time for it, as Kafka's clients do.
+/// Returns the time after which to renew a session with this lifetime: shortly before it expires, as in
+/// Kafka's clients.
 pub(super) fn renew_after(lifetime: Duration) -> Duration {
     lifetime.mul_f64(0.85).max(RENEW_AFTER_MIN)
 }
 
-/// Logs in. Gives how long that holds; none for good.
+/// Authenticates. Returns the session lifetime, or `None` if the session does not expire.
 pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Result<Option<Duration>> {
     let mut exchange = login.exchange().map_err(denied)?;
     let (who, why) = match login {
@@ -36,9 +37,9 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
             (format!("user '{user}'"), "the password is wrong, or there is no such user")
         }
         ClientLogin::Delegated { id, .. } => {
-            (format!("delegation token '{id}'"), "it has ended, or its HMAC is wrong")
+            (format!("delegation token '{id}'"), "the token has expired, or its HMAC is wrong")
         }
-        ClientLogin::Bearer { .. } => ("the token".to_owned(), "it may have expired, or be for others"),
+        ClientLogin::Bearer { .. } => ("the token".to_owned(), "it may have expired, or be issued for another audience"),
     };
     let mechanism = exchange.mechanism().name();
     choose(connection, mechanism)?;
@@ -51,11 +52,11 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
         match ResponseError::try_from_code(answer.error_code) {
             None => {}
             Some(ResponseError::SaslAuthenticationFailed) => {
-                return Err(Stranger(format!("{mechanism} does not let {who} in: {why}")).into());
+                return Err(Stranger(format!("{mechanism} authentication failed for {who}: {why}")).into());
             }
             Some(error) => {
                 return Err(denied(format!(
-                    "{mechanism} does not let {who} in: {}",
+                    "{mechanism} authentication failed for {who}: {}",
                     error_name(error.code())
                 )));
             }
@@ -78,17 +79,17 @@ fn choose(connection: &mut Connection, mechanism: &str) -> io::Result<()> {
     match ResponseError::try_from_code(answer.error_code) {
         None => Ok(()),
         Some(ResponseError::UnsupportedSaslMechanism) => Err(denied(format!(
-            "it does not take {mechanism}: set sasl.mechanism to one that it takes ({})",
+            "the listener does not support {mechanism}: set sasl.mechanism to a supported mechanism ({})",
             names(&answer)
         ))),
         Some(ResponseError::IllegalSaslState) => {
-            Err(denied("it asks for no login: set security.protocol to SSL, or to PLAINTEXT"))
+            Err(denied("the listener does not use SASL: set security.protocol to SSL or PLAINTEXT"))
         }
         Some(error) => Err(denied(format!("{mechanism}: {}", error_name(error.code())))),
     }
 }
 
-/// What the listener asks for, if it wants a login; none where it wants none.
+/// Returns the listener's SASL mechanisms, or `None` if it does not use SASL.
 pub(super) fn mechanisms(connection: &mut Connection) -> io::Result<Option<String>> {
     let request = SaslHandshakeRequest::default();
     let answer: SaslHandshakeResponse =
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logins_are_renewed_in_time_but_not_too_soon() {
+    fn reauthenticates_before_expiry_but_not_within_the_minimum() {
         assert_eq!(renew_after(Duration::from_secs(100)), Duration::from_secs(85));
         assert_eq!(renew_after(Duration::from_millis(500)), RENEW_AFTER_MIN);
     }

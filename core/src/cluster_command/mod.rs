@@ -1,23 +1,22 @@
-//! `chronik-server cluster …`: looking at a running cluster and changing it, as any Kafka client.
+//! `chronik-server cluster …`: inspects and manages a running cluster as an ordinary Kafka client.
 //!
-//! Everything but `recover` goes through Kafka's own requests to whichever node answers (`--bootstrap`), so
-//! that what these commands do, Kafka's tools can do as well. Runs on the main thread; no shard is near.
+//! Every command except `recover` sends standard Kafka requests to any reachable node (`--bootstrap`), so
+//! Kafka's tools can do whatever these commands do. Runs on the main thread; no shard is involved.
 //!
 //! ```text
-//! access.rs   where the cluster is, and how to get in: the command line, Kafka's client properties
-//! transport.rs, login.rs   TLS and SASL from the client's end; probe.rs says why a listener hung up
+//! access.rs   cluster address and credentials, from the command line and Kafka client properties
+//! transport.rs, login.rs   client-side TLS and SASL; probe.rs diagnoses why a listener disconnected
 //! connection.rs   one connection to one node
-//! client.rs   one request at a time, to whichever node answers
-//! view.rs     what the cluster says of itself, as plain data
+//! client.rs   one request at a time, to any reachable node
+//! view.rs     the state that the cluster reports, as plain data
 //! layout.rs   the shards of each node, and the partitions on them
-//! plan/       where replicas and leaders are to go (pure)
+//! plan/       plans replica and leader moves (pure)
 //! status/     status and health, as a table or JSON (pure)
-//! change.rs   carries plans out and waits: drain, add, remove, rebalance, move-leader
+//! change.rs   executes plans and waits: drain, add, remove, rebalance, move-leader
 //! recover.rs  recover --unsafe: offline, on the data of a stopped node
-//! waiting.rs  why a node lets no client in yet
+//! waiting.rs  finds out why a node does not accept clients yet
 //! ```
-//! Exit codes: 0 done, or healthy; 1 not done, or not healthy; 2 the command line is wrong; 3 no node can be
-//! reached.
+//! Exit codes: 0 success or healthy; 1 failure or unhealthy; 2 invalid command line; 3 no node is reachable.
 
 pub(crate) mod access;
 pub(crate) mod change;
@@ -48,22 +47,23 @@ use self::layout::Layout;
 use self::view::View;
 use crate::config::cli::{ClusterArgs, ClusterCommand};
 
-/// Why a command has not done what it was asked for.
+/// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// No node answers.
+    /// No node responds.
     #[error(
-        "no node of the cluster can be reached (last: {0}); give the Kafka address of a node that runs with --bootstrap HOST:PORT \
-         (it opens once the cluster has formed; until then the node's log says what it waits for)"
+        "no node of the cluster can be reached (last: {0}); pass the Kafka address of a running node with \
+         --bootstrap HOST:PORT (a node opens its Kafka port once the cluster has formed; until then its \
+         server log says what it is waiting for)"
     )]
     Unreachable(String),
-    /// The cluster, or what it is, does not allow it.
+    /// The cluster rejected the operation, or its state does not allow it.
     #[error("{0}")]
     Refused(String),
-    /// It goes on, but not in the time that was given.
+    /// The operation is still in progress, but the timeout has expired.
     #[error("{0}")]
     NotInTime(String),
-    /// Standard output is gone.
+    /// Writing to standard output failed.
     #[error("cannot write to standard output: {0}")]
     Output(#[from] io::Error),
 }
@@ -77,24 +77,24 @@ impl Failure {
     }
 }
 
-/// Kafka's name of an error.
+/// Returns Kafka's name for an error code.
 pub(crate) fn error_name(code: i16) -> String {
     ErrorCode::from_code(code).map_or_else(|| format!("error {code}"), |known| known.name().to_owned())
 }
 
-/// What a command has to say when it has ended.
+/// The result of a completed command.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    /// For people.
+    /// Human-readable output.
     pub(crate) text: String,
-    /// For programs.
+    /// Output for `--json`.
     pub(crate) json: Value,
-    /// Whether all is as it should be.
+    /// Whether the command exits with status 0.
     pub(crate) is_well: bool,
 }
 
 impl Outcome {
-    /// Something was done.
+    /// Creates a successful outcome.
     pub(crate) fn done(text: String, json: Value) -> Self {
         Self { text, json, is_well: true }
     }
@@ -106,7 +106,7 @@ pub fn run(args: &ClusterArgs) -> ExitCode {
     tell(args.client.json, carry_out(args))
 }
 
-/// Prints how a command has ended, and gives what the program ends with.
+/// Prints a command's outcome or error, and returns the exit code.
 pub(crate) fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
     let told = told.and_then(|outcome| {
         let mut out = io::stdout().lock();
@@ -114,7 +114,7 @@ pub(crate) fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
             true => writeln!(out, "{}", printable_json(&format!("{:#}", outcome.json))),
             false => write!(out, "{}", printable_lines(&outcome.text)),
         };
-        // A reader that closes standard output, as `head` does, has seen enough.
+        // It is not an error if the reader closes standard output early, as `head` does.
         written.and_then(|()| out.flush()).or_else(unless_closed)?;
         Ok(u8::from(!outcome.is_well))
     });
@@ -136,7 +136,7 @@ pub(crate) fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
     }
 }
 
-/// A pipe that its reader has closed is no failure.
+/// Ignores a broken pipe and returns any other error.
 pub(crate) fn unless_closed(error: io::Error) -> io::Result<()> {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Ok(()),
@@ -170,11 +170,11 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
         ClusterCommand::Remove { node } => change.remove(*node),
         ClusterCommand::Rebalance { dry_run } => change.rebalance(*dry_run),
         ClusterCommand::MoveLeader { topic, partition, node } => change.move_leader(topic, *partition, *node),
-        ClusterCommand::Recover(_) => unreachable!("carried out above"),
+        ClusterCommand::Recover(_) => unreachable!("handled above"),
     }
 }
 
-/// No node lets clients in: gives the reasons of the nodes on this machine.
+/// Handles the case that no node accepts clients: reports the reasons given by the nodes on this machine.
 fn not_open(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome, Failure> {
     let reasons = waiting::reasons(access);
     match &args.command {
@@ -188,7 +188,8 @@ fn not_open(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome
     }
 }
 
-/// Rows as a table with a head, columns as wide as they need. No cell can leave its row.
+/// Formats rows as a table with a header, each column as wide as its widest cell. Control characters are
+/// escaped, so a cell cannot break its row.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|cell| (*cell).to_owned()).collect();
     let escaped = |row: &Vec<String>| row.iter().map(|cell| printable(cell).into_owned()).collect();

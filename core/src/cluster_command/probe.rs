@@ -1,5 +1,5 @@
-//! Why a listener hung up without a word. Most often it speaks something else than the command does, and says
-//! nothing of it; so it is asked once more, in the other way.
+//! Diagnoses why a listener closed the connection without an error message. The usual cause is a different
+//! security protocol, so the listener is probed once more with the other protocol.
 
 use std::io;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use super::connection::{Connection, connect};
 use super::login;
 use super::transport::{Transport, denied, host_of, is_closed, is_denied};
 
-/// What follows a remedy.
-const WHERE: &str = "in the file of --command-config";
+/// Suffix of a suggested fix.
+const WHERE: &str = "in the --command-config file";
 
-/// The reason for an error at the very beginning of a connection.
+/// Explains an error that occurred at the very start of a connection.
 pub(super) fn why_closed(address: &str, access: &Access, error: io::Error) -> io::Error {
     if !is_closed(&error) {
         return error;
@@ -23,13 +23,13 @@ pub(super) fn why_closed(address: &str, access: &Access, error: io::Error) -> io
     match access.tls {
         None if speaks_tls(address) => speaks_tls_only(),
         Some(_) if Connection::greet(address, &access.without_tls()).is_ok() => denied(format!(
-            "the listener speaks plain text, and this command TLS: set security.protocol=PLAINTEXT {WHERE}"
+            "the listener uses plaintext, but this command uses TLS: set security.protocol=PLAINTEXT {WHERE}"
         )),
         _ => error,
     }
 }
 
-/// The reason for an error at the first request that is not part of getting in.
+/// Explains an error on the first request after the connection setup.
 pub(super) fn why_refused(address: &str, access: &Access, error: io::Error) -> io::Error {
     if access.login().is_some() {
         return error;
@@ -40,23 +40,24 @@ pub(super) fn why_refused(address: &str, access: &Access, error: io::Error) -> i
         Ok(Some(mechanisms)) => {
             let protocol = if access.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
             denied(format!(
-                "the listener wants a login by {mechanisms}: set security.protocol={protocol}, sasl.mechanism and \
-                 sasl.jaas.config {WHERE}"
+                "the listener requires SASL authentication with {mechanisms}: set \
+                 security.protocol={protocol}, sasl.mechanism and sasl.jaas.config {WHERE}"
             ))
         }
         _ => error,
     }
 }
 
-/// To be said of a listener that takes no plain text.
+/// Returns the error for a listener that requires TLS.
 pub(super) fn speaks_tls_only() -> io::Error {
     denied(format!(
-        "the listener speaks TLS, and this command plain text: set security.protocol=SSL, or SASL_SSL where it wants a \
-         login, {WHERE}"
+        "the listener uses TLS, but this command uses plaintext: set security.protocol=SSL (SASL_SSL if the \
+         listener requires SASL) {WHERE}"
     ))
 }
 
-/// Whether the listener answers a TLS greeting. No authority is trusted here, so it never comes to more.
+/// Whether the listener responds to a TLS ClientHello. The probe trusts no CA, so the handshake never
+/// completes.
 fn speaks_tls(address: &str) -> bool {
     let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
@@ -64,6 +65,6 @@ fn speaks_tls(address: &str) -> bool {
     let Ok(config) = config else { return false };
     let shaken = connect(address)
         .and_then(|stream| Transport::open(stream, host_of(address), Some(&Arc::new(config))));
-    // The certificate has come, and is not trusted.
+    // The server sent a certificate, which was rejected as untrusted.
     shaken.is_err_and(|error| is_denied(&error))
 }

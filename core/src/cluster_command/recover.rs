@@ -1,5 +1,5 @@
-//! `cluster recover --unsafe`: says what is given up, asks, and does it. The work is in
-//! `node/repair/recover/mod.rs`.
+//! `cluster recover --unsafe`: shows what will be lost, asks for confirmation, and runs the recovery. The
+//! recovery itself is in `node/repair/recover/mod.rs`.
 
 use std::io::{self, BufRead, Write};
 
@@ -13,13 +13,13 @@ use crate::config::cli::RecoverArgs;
 use crate::node::repair::RepairError;
 use crate::node::repair::recover::{Survey, survey};
 
-/// Partitions named; their number is always whole.
+/// Maximum number of partitions named. The reported count always includes all of them.
 const NAMED_MAX: usize = 20;
 
-/// Runs it.
+/// Runs the command.
 ///
 /// # Errors
-/// Why nothing was done.
+/// If the recovery is not possible or not confirmed.
 pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let refused = |error: RepairError| Failure::Refused(error.to_string());
     if !identity_path(&args.data_dir).exists() {
@@ -41,11 +41,12 @@ fn warning(survey: &Survey) -> String {
     let node = survey.node;
     let others: Vec<String> = survey.others.iter().map(ToString::to_string).collect();
     let mut text = format!(
-        "WARNING: node {node} is about to go on ALONE as cluster {}.\n\
-         - The nodes [{}] are given up. Every record that only they had is LOST, acknowledged or not.\n\
-         - Their data directories must never be used again: started with them, they would be a second cluster of the \
-         same name. Empty them; then they join again as fresh nodes (cluster add).\n\
-         - {} partition(s) go on here with one replica each; raise that again with cluster add and a reassignment.\n",
+        "WARNING: node {node} is about to continue ALONE as cluster {}.\n- The nodes [{}] are abandoned. \
+         Every record stored only on them is LOST, acknowledged or not.\n- Their data directories must \
+         never be used again: nodes started with them would form a second cluster with the same id. Empty \
+         the directories, then add the nodes again as new nodes (cluster add).\n- {} partition(s) continue \
+         on this node with one replica each; restore their replication factor with cluster add and a \
+         reassignment.\n",
         survey.cluster_id,
         others.join(", "),
         survey.kept
@@ -53,17 +54,18 @@ fn warning(survey: &Survey) -> String {
     if !survey.elsewhere.is_empty() {
         let named = survey.elsewhere[..survey.elsewhere.len().min(NAMED_MAX)].join(", ");
         text.push_str(&format!(
-            "- {} partition(s) have NO replica here and stay offline until they are deleted: {named}\n",
+            "- {} partition(s) have NO replica on this node and stay offline until they are deleted: \
+             {named}\n",
             survey.elsewhere.len()
         ));
     }
     for (partition, reason) in &survey.damaged {
-        text.push_str(&format!("- {partition} is damaged here as well and keeps what is sound: {reason}\n"));
+        text.push_str(&format!("- {partition} is also corrupt on this node and keeps only its valid data: {reason}\n"));
     }
     text
 }
 
-/// What has to be typed.
+/// Returns the phrase that the user must type to confirm.
 fn phrase(survey: &Survey) -> String {
     format!("node {} goes on alone", survey.node)
 }
@@ -71,7 +73,7 @@ fn phrase(survey: &Survey) -> String {
 fn confirmed(survey: &Survey, input: &mut dyn BufRead) -> Result<bool, Failure> {
     let wanted = phrase(survey);
     let mut err = io::stderr();
-    write!(err, "Type '{wanted}' to do it: ")?;
+    write!(err, "Type '{wanted}' to confirm: ")?;
     err.flush()?;
     let mut typed = String::new();
     input.read_line(&mut typed)?;
@@ -80,8 +82,8 @@ fn confirmed(survey: &Survey, input: &mut dyn BufRead) -> Result<bool, Failure> 
 
 fn told(survey: &Survey) -> String {
     format!(
-        "node {} goes on alone with {} partition(s): start it; empty the data directories of the others before they join \
-         again\n",
+        "node {} is now the only node, with {} partition(s): start it, and empty the data directories of \
+         the other nodes before they rejoin\n",
         survey.node, survey.kept
     )
 }
@@ -114,9 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn it_is_loud_about_what_is_given_up() {
+    fn warning_lists_everything_that_is_lost() {
         let text = warning(&lost_two());
-        for part in ["ALONE", "[2, 3] are given up", "LOST", "NO replica here", "t-4", "a flipped bit"] {
+        for part in ["ALONE", "[2, 3] are abandoned", "LOST", "NO replica on this node", "t-4", "a flipped bit"] {
             assert!(text.contains(part), "{part} is missing in\n{text}");
         }
     }

@@ -1,6 +1,6 @@
-//! The bytes of a connection to a node, plain or through TLS, for one thread that waits for them.
+//! A blocking byte stream to a node, plaintext or TLS.
 //!
-//! Why TLS does not come about is told in words that say what to change: a [`denied`] error.
+//! TLS failures are converted to a [`denied`] error whose message says what to change.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -16,11 +16,11 @@ pub(super) enum Transport {
 }
 
 impl Transport {
-    /// Shakes hands, if there is a configuration for that. The certificate must be for `host`.
+    /// Performs the TLS handshake if `tls` is set. The certificate must be valid for `host`.
     pub(super) fn open(stream: TcpStream, host: &str, tls: Option<&Arc<ClientConfig>>) -> io::Result<Self> {
         let Some(config) = tls else { return Ok(Self::Plain(stream)) };
         let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| denied(format!("'{host}' is no name that a certificate can have")))?;
+            .map_err(|_| denied(format!("'{host}' is not a valid TLS server name")))?;
         let client = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
         let mut stream = StreamOwned::new(client, stream);
         while stream.conn.is_handshaking() {
@@ -34,7 +34,7 @@ impl Read for Transport {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Plain(stream) => stream.read(into),
-            // A server that does not like our certificate says so only now.
+            // A server reports a rejected client certificate only on the first read.
             Self::Tls(stream) => stream.read(into).map_err(explain),
         }
     }
@@ -57,7 +57,7 @@ impl Write for Transport {
 }
 
 impl Drop for Transport {
-    /// A bare end looks to the other side like an attack. Whether it gets the word does not matter to us.
+    /// Sends close_notify, without which the peer could suspect a truncation attack. Errors are ignored.
     fn drop(&mut self) {
         if let Self::Tls(stream) = self {
             stream.conn.send_close_notify();
@@ -66,18 +66,19 @@ impl Drop for Transport {
     }
 }
 
-/// The host of `HOST:PORT`, an IPv6 address without its brackets.
+/// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
 pub(super) fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-/// An error of this node that is the same however often one tries. [`is_denied`] knows it again.
+/// Creates an error that retrying on this node cannot fix. [`is_denied`] recognizes it.
 pub(super) fn denied(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why.into())
 }
 
-/// The user is not let in, here or by any other node. Each further try would look like somebody who guesses.
+/// An authentication failure that every node would repeat. Further attempts would look like password
+/// guessing.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Stranger(pub(super) String);
@@ -88,31 +89,31 @@ impl From<Stranger> for io::Error {
     }
 }
 
-/// Whether all nodes would say the same.
+/// Whether every node would return the same error.
 pub(super) fn is_denied_by_all(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<Stranger>())
 }
 
-/// Whether it is useless to try again.
+/// Whether retrying on this node is pointless.
 pub(crate) fn is_denied(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied
 }
 
-/// Whether the other side has hung up.
+/// Whether the peer closed the connection.
 pub(super) fn is_closed(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe)
 }
 
-/// What rustls says, in words that lead to what must be changed.
+/// Converts a rustls error to a message that says what to change.
 fn explain(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) else { return error };
     match cause {
         Error::InvalidCertificate(certificate) => denied(distrust(certificate)),
-        Error::InvalidMessage(_) => denied("it does not speak TLS: security.protocol says so"),
+        Error::InvalidMessage(_) => denied("the listener does not use TLS, but security.protocol requires it"),
         Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateRequired => denied(
-                "it wants a certificate of its clients: set ssl.keystore.location, or \
+                "the listener requires a client certificate: set ssl.keystore.location, or \
                  ssl.keystore.certificate.chain and ssl.keystore.key",
             ),
             AlertDescription::BadCertificate
@@ -122,8 +123,8 @@ fn explain(error: io::Error) -> io::Error {
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnknownCA
             | AlertDescription::AccessDenied => denied(format!(
-                "it does not take this client's certificate ({alert:?}): ssl.keystore.* must name one of an authority that \
-                 the cluster trusts"
+                "the node rejected the client certificate ({alert:?}): ssl.keystore.* must name a \
+                 certificate signed by a CA that the cluster trusts"
             )),
             _ => error,
         },
@@ -134,22 +135,22 @@ fn explain(error: io::Error) -> io::Error {
 fn distrust(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "its certificate is not trusted: ssl.truststore.* must name the authority that signed it"
+            "the node's certificate is not trusted: ssl.truststore.* must name the CA that signed it"
                 .to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "its certificate has expired: the node needs a new one".to_owned()
+            "the node's certificate has expired and must be replaced".to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "its certificate is not valid yet: compare the clocks of the two machines".to_owned()
+            "the node's certificate is not valid yet: compare the clocks of the two machines".to_owned()
         }
         CertificateError::NotValidForNameContext { presented, .. } => format!(
-            "its certificate is for another host ({}): give an address with one of these names",
+            "the node's certificate is for another host ({}): connect using one of these names",
             presented.join(", ")
         ),
-        CertificateError::NotValidForName => "its certificate is for another host".to_owned(),
+        CertificateError::NotValidForName => "the node's certificate is for another host".to_owned(),
         CertificateError::Other(reason) => reason.to_string(),
-        other => format!("its certificate is not trusted: {other}"),
+        other => format!("the node's certificate is not trusted: {other}"),
     }
 }
 
@@ -158,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_taken_off_their_addresses() {
+    fn host_of_strips_the_port_and_brackets() {
         for (address, host) in
             [("a.b:1", "a.b"), ("[::1]:9092", "::1"), ("10.0.0.1:1", "10.0.0.1"), ("a", "a")]
         {

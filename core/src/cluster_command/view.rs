@@ -1,7 +1,7 @@
-//! The cluster as clients see it: what one Metadata, DescribeCluster, DescribeQuorum and
-//! ListPartitionReassignments add up to.
+//! The cluster as clients see it, combined from one Metadata, DescribeCluster, DescribeQuorum and
+//! ListPartitionReassignments response each.
 //!
-//! Plain data, so that plans and tables are made of it without a network.
+//! Plain data, so that plans and tables can be computed without a network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,24 +32,26 @@ pub struct Node {
     pub address: String,
     /// Its rack.
     pub rack: Option<String>,
-    /// The others reach it.
+    /// Whether the node is reachable by the other nodes (not fenced).
     pub is_up: bool,
-    /// It is marked as being drained: see [`View::is_drained`].
+    /// Whether the node is marked as draining; see [`View::is_drained`].
     pub is_draining: bool,
-    /// Its place in the metadata group; none when it is no member.
+    /// The node's membership in the metadata quorum, if any.
     pub member: Option<Member>,
 }
 
-/// A member of the metadata group.
+/// A member of the metadata quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// It votes, and no other incarnation of it is a member; else it is still being filled.
+    /// Whether the member votes and no other incarnation of its node is a member. Otherwise it is still
+    /// catching up.
     pub is_voter: bool,
-    /// The leader hears it. A member whose disk is gone is not heard any more, though its node may be up.
+    /// Whether the active controller is in contact with the member. False for a member whose disk was lost,
+    /// even if its node is up.
     pub is_heard: bool,
-    /// Entries of the metadata log that it is behind the leader.
+    /// Number of metadata log entries by which the member lags behind the active controller.
     pub lag: i64,
-    /// Its address for other nodes, if told.
+    /// The member's Raft address, if reported.
     pub raft: Option<String>,
 }
 
@@ -58,19 +60,19 @@ pub struct Member {
 pub struct Partition {
     /// Its topic.
     pub topic: String,
-    /// Its number.
+    /// Its partition index.
     pub index: i32,
-    /// The broker itself keeps state in it.
+    /// Whether the partition belongs to an internal topic.
     pub is_internal: bool,
-    /// Its leader; none when there is none.
+    /// Its leader, if any.
     pub leader: Option<i32>,
     /// Its replicas, the preferred leader first.
     pub replicas: Vec<i32>,
-    /// Those in sync.
+    /// The in-sync replicas.
     pub in_sync: Vec<i32>,
-    /// Replicas that come.
+    /// Replicas being added by a reassignment.
     pub adding: Vec<i32>,
-    /// Replicas that go.
+    /// Replicas being removed by a reassignment.
     pub removing: Vec<i32>,
 }
 
@@ -81,15 +83,15 @@ impl Partition {
         format!("{}-{}", self.topic, self.index)
     }
 
-    /// The replicas as they are to be.
+    /// Returns the replicas that remain once any reassignment is complete.
     #[must_use]
     pub fn target(&self) -> Vec<i32> {
         let goes = |node: &i32| self.removing.contains(node) && !self.is_renewed(*node);
         self.replicas.iter().copied().filter(|node| !goes(node)).collect()
     }
 
-    /// Whether a node that came back with an empty disk is taking the place of the one that it was. It stays,
-    /// and is on both lists.
+    /// Whether a node that returned with an empty disk is replacing its own lost replica. Such a node is in
+    /// both `adding` and `removing`, and remains a replica.
     fn is_renewed(&self, node: i32) -> bool {
         self.adding.contains(&node) && self.removing.contains(&node)
     }
@@ -100,36 +102,37 @@ impl Partition {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// Whether a replica that is to stay is not in sync, or is not yet the only one of its node: the one that
-    /// was lost may still count for the quorum.
+    /// Whether a target replica is out of sync, or is still replacing a lost replica on the same node. The
+    /// lost replica may still count towards the quorum.
     #[must_use]
     pub fn is_under_replicated(&self) -> bool {
         self.target().iter().any(|node| !self.in_sync.contains(node) || self.is_renewed(*node))
     }
 }
 
-/// A picture of the cluster.
+/// A snapshot of the cluster's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
     /// The cluster's id.
     pub cluster_id: String,
-    /// The metadata leader, as the node that was asked knows it.
+    /// The active controller, according to the queried node.
     pub controller: Option<i32>,
-    /// Why the metadata group could not be described.
+    /// The error, if the metadata quorum could not be described.
     pub quorum_error: Option<String>,
-    /// The user may not describe the cluster, so the metadata group and the reassignments are unknown.
+    /// Whether the user may not describe the cluster, so that the metadata quorum and the reassignments are
+    /// unknown.
     pub is_denied: bool,
-    /// The registered nodes, and members of the metadata group that are not.
+    /// The registered nodes, plus any unregistered members of the metadata quorum.
     pub nodes: BTreeMap<i32, Node>,
-    /// Every partition, by topic and number.
+    /// All partitions, sorted by topic and index.
     pub partitions: Vec<Partition>,
 }
 
 impl View {
-    /// Asks the cluster.
+    /// Queries the cluster.
     ///
     /// # Errors
-    /// When no node answers.
+    /// If no node responds.
     pub fn read(client: &mut Client) -> Result<Self, Failure> {
         let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
         let cluster: DescribeClusterResponse = client.ask(ApiKey::DescribeCluster, &request)?;
@@ -143,7 +146,7 @@ impl View {
         Ok(view)
     }
 
-    /// The picture that these answers make.
+    /// Builds the view from the four responses.
     #[must_use]
     pub fn from(
         cluster: &DescribeClusterResponse,
@@ -208,7 +211,7 @@ impl View {
             return;
         }
         let Some(row) = quorum.topics.first().and_then(|topic| topic.partitions.first()) else {
-            self.quorum_error = Some("the metadata group was not described".to_owned());
+            self.quorum_error = Some("the response does not describe the metadata quorum".to_owned());
             return;
         };
         let code = if row.error_code == 0 { quorum.error_code } else { row.error_code };
@@ -241,13 +244,14 @@ impl View {
         }
     }
 
-    /// Nodes that can be reached.
+    /// Returns the nodes that are up.
     #[must_use]
     pub fn up(&self) -> BTreeSet<i32> {
         self.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, _)| *id).collect()
     }
 
-    /// Whether a node is marked as being drained and has no replica left. It gets none until it is added again.
+    /// Whether a node is marked as draining and has no replica left. It is assigned no replicas until it is
+    /// added again.
     #[must_use]
     pub fn is_drained(&self, node: i32) -> bool {
         self.nodes.get(&node).is_some_and(|known| known.is_draining) && self.counts(node).1 == 0
@@ -276,13 +280,13 @@ impl View {
         self.partitions.iter().filter(|partition| partition.is_moving())
     }
 
-    /// A partition.
+    /// Returns a partition by topic and index.
     #[must_use]
     pub fn partition(&self, topic: &str, index: i32) -> Option<&Partition> {
         self.partitions.iter().find(|partition| partition.topic == topic && partition.index == index)
     }
 
-    /// How many partitions a node leads, and of how many it has a replica that stays.
+    /// Returns the number of partitions that a node leads, and the number for which it is a target replica.
     #[must_use]
     pub fn counts(&self, node: i32) -> (usize, usize) {
         let leads = self.partitions.iter().filter(|partition| partition.leader == Some(node)).count();
@@ -291,7 +295,7 @@ impl View {
     }
 }
 
-/// A request for everything that Metadata tells.
+/// Returns a Metadata request for all topics.
 #[must_use]
 pub fn all_topics() -> MetadataRequest {
     MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false)
@@ -314,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_votes_once_its_lost_incarnation_is_no_member_any_more() {
+    fn node_is_a_voter_only_after_its_lost_incarnation_is_removed() {
         let state = |id, heard_ms| {
             ReplicaState::default().with_replica_id(BrokerId(id)).with_last_fetch_timestamp(heard_ms)
         };
@@ -331,7 +335,7 @@ mod tests {
         let lost = vec![state(1, 5), state(2, 5), state(3, -1)];
         let alone = view(lost.clone(), Vec::new());
         assert!(is_voter(&alone) && !alone.nodes[&3].member.as_ref().unwrap().is_heard);
-        assert!(!is_voter(&view(lost, vec![state(3, 5)])), "its successor is being filled");
+        assert!(!is_voter(&view(lost, vec![state(3, 5)])), "the new incarnation is still catching up");
         let both = vec![state(1, 5), state(2, 5), state(3, -1), state(3, 5)];
         assert!(!is_voter(&view(both, Vec::new())), "both vote");
     }

@@ -1,8 +1,8 @@
-//! Finds out why a node of this machine refuses clients, so that `cluster` commands can give the reason, and
-//! not only say that no node answers.
+//! Finds out why a local node rejects clients, so that `cluster` commands can report the reason instead of
+//! only "no node can be reached".
 //!
-//! A node opens its Kafka port once it is registered in a formed cluster. Until then its admin endpoint,
-//! found by `admin::signpost`, answers for it.
+//! A node opens its Kafka port once it is registered in a formed cluster. Until then, the reason is available
+//! from its admin endpoint, which `admin::signpost` locates.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -17,13 +17,13 @@ use super::access::Access;
 use super::transport::{Transport, host_of};
 use crate::admin::signpost::admin_of;
 
-/// An admin endpoint answers within a second, or says that a shard does not.
+/// Timeout for the admin endpoint, which responds within about a second even if a shard does not reply.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// An answer to this question is some hundred bytes.
+/// Maximum response size. A typical response has a few hundred bytes.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
-/// Why the nodes that a command looks for do not serve clients yet, as they say themselves. Empty for nodes that
-/// do not run, or run on another machine.
+/// Returns the reasons that the bootstrap nodes give for not serving clients yet. Nodes that are not running,
+/// or run on another machine, contribute none.
 pub(super) fn reasons(access: &Access) -> Vec<String> {
     let mut reasons = Vec::new();
     for kafka in access.bootstrap.split(',').map(str::trim) {
@@ -39,8 +39,9 @@ pub(super) fn reasons(access: &Access) -> Vec<String> {
     reasons
 }
 
-/// Asks by HTTPS where the command speaks TLS, else or if that fails by HTTP: nothing on the command line says
-/// which of them the endpoint has. Its certificate is the node's, so it is for the host of the Kafka address.
+/// Queries the admin endpoint. Tries HTTPS if the command uses TLS, and otherwise or on failure HTTP, because
+/// the command line does not say which one the endpoint uses. The endpoint presents the node's certificate,
+/// which is valid for the host of the Kafka address.
 fn ask(admin: SocketAddr, host: &str, access: &Access) -> io::Result<Vec<String>> {
     let secured = access.tls.as_ref().map(|tls| {
         let transport = Transport::open(connect(admin)?, host, Some(tls))?;
@@ -65,13 +66,13 @@ fn get(mut stream: Transport, host: &str, authorization: &str) -> io::Result<Str
     stream.flush()?;
     let mut answer = Vec::new();
     match stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer) {
-        // An end that TLS was not told of is no reason to throw the answer away.
+        // Keep the response even if the connection ended without a TLS close_notify.
         Err(error) if answer.is_empty() => Err(error),
         _ => Ok(String::from_utf8_lossy(&answer).into_owned()),
     }
 }
 
-/// The header that says who asks; only to be sent through TLS.
+/// Returns the `Authorization` header. It must be sent only over TLS.
 fn authorization(access: &Access) -> String {
     match access.login() {
         Some(ClientLogin::Password { user, password, .. }) => {

@@ -1,28 +1,29 @@
-//! A broker's configuration: checks new values, and gives the typed view that the broker acts on.
+//! Broker configs: validation of new values, and the typed view that the broker acts on.
 //!
-//! The typed view is made at start-up and whenever the metadata log changes a broker config; every shard
-//! reads it in the snapshot.
+//! The typed view is built at startup and whenever the metadata log changes a broker config. Every shard
+//! reads it from the snapshot.
 
 use super::definition::{ConfigDefinition, ConfigError, Kind, UpdateMode};
 use super::layers::BrokerLayers;
 use super::tables::broker_config;
 use super::topic::MESSAGE_BYTES_MAX;
 
-/// Most partitions that any default may ask for (Kafka bounds one request in the same way).
+/// Maximum value of any default partition count. Kafka applies the same limit to a single request.
 pub const PARTITIONS_MAX: i32 = 10_000;
 
-/// Kafka's authorizer, which is built in here.
+/// The class name of Kafka's standard authorizer, which chronik has built in.
 pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
-/// A login is not longer than this, but for tokens with many groups in them.
+/// Minimum `sasl.server.max.receive.size`. Only bearer tokens that list many groups are longer than this.
 const LOGIN_BYTES_MIN: i64 = 8 << 10;
 
-/// The default of a rate.
+/// The default of a rate config, which means unlimited.
 const NO_LIMIT: u64 = i64::MAX as u64;
 
-/// What the broker acts on. Kafka's names with underscores; units last.
+/// The broker configs that chronik acts on. Field names are Kafka's names with underscores, with the unit
+/// last.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs)] // Each field is the config of that name; its meaning stands in `broker_configs.tsv`.
+#[allow(missing_docs)] // Each field is the config of that name, documented in `broker_configs.tsv`.
 pub struct BrokerConfig {
     pub num_partitions: i32,
     pub default_replication_factor: i16,
@@ -69,12 +70,12 @@ pub struct BrokerConfig {
     pub transaction_state_log_segment_bytes: i32,
     pub log_retention_check_interval_ms: i64,
     pub replica_lag_time_max_ms: i64,
-    /// None where nothing is throttled.
+    /// `None` if not throttled.
     pub leader_replication_throttled_rate: Option<u64>,
-    /// None where nothing is throttled.
+    /// `None` if not throttled.
     pub follower_replication_throttled_rate: Option<u64>,
     pub auto_leader_rebalance_enable: bool,
-    /// `replica.selector.class` is the rack-aware one.
+    /// Whether `replica.selector.class` is the rack-aware selector.
     pub rack_aware_replica_selector: bool,
     pub leader_imbalance_check_interval_seconds: i64,
     pub log_cleaner_enable: bool,
@@ -84,11 +85,11 @@ pub struct BrokerConfig {
 }
 
 impl BrokerConfig {
-    /// Reads the layers.
+    /// Resolves the effective values from the config layers.
     ///
     /// # Panics
-    /// When a value has not passed [`check_static`] or [`check_dynamic`]: every layer is checked where it
-    /// comes in.
+    /// If a value has not passed [`check_static`] or [`check_dynamic`]. Every layer is validated when it is
+    /// loaded.
     #[must_use]
     pub fn resolve(layers: &BrokerLayers) -> Self {
         let text = |name: &'static str| layers.effective(name).expect("a config with a default");
@@ -164,15 +165,15 @@ impl BrokerConfig {
     }
 }
 
-/// Checks one value of the node's own configuration and brings it into the form it is kept in.
+/// Validates one value of the node's static configuration and returns it in normalized form.
 ///
 /// # Errors
-/// Unknown name, bad value, or a value that promises what chronik does not do.
+/// If the name is unknown, the value is invalid, or chronik does not support the value.
 pub fn check_static(name: &str, value: &str) -> Result<String, ConfigError> {
     check(broker_config(name)?, value)
 }
 
-/// Checks one value that is to be set while running: for one broker, or for all.
+/// Validates one dynamic config value, for one broker or for all.
 ///
 /// # Errors
 /// As [`check_static`], and [`ConfigError::ReadOnly`] or [`ConfigError::OneBrokerOnly`].
@@ -191,7 +192,7 @@ fn check_may_change(definition: &ConfigDefinition, for_all_brokers: bool) -> Res
     }
 }
 
-/// Checks that the values fit together; call it with what they will be after a change.
+/// Checks that the values are consistent with each other. Pass the layers as they will be after a change.
 ///
 /// # Errors
 /// The first contradiction.
@@ -226,7 +227,7 @@ fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, C
             refuse(format!("Value must be no more than {PARTITIONS_MAX}"))
         }
         "default.replication.factor" if number < 1 => refuse("Value must be at least 1".to_owned()),
-        // Kafka's internal segments may be of any size; ours, like all segments, are of 1 MiB and more.
+        // Kafka allows any size for internal segments. In chronik every segment is at least 1 MiB.
         "offsets.topic.segment.bytes"
         | "transaction.state.log.segment.bytes"
         | "share.coordinator.state.topic.segment.bytes"
@@ -237,7 +238,7 @@ fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, C
         "log.retention.ms" | "log.retention.minutes" | "log.retention.hours"
             if number < -1 || number == 0 =>
         {
-            refuse("Value must be -1 (for ever) or at least 1".to_owned())
+            refuse("Value must be -1 (unlimited) or at least 1".to_owned())
         }
         "authorizer.class.name" if !value.is_empty() && value != STANDARD_AUTHORIZER => {
             refuse(format!("Java classes are not loaded; {STANDARD_AUTHORIZER} is built in"))
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_change_while_running_follows_kafkas_table() {
+    fn dynamic_update_modes_match_kafka() {
         assert_eq!(check_dynamic("log.retention.ms", "1000", true).as_deref(), Ok("1000"));
         assert_eq!(check_dynamic("log.retention.ms", "1000", false).as_deref(), Ok("1000"));
         let read_only = check_dynamic("num.partitions", "3", false).unwrap_err();
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_promise_too_much_are_refused() {
+    fn unsupported_values_are_rejected() {
         for (name, value) in [
             ("log.cleanup.policy", "shred"),
             ("message.max.bytes", "104857601"),
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn session_timeouts_must_not_cross() {
+    fn min_session_timeout_must_not_exceed_max() {
         let fixed = [("group.min.session.timeout.ms".to_owned(), "1800001".to_owned())].into();
         let layers = BrokerLayers { fixed: Arc::new(fixed), ..BrokerLayers::default() };
         assert!(check_together(&layers).is_err());

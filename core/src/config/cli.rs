@@ -1,8 +1,8 @@
 //! The flags of `start`, `cluster` and `log`.
 //!
-//! Every key of the node file is also a flag here and a `CHRONIK_*` variable; `server::resolve` lays them
-//! over one another. Values stay text until then, so that all three sources are checked by the same code,
-//! with the same words.
+//! Every key of the node file is also a flag here and a `CHRONIK_*` variable; `server::resolve` merges the
+//! three sources. Values remain strings until then, so that all sources are validated by the same code, with
+//! the same error messages.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,15 +11,15 @@ use chronik_text::path::expand_home;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 
-/// Where a cluster is, how to get in, and for whom the answer is.
+/// Flags shared by all client commands: cluster address, credentials and output format.
 #[derive(Clone, Debug, Args)]
 pub struct ClientArgs {
-    /// Kafka addresses of nodes to ask, separated by commas; one that runs is enough. Without it,
-    /// bootstrap.servers of --command-config, or else 127.0.0.1:9092.
+    /// Comma-separated Kafka addresses of nodes; one running node is enough. Default: bootstrap.servers from
+    /// --command-config, otherwise 127.0.0.1:9092.
     #[arg(short = 'b', long, visible_aliases = ["bootstrap-server", "bootstrap-servers"], global = true, value_name = "HOST:PORT")]
     pub bootstrap: Option<String>,
-    /// How to get into a secured cluster: the properties file that Kafka's own tools take. Without it, the one
-    /// that CHRONIK_COMMAND_CONFIG names.
+    /// Client properties file with the TLS and SASL settings, in the format of Kafka's tools. Default: the
+    /// file named by CHRONIK_COMMAND_CONFIG.
     #[arg(long, global = true, value_name = "FILE")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub command_config: Option<PathBuf>,
@@ -31,71 +31,72 @@ pub struct ClientArgs {
 /// The flags of all `cluster` commands.
 #[derive(Clone, Debug, Args)]
 pub struct ClusterArgs {
-    /// Where, and for whom.
+    /// Connection and output flags.
     #[command(flatten)]
     pub client: ClientArgs,
-    /// Seconds to wait for what takes time; what has been begun goes on when they are over.
+    /// Seconds to wait for long-running operations. Operations already started continue after the timeout.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 600)]
     pub timeout: u64,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: ClusterCommand,
 }
 
-/// What to do with a cluster.
+/// The subcommands of `cluster`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show the nodes, what they hold, and what is amiss with it.
+    /// Show the nodes, their replica and leader counts, and the number of unhealthy partitions.
     Status,
-    /// Tell whether all is well, and what is not; ends with 0 or 1.
+    /// Check the cluster's health and list any problems. Exits with 0 if healthy, otherwise 1.
     Health,
-    /// Move all replicas off a node and wait until they are gone. The node then gets no new partitions.
+    /// Move all replicas off a node and wait for completion. The node is then assigned no new partitions.
     Drain {
         /// The node's id.
         node: i32,
-        /// Let partitions that find no other node go on with fewer replicas.
+        /// Reduce the replica count of partitions that have no other node to move to.
         #[arg(long)]
         shrink: bool,
     },
-    /// Wait until a new node is a full member, or let a drained node get partitions again.
+    /// Wait until a new node is a full member, or make a drained node eligible for partitions again.
     Add {
         /// The node's id.
         node: i32,
-        /// Then give it its share of replicas and leaders.
+        /// Rebalance replicas and leaders after adding the node.
         #[arg(long)]
         rebalance: bool,
     },
-    /// Take out for good a node that holds nothing any more.
+    /// Permanently remove a node that has no replicas.
     Remove {
         /// The node's id.
         node: i32,
     },
-    /// Even out replicas and leaders over the nodes and their shards.
+    /// Balance replicas and leaders across the nodes and their shards.
     Rebalance {
         /// Only show what would be moved.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Make a node the preferred leader of a partition, and its leader.
+    /// Make a node the preferred leader of a partition, and transfer leadership to it.
     MoveLeader {
         /// The topic.
         topic: String,
-        /// The partition's number.
+        /// The partition number.
         partition: i32,
         /// The node's id.
         node: i32,
     },
-    /// After the loss of a majority: let one stopped node go on alone with what it has.
+    /// After a majority of nodes is lost, turn one stopped node into a single-node cluster with the data it
+    /// has.
     Recover(RecoverArgs),
 }
 
 /// The flags of `cluster recover`.
 #[derive(Clone, Debug, Args)]
 pub struct RecoverArgs {
-    /// Yes, records that only the other nodes had are given up.
+    /// Accept the loss of all records that were stored only on the other nodes.
     #[arg(long = "unsafe", required = true)]
     pub accept_unsafe: bool,
-    /// The data directory of the node that is to go on; the node must be stopped.
+    /// The data directory of the surviving node. The node must be stopped.
     #[arg(long, value_name = "DIR")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub data_dir: PathBuf,
@@ -104,23 +105,23 @@ pub struct RecoverArgs {
     pub yes: bool,
 }
 
-/// What to do with a log.
+/// The subcommands of `log`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LogCommand {
-    /// Print what segments hold, of the WAL and of partitions.
+    /// Print the contents of WAL segments or partition log segments.
     #[command(after_help = "Example: chronik-server log dump chronik-data/data/orders-0 --records")]
     Dump {
-        /// A segment, or a directory: of a partition, of the WAL, of all data.
+        /// A segment file, a partition directory, the WAL directory, or the whole data directory.
         #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
         path: PathBuf,
-        /// Print the records as well, not only the batches that they are in.
+        /// Also print the records in each batch.
         #[arg(long)]
         records: bool,
     },
-    /// Tell what is damaged in the data of a stopped node; with --accept-loss, keep what is sound and drop
+    /// Report corruption in the data of a stopped node. With --accept-loss, keep the valid data and discard
     /// the rest.
     ///
-    /// Ends with 0 when nothing is damaged or all was repaired, with 1 otherwise.
+    /// Exits with 0 if there is no corruption or all of it was repaired, otherwise with 1.
     Repair(RepairArgs),
 }
 
@@ -131,15 +132,15 @@ pub struct RepairArgs {
     #[arg(long, value_name = "DIR")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub data_dir: PathBuf,
-    /// Id of the node; without it, whichever node the directory belongs to.
+    /// The node's id. Default: the id stored in the data directory.
     #[arg(long, value_name = "N")]
     pub node_id: Option<i32>,
-    /// Drop for good what is damaged and all after it, so that the partitions are served again.
+    /// Permanently discard the corrupt data and everything after it, so that the partitions come back online.
     #[arg(long)]
     pub accept_loss: bool,
 }
 
-/// The flags of `start`. Each wins over its variable, and that over the file.
+/// The flags of `start`. A flag overrides its environment variable, which overrides the node file.
 #[derive(Clone, Debug, Default, Args)]
 pub struct StartArgs {
     /// Node file (TOML).
@@ -149,49 +150,52 @@ pub struct StartArgs {
     /// Id of this node, unique in its cluster.
     #[arg(long, value_name = "N")]
     pub node_id: Option<String>,
-    /// Where all data goes.
+    /// Directory for all data.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// Where the write-ahead log goes, if not there: a disk of its own.
+    /// Directory for the write-ahead log (WAL), such as on a dedicated disk. Default: the data directory.
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<String>,
     /// Address to listen on for Kafka clients.
     #[arg(long, value_name = "ADDR")]
     pub kafka: Option<String>,
-    /// Address by which clients reach that listener.
+    /// Address that clients use to reach the --kafka listener.
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
     /// Address to listen on for other nodes.
     #[arg(long, value_name = "ADDR")]
     pub raft: Option<String>,
-    /// Address by which other nodes reach this one.
+    /// Address that other nodes use to reach this node.
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise_raft: Option<String>,
     /// Address of the admin endpoint (metrics, health).
     #[arg(long, value_name = "ADDR")]
     pub admin: Option<String>,
-    /// Number of shards. Without it: one for each core, within the cgroup's CPU quota.
+    /// Number of shards. Default: one per core within the cgroup's CPU quota (1 on two cores); an existing
+    /// data directory keeps its count.
     #[arg(long, value_name = "N")]
     pub shards: Option<String>,
-    /// Memory budget of the node, such as 4GiB. Without it: the cgroup's memory limit, else the machine's memory.
+    /// Memory budget of the node, such as 4GiB. Default: the cgroup's memory limit, otherwise the machine's
+    /// memory.
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,
     /// Free disk space, such as 1GiB, at which produce requests are rejected so that deletions still succeed.
     #[arg(long, value_name = "SIZE")]
     pub disk_reserve: Option<String>,
-    /// Most disk space, such as 16GiB, for deleted segment files that wait to be reused. 0 deletes them at once.
+    /// Maximum disk space, such as 16GiB, for deleted segment files that are kept for reuse. 0 deletes them
+    /// immediately.
     #[arg(long, value_name = "SIZE")]
     pub segment_pool: Option<String>,
-    /// What the shards run on: ring, epoll or glommio.
+    /// I/O runtime of the shards: ring, epoll or glommio.
     #[arg(long, value_name = "RUNTIME")]
     pub runtime: Option<String>,
     /// Rack of this node.
     #[arg(long, value_name = "NAME")]
     pub rack: Option<String>,
-    /// Default replication factor of new topics. Without it: the number of nodes, up to 3.
+    /// Replication factor of new topics that do not specify one. Default: the number of nodes, up to 3.
     #[arg(long, value_name = "N")]
     pub replication_factor: Option<String>,
-    /// Replicas that must have a record on disk before acks=all is answered.
+    /// Number of replicas that must have a record on disk before an acks=all write is acknowledged.
     #[arg(long, value_name = "N")]
     pub min_insync_replicas: Option<String>,
     /// Raft election timeout in milliseconds, from 300 to 3000. Raise it for clusters that span regions.
@@ -203,91 +207,92 @@ pub struct StartArgs {
     /// Log levels, such as info or chronik_net=debug.
     #[arg(long, value_name = "LEVELS")]
     pub log: Option<String>,
-    /// text or json.
+    /// Format of the server log: text or json.
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
-    /// This node's certificate, PEM: its own first, then the intermediate ones.
+    /// This node's certificate chain (PEM), with the node's own certificate first.
     #[arg(long, value_name = "FILE")]
     pub tls_certificate: Option<String>,
-    /// The certificate's private key, PEM, without a password.
+    /// The certificate's private key (PEM, unencrypted).
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<String>,
-    /// Who may sign the certificates of clients and nodes, PEM.
+    /// CA certificates (PEM) trusted to sign client and node certificates.
     #[arg(long, value_name = "FILE")]
     pub tls_trusted: Option<String>,
-    /// Lists of revoked certificates, PEM.
+    /// Certificate revocation lists (PEM).
     #[arg(long, value_name = "FILE")]
     pub tls_revoked: Option<String>,
-    /// More certificates, each with its key, for clients that ask for their hosts; separated by commas.
+    /// Comma-separated files with additional certificates, each with its key, selected by the host name that
+    /// the client requests (SNI).
     #[arg(long, value_name = "FILES")]
     pub tls_by_name: Option<String>,
-    /// Links between nodes: plain, accept, dial or require.
+    /// TLS mode of connections between nodes: plain, accept, dial or require.
     #[arg(long, value_name = "MODE")]
     pub tls_links: Option<String>,
-    /// Hosts from which new nodes may join over secured links; `*` stands for any beginning.
+    /// Hosts from which new nodes may join over TLS. A leading `*` matches any prefix.
     #[arg(long, value_name = "HOSTS")]
     pub tls_joining: Option<String>,
-    /// Whether the admin endpoint speaks HTTPS.
+    /// Serve the admin endpoint over HTTPS.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub tls_admin: Option<String>,
-    /// Use access control lists, and let these users do everything; separated by semicolons.
+    /// Enable ACLs and allow these users (separated by semicolons) every operation.
     #[arg(long, value_name = "USERS")]
     pub super_users: Option<String>,
-    /// Whether topics, groups and the like that no access control list names are open to all.
+    /// Allow everyone to access topics, groups and other resources that have no ACL.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub allow_everyone_if_no_acl_found: Option<String>,
-    /// Use access control lists; with false, only log what they would refuse.
+    /// Enable ACLs. With false, denied operations are logged but still allowed.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub enforce_acls: Option<String>,
-    /// Keys that bearers' tokens are signed with: an https URL, or a file.
+    /// JWKS with the keys that verify OAuth bearer tokens: an https URL or a file.
     #[arg(long, value_name = "URL")]
     pub oauth_jwks: Option<String>,
-    /// Who must have issued the tokens.
+    /// Required issuer of OAuth bearer tokens.
     #[arg(long, value_name = "ISSUER")]
     pub oauth_issuer: Option<String>,
-    /// Whom the tokens must be for; several separated by commas.
+    /// Accepted audiences of OAuth bearer tokens, separated by commas.
     #[arg(long, value_name = "AUDIENCE")]
     pub oauth_audience: Option<String>,
-    /// The claim of a token that has the user's name.
+    /// Token claim that contains the user name.
     #[arg(long, value_name = "CLAIM")]
     pub oauth_subject_claim: Option<String>,
-    /// Seconds by which the clocks of issuer and node may differ.
+    /// Allowed clock skew between the token issuer and this node, in seconds.
     #[arg(long, value_name = "SECONDS")]
     pub oauth_clock_skew_s: Option<String>,
-    /// Users that a new cluster begins with.
+    /// File with the initial users of a new cluster.
     #[arg(long, value_name = "FILE")]
     pub first_users: Option<String>,
-    /// The secret that delegation tokens are made with, the same on every node.
+    /// File with the secret that signs delegation tokens. Must be the same on every node.
     #[arg(long, value_name = "FILE")]
     pub token_secret: Option<String>,
-    /// Take new passwords from other machines over listeners without TLS.
+    /// Allow remote clients to set passwords over listeners without TLS.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub set_users_without_tls: Option<String>,
-    /// One more Kafka listener. May be repeated.
+    /// An additional Kafka listener. May be repeated.
     #[arg(long, value_name = "NAME=BIND[,ADVERTISE][,KEY=VALUE...]")]
     pub listener: Vec<String>,
-    /// One node of the cluster. May be repeated; this node included.
+    /// A node of the cluster. Repeat for every node, including this one.
     #[arg(long, value_name = "ID=KAFKA,RAFT")]
     pub peer: Vec<String>,
-    /// A broker config by Kafka's own name. May be repeated.
+    /// A broker config under its Kafka name. May be repeated.
     #[arg(long, value_name = "NAME=VALUE")]
     pub kafka_config: Vec<String>,
 }
 
-/// A setting that has one value: its key in the node file, its flag, its variable.
+/// The names of a single-valued setting: its key in the node file, its flag and its environment variable.
 #[derive(Clone, Copy, Debug)]
 pub struct SettingName {
-    /// In the node file, tables joined by dots.
+    /// Key in the node file, with table names joined by dots.
     pub key: &'static str,
-    /// On the command line.
+    /// Command-line flag.
     pub flag: &'static str,
-    /// In the environment.
+    /// Environment variable.
     pub variable: &'static str,
 }
 
 macro_rules! settings {
     ($($key:literal $flag:literal $variable:literal $field:ident;)*) => {
-        /// Every setting that has one value.
+        /// All single-valued settings.
         pub const SETTINGS: &[SettingName] =
             &[$(SettingName { key: $key, flag: $flag, variable: $variable }),*];
 
@@ -347,11 +352,11 @@ settings! {
 
 /// Variable that names the node file.
 pub const CONFIG_VARIABLE: &str = "CHRONIK_CONFIG";
-/// Variable that names the properties file of commands, as `--command-config`.
+/// Variable that names the client properties file, like `--command-config`.
 pub const COMMAND_CONFIG_VARIABLE: &str = "CHRONIK_COMMAND_CONFIG";
-/// Variable with more listeners, as `--listener`, separated by semicolons.
+/// Variable with additional listeners, in the format of `--listener`, separated by semicolons.
 pub const LISTENERS_VARIABLE: &str = "CHRONIK_LISTENERS";
-/// Variable with the nodes of the cluster, as `--peer`, separated by semicolons.
+/// Variable with the nodes of the cluster, in the format of `--peer`, separated by semicolons.
 pub const PEERS_VARIABLE: &str = "CHRONIK_PEERS";
-/// Variable with broker configs, as `--kafka-config`, separated by semicolons.
+/// Variable with broker configs, in the format of `--kafka-config`, separated by semicolons.
 pub const KAFKA_CONFIG_VARIABLE: &str = "CHRONIK_KAFKA_CONFIG";

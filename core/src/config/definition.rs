@@ -1,10 +1,10 @@
-//! What one Kafka config is: name, type, default, which values it takes, and whether chronik acts on it.
+//! The definition of a Kafka config: name, type, default, valid values, and whether chronik acts on it.
 //!
-//! Pure data, made once from the tables (`tables.rs`) and read from every shard.
+//! Pure data, built once from the tables (`tables.rs`) and read by every shard.
 
 use thiserror::Error;
 
-/// Why a config was refused. The texts follow Kafka's own, because people search for them.
+/// The reason why a config was rejected. The messages follow Kafka's, because users search for them.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ConfigError {
     /// No config of this name.
@@ -12,9 +12,9 @@ pub enum ConfigError {
     Unknown {
         /// "topic" or "broker".
         scope: &'static str,
-        /// The name that was asked for.
+        /// The requested name.
         name: String,
-        /// The nearest name that exists.
+        /// The most similar existing name.
         nearest: Option<&'static str>,
     },
     /// The value does not fit the config's type or range.
@@ -22,36 +22,36 @@ pub enum ConfigError {
     BadValue {
         /// The config.
         name: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What was expected.
+        /// Description of the expected value.
         reason: String,
     },
-    /// Kafka knows it, chronik does not do it.
+    /// A Kafka feature that chronik does not support.
     #[error("{name}={value} is not supported by chronik: {reason}")]
     Unsupported {
         /// The config.
         name: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// Which value is accepted.
+        /// The accepted value, or an alternative.
         reason: String,
     },
-    /// It belongs elsewhere in the node's configuration.
+    /// The config must be set through another key of the node's configuration.
     #[error("{name} is set by {place} in the node's configuration")]
     Elsewhere {
         /// The config.
         name: &'static str,
-        /// Where to set it.
+        /// The key to set instead.
         place: &'static str,
     },
-    /// It cannot change while the broker runs.
+    /// The config cannot be changed while the broker runs.
     #[error("Cannot update these configs dynamically: [{name}]")]
     ReadOnly {
         /// The config.
         name: &'static str,
     },
-    /// It can change for a single broker, not for all.
+    /// The config can be changed for a single broker, but not cluster-wide.
     #[error("Cannot update these configs at default cluster level, broker id must be specified: [{name}]")]
     OneBrokerOnly {
         /// The config.
@@ -77,11 +77,11 @@ pub enum Kind {
     Long,
     /// Floating-point number.
     Double,
-    /// Comma-separated texts.
+    /// Comma-separated strings.
     List,
     /// Name of a Java class.
     Class,
-    /// Text never shown.
+    /// A secret string that is never shown.
     Password,
 }
 
@@ -102,7 +102,7 @@ impl Kind {
         }
     }
 
-    /// As in Kafka's documentation; `None` for a word that is no type.
+    /// Parses a type name from Kafka's documentation. Returns `None` for an unknown name.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         Some(match word {
@@ -134,23 +134,23 @@ impl Kind {
     }
 }
 
-/// Which values of its type a config takes.
+/// The values of its type that a config accepts.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Validator {
-    /// All of them.
+    /// Any value.
     Any,
-    /// Numbers from the first to the second, both included; besides them the third, if given.
+    /// An inclusive range (minimum, maximum), and optionally one additional value outside it.
     Range(f64, f64, Option<f64>),
-    /// One of these words (each element, for a list); the flag says that case does not matter.
+    /// One of these words (for a list, each element). The flag makes the comparison case-insensitive.
     OneOf(Vec<&'static str>, bool),
-    /// Anything but nothing.
+    /// Any non-empty value.
     NonEmpty,
     /// `*`, or a list of `partition:broker`.
     ThrottledReplicas,
 }
 
 impl Validator {
-    /// Reads the "valid values" column of Kafka's documentation; `None` when it is not understood.
+    /// Parses the "valid values" column of Kafka's documentation. Returns `None` for an unknown format.
     #[must_use]
     pub fn parse(text: &'static str) -> Option<Self> {
         match text {
@@ -179,7 +179,7 @@ impl Validator {
     }
 }
 
-/// Kafka's judgement of how much a config matters; only shown.
+/// The importance that Kafka's documentation gives a config. For display only.
 pub type Importance = &'static str;
 
 /// When a broker config may change.
@@ -187,26 +187,26 @@ pub type Importance = &'static str;
 pub enum UpdateMode {
     /// Only by a restart.
     ReadOnly,
-    /// While running, for one broker or for all.
+    /// Dynamically, per broker.
     PerBroker,
-    /// While running; meant for all brokers, allowed for one.
+    /// Dynamically, cluster-wide or per broker.
     ClusterWide,
 }
 
-/// What chronik does with a config.
+/// The level of support for a config in chronik.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
-    /// Acts on it.
+    /// The config takes effect.
     Honoured,
-    /// Takes and reports it; nothing that a user could miss depends on it.
+    /// The config is accepted and reported, but has no effect that a user would miss.
     Accepted,
-    /// Refuses every value but the default, since what it promises is not there.
+    /// The feature does not exist, so every value except the default is rejected.
     Unsupported,
-    /// Comes from elsewhere in the node file, named here; reported with the value from there.
+    /// The value comes from the named key of the node file, and is reported from there.
     Node(&'static str),
 }
 
-/// One config of Kafka's.
+/// The definition of one Kafka config.
 #[derive(Clone, Debug)]
 pub struct ConfigDefinition {
     /// Kafka's name.
@@ -215,19 +215,19 @@ pub struct ConfigDefinition {
     pub kind: Kind,
     /// Kafka's default; `None` for null.
     pub default: Option<&'static str>,
-    /// Which values it takes.
+    /// The accepted values.
     pub validator: Validator,
-    /// Kafka's judgement.
+    /// Kafka's importance rating.
     pub importance: Importance,
-    /// When it may change (topic configs: always, `ClusterWide`).
+    /// When the config may change. Always `ClusterWide` for topic configs.
     pub update_mode: UpdateMode,
-    /// What chronik does with it.
+    /// The level of support in chronik.
     pub support: Support,
     /// For a topic config: the broker config that gives its default.
     pub server_default: Option<&'static str>,
-    /// One sentence; empty where chronik does not act on it.
+    /// A one-sentence description; empty if the config is unsupported or set by a node file key.
     pub documentation: &'static str,
-    /// What to do instead of setting what is not supported; empty where that is plain.
+    /// For an unsupported config, the alternative to use; empty if that is obvious.
     pub remedy: &'static str,
 }
 
@@ -238,10 +238,10 @@ impl ConfigDefinition {
         self.kind == Kind::Password
     }
 
-    /// Checks a value and brings it into the form it is kept in (trimmed, lists without spaces).
+    /// Validates a value and returns it in normalized form (trimmed, lists without spaces).
     ///
     /// # Errors
-    /// When the value does not fit, or promises what chronik does not do.
+    /// If the value is invalid, or chronik does not support it.
     pub fn check(&self, value: &str) -> Result<String, ConfigError> {
         let value = value.trim();
         let normal = match self.kind {
@@ -343,7 +343,7 @@ impl ConfigDefinition {
                 value: if self.is_sensitive() { "[hidden]".to_owned() } else { value.to_owned() },
                 reason: match self.default {
                     _ if !self.remedy.is_empty() => self.remedy.to_owned(),
-                    Some("") | None => "leave it out".to_owned(),
+                    Some("") | None => "remove this setting".to_owned(),
                     Some(default) => format!("only {default} is accepted"),
                 },
             }),

@@ -1,8 +1,8 @@
-//! An address as it is told to clients and to other nodes. Stored in the metadata log as JSON.
+//! An address as advertised to clients and other nodes. Stored in the metadata log as JSON.
 
 use serde::{Deserialize, Serialize};
 
-/// Where clients of one listener reach a broker.
+/// The address at which clients of one listener reach a broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     /// Host name or address, as advertised.

@@ -1,20 +1,20 @@
-//! The configs of single groups (`group_configs.tsv`): which values they take, and which one counts.
+//! Per-group configs (`group_configs.tsv`): validation and effective values. Pure.
 //!
-//! Most have a default among the broker's configs, `group.KIND.WHAT`, and bounds there, `group.KIND.min.WHAT` and
-//! `group.KIND.max.WHAT`. A value outside them is refused when it is set, and brought within them when it is used:
-//! the bounds may have changed since. Pure.
+//! Most have a default among the broker configs, `group.KIND.WHAT`, and bounds, `group.KIND.min.WHAT` and
+//! `group.KIND.max.WHAT`. A value outside the bounds is rejected when it is set. It is also clamped when it
+//! is used, because the bounds may have changed since.
 
 use super::definition::{ConfigDefinition, ConfigError};
 use super::layers::{BrokerLayers, ConfigMap, topic_value};
 use super::tables::{group_config, group_configs};
 
-/// What a start by age begins with.
+/// Prefix of an offset reset strategy that is given as a duration.
 const BY_DURATION: &str = "by_duration:";
 
-/// Checks one value and brings it into the form it is kept in.
+/// Validates one value and returns it in normalized form.
 ///
 /// # Errors
-/// Unknown name, or bad value.
+/// If the name is unknown or the value is invalid.
 pub fn check_group_config(name: &str, value: &str, layers: &BrokerLayers) -> Result<String, ConfigError> {
     let definition = group_config(name)?;
     let value = definition.check(value)?;
@@ -28,7 +28,7 @@ pub fn check_group_config(name: &str, value: &str, layers: &BrokerLayers) -> Res
     check_bounds(definition, definition.name, &value, layers).map(|()| value)
 }
 
-/// Checks that a group's values fit together.
+/// Checks that a group's values are consistent with each other.
 ///
 /// # Errors
 /// The first contradiction.
@@ -43,10 +43,10 @@ pub fn check_together(own: &ConfigMap, layers: &BrokerLayers) -> Result<(), Conf
     Ok(())
 }
 
-/// Checks that the broker's defaults are within its own bounds.
+/// Checks that the broker's group defaults are within the broker's bounds.
 ///
 /// # Errors
-/// The first that is not.
+/// The first default that is out of bounds.
 pub fn check_defaults(layers: &BrokerLayers) -> Result<(), ConfigError> {
     for definition in group_configs() {
         let Some(name) = definition.server_default else { continue };
@@ -55,13 +55,13 @@ pub fn check_defaults(layers: &BrokerLayers) -> Result<(), ConfigError> {
     check_together(&ConfigMap::new(), layers)
 }
 
-/// The value that counts for a group.
+/// Returns the effective value of a group config.
 #[must_use]
 pub fn text(name: &str, own: &ConfigMap, layers: &BrokerLayers) -> String {
     group_config(name).map(|definition| topic_value(definition, own, layers)).unwrap_or_default()
 }
 
-/// The same of a number, within its bounds.
+/// Returns the effective value of a numeric group config, clamped to its bounds.
 #[must_use]
 pub fn number(name: &str, own: &ConfigMap, layers: &BrokerLayers) -> u64 {
     let value: u64 = text(name, own, layers).parse().unwrap_or(0);
@@ -69,7 +69,7 @@ pub fn number(name: &str, own: &ConfigMap, layers: &BrokerLayers) -> u64 {
     bound(name, "max", layers).map_or(value, |(_, most)| value.min(most))
 }
 
-/// The milliseconds of `by_duration:PnDTnHnMnS`.
+/// Parses `by_duration:PnDTnHnMnS` into milliseconds.
 #[must_use]
 pub fn age_ms(value: &str) -> Option<i64> {
     let span = jiff::fmt::temporal::SpanParser::new().parse_span(value.strip_prefix(BY_DURATION)?).ok()?;
@@ -98,7 +98,7 @@ fn check_bounds(
     })
 }
 
-/// The broker config that bounds a group's on one side, and its value.
+/// Returns the name and value of the broker config that is the `min` or `max` bound of a group config.
 fn bound(name: &str, side: &str, layers: &BrokerLayers) -> Option<(&'static str, u64)> {
     let (kind, what) = name.split_once('.')?;
     let wanted = format!("group.{kind}.{side}.{}", what.trim_start_matches("num."));

@@ -1,12 +1,12 @@
-//! Where the value of a config comes from, and which one wins.
+//! The sources of config values and their precedence.
 //!
-//! For a broker, best first: set for this broker, set for all brokers (both in the metadata log), the node's
-//! own configuration, Kafka's default. A topic's own value wins over all of them (KIP-226). A broker that is
-//! alone has one other default: a new group does not wait for further consumers. The default replication factor
-//! follows the number of nodes, up to three.
+//! For a broker, from highest to lowest: the dynamic per-broker value, the dynamic cluster-wide value (both
+//! in the metadata log), the node's static configuration, Kafka's default. A topic's own value overrides all
+//! of them (KIP-226). Two defaults differ from Kafka's: in a single-node cluster a new group does not wait
+//! for further consumers, and the default replication factor is the number of nodes, up to three.
 //!
-//! Pure, immutable once published; part of the metadata snapshot of this node. Every value in it has passed
-//! its check.
+//! Pure, and immutable once published as part of this node's metadata snapshot. Every value has been
+//! validated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,60 +14,60 @@ use std::sync::Arc;
 use super::definition::ConfigDefinition;
 use super::tables::{broker_config, broker_synonyms};
 
-/// Defaults of a broker that is alone in its cluster, where they are not Kafka's.
+/// Defaults of a single-node cluster that differ from Kafka's.
 const DEFAULTS_ALONE: [(&str, &str); 1] = [("group.initial.rebalance.delay.ms", "0")];
 
 /// Configs by name, as they were set.
 pub type ConfigMap = BTreeMap<String, String>;
 
-/// Where a value was set; the numbers are DescribeConfigs' own.
+/// The source of a value. The numbers are those of DescribeConfigs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub enum Source {
     /// On the topic.
     Topic = 1,
-    /// For this broker, while running.
+    /// Dynamically, for this broker.
     DynamicBroker = 2,
-    /// For all brokers, while running.
+    /// Dynamically, for all brokers.
     DynamicDefault = 3,
     /// In the node's file, environment or flags.
     Static = 4,
-    /// Nowhere.
+    /// Not set; the default applies.
     Default = 5,
     /// Set for the group.
     Group = 8,
 }
 
-/// One place that gives a config a value.
+/// A config value from one source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourcedValue {
-    /// The name it was set by: the config's own, or one that means the same.
+    /// The name under which the value was set: the config's own name or a synonym.
     pub name: &'static str,
     /// The value, in the unit of `name`.
     pub value: String,
-    /// Where.
+    /// The source of the value.
     pub source: Source,
-    /// What to multiply by to come to the unit of the config that was asked for.
+    /// Factor that converts the value to the unit of the requested config.
     factor: i64,
 }
 
 /// The layers of one broker's configuration.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BrokerLayers {
-    /// What the node was started with.
+    /// The static configuration that the node was started with.
     pub fixed: Arc<ConfigMap>,
     /// Set for all brokers, in the metadata log.
     pub cluster: Arc<ConfigMap>,
     /// Set for this broker, in the metadata log.
     pub broker: Arc<ConfigMap>,
-    /// Whether this broker is alone in its cluster.
+    /// Whether this broker is the only node of its cluster.
     pub is_alone: bool,
-    /// Number of nodes of the cluster, by its metadata.
+    /// Number of nodes in the cluster, according to the metadata.
     pub members: usize,
 }
 
 impl BrokerLayers {
-    /// Every place that gives `name` a value, the one that wins first; its synonyms included.
+    /// Returns every value set for `name` or one of its synonyms, highest precedence first.
     #[must_use]
     pub fn chain(&self, name: &'static str) -> Vec<SourcedValue> {
         let synonyms = broker_synonyms(name);
@@ -104,13 +104,14 @@ impl BrokerLayers {
         }
     }
 
-    /// The value that counts for `name`, in its own unit: its own or a synonym's. `None` for null.
+    /// Returns the effective value of `name`, which may come from a synonym, in the unit of `name`. `None`
+    /// for null.
     #[must_use]
     pub fn effective(&self, name: &'static str) -> Option<String> {
         self.chain(name).into_iter().next().map(|first| first.in_unit_asked_for())
     }
 
-    /// The value set by this very name, as DescribeConfigs shows it.
+    /// Returns the value set under exactly this name, as DescribeConfigs shows it.
     #[must_use]
     pub fn own(&self, name: &'static str) -> Option<String> {
         self.chain(name).into_iter().find(|entry| entry.name == name).map(|entry| entry.value)
@@ -118,7 +119,8 @@ impl BrokerLayers {
 }
 
 impl SourcedValue {
-    /// The value in the unit of the config that was asked for. Negative numbers mean "none" in every unit.
+    /// Returns the value in the unit of the requested config. Negative numbers mean "none" in every unit and
+    /// are not converted.
     #[must_use]
     pub fn in_unit_asked_for(self) -> String {
         match self.value.parse::<i64>() {
@@ -128,8 +130,8 @@ impl SourcedValue {
     }
 }
 
-/// Every place that gives a topic's config a value, the one that wins first. Empty when only Kafka's default
-/// applies and no broker config stands behind it.
+/// Returns every value set for a topic config, highest precedence first. Empty if only Kafka's default
+/// applies and the config has no broker-level default.
 #[must_use]
 pub fn topic_chain(
     definition: &ConfigDefinition,
@@ -151,7 +153,7 @@ pub fn topic_chain(
     chain
 }
 
-/// The value that counts for a topic.
+/// Returns the effective value of a topic config.
 #[must_use]
 pub fn topic_value(definition: &ConfigDefinition, overrides: &ConfigMap, layers: &BrokerLayers) -> String {
     match topic_chain(definition, overrides, layers).into_iter().next() {
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_layer_wins_and_units_are_converted() {
+    fn most_specific_layer_wins_and_units_are_converted() {
         let retention = topic_config("retention.ms").unwrap();
         let mut layers = BrokerLayers::default();
         let none = ConfigMap::new();
@@ -201,19 +203,19 @@ mod tests {
     }
 
     #[test]
-    fn a_new_group_starts_at_once_where_a_broker_is_alone_and_nothing_is_set() {
+    fn initial_rebalance_delay_defaults_to_zero_on_a_single_node() {
         let delay = |layers: &BrokerLayers| layers.effective("group.initial.rebalance.delay.ms").unwrap();
         let mut layers = BrokerLayers::default();
         assert_eq!(delay(&layers), "3000", "Kafka's default, in a cluster");
         layers.is_alone = true;
         assert_eq!(delay(&layers), "0");
-        assert_eq!(layers.effective("num.partitions").as_deref(), Some("1"), "the others are Kafka's");
+        assert_eq!(layers.effective("num.partitions").as_deref(), Some("1"), "other defaults are Kafka's");
         layers.fixed = Arc::new(map(&[("group.initial.rebalance.delay.ms", "3000")]));
-        assert_eq!(delay(&layers), "3000", "what is set counts");
+        assert_eq!(delay(&layers), "3000", "an explicit value overrides the default");
     }
 
     #[test]
-    fn minus_one_hours_is_for_ever() {
+    fn minus_one_hours_means_unlimited_retention() {
         let retention = topic_config("retention.ms").unwrap();
         let layers = BrokerLayers {
             fixed: Arc::new(map(&[("log.retention.hours", "-1")])),

@@ -1,16 +1,16 @@
-//! Configuration: of the node (`server`, `cli`) and of brokers and topics by Kafka's own names (all the
-//! rest).
+//! Configuration: node settings (`server`, `cli`), and broker and topic configs under Kafka's names (all
+//! other modules).
 //!
-//! Reading order: `definition` (what a config is, how a value is checked), `tables` (the configs of Kafka
-//! 4.3.1, from two `.tsv` files beside this one), `layers` (where a value comes from, and which one wins),
-//! `broker` and `topic` (typed views of what the broker acts on), `server` (the node file, flags and
+//! Reading order: `definition` (config definitions and value validation), `tables` (the configs of Kafka
+//! 4.3.1, from the `.tsv` files in this directory), `layers` (config sources and their precedence), `broker`
+//! and `topic` (typed views of the configs that the broker acts on), `server` (the node file, flags and
 //! environment), `cli` (the command line).
 //!
-//! Everything here is pure data, read at start-up and whenever the metadata group commits a change of
-//! configs. It lives in the metadata snapshot on every shard.
+//! Everything here is pure data, read at startup and whenever the metadata quorum commits a config change. It
+//! is part of the metadata snapshot on every shard.
 //!
-//! Invariants: a value that reached a layer has passed its definition's check, so typed views never fail; a
-//! config that chronik does not act on is either harmless (`Support::Accepted`) or refused.
+//! Invariants: every value in a layer has been validated against its definition, so typed views never fail. A
+//! config that chronik does not act on is either harmless (`Support::Accepted`) or rejected.
 
 pub(crate) mod broker;
 pub mod cli;

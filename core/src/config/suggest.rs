@@ -1,10 +1,10 @@
-//! The nearest known name to one that is not known, for error lines.
+//! Finds the known name most similar to an unknown one, for "did you mean" hints.
 
-/// Names farther than this many edits from what was typed are not worth offering: such a distance is more
-/// than a typing error.
+/// Maximum edit distance of a suggestion. A larger distance is unlikely to be a typo.
 const EDITS_MAX: usize = 8;
 
-/// The candidate with the fewest edits from `name`, if any is near: at most a third of the name's length.
+/// Returns the candidate with the smallest edit distance from `name`, if that distance is at most about a
+/// third of the name's length.
 #[must_use]
 pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = (name.chars().count() / 3 + 1).min(EDITS_MAX);
@@ -16,7 +16,7 @@ pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
         .map(|(_, candidate)| candidate)
 }
 
-/// Levenshtein's distance, without regard to case and with `-`, `_` and `.` taken as equal.
+/// Returns the Levenshtein distance, ignoring case and treating `-`, `_` and `.` as equal.
 fn edit_distance(left: &str, right: &str) -> usize {
     let fold = |c: char| if matches!(c, '-' | '_') { '.' } else { c.to_ascii_lowercase() };
     let right: Vec<char> = right.chars().map(fold).collect();
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offers_the_nearest_and_nothing_far_away() {
+    fn suggests_only_similar_names() {
         let known = ["retention.ms", "retention.bytes", "segment.ms"];
         assert_eq!(nearest("retenton.ms", known), Some("retention.ms"));
         assert_eq!(nearest("retention_ms", known), Some("retention.ms"));

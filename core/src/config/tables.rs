@@ -1,9 +1,9 @@
-//! The configs of Kafka 4.3.1 and `write.caching`, read once from the tables beside this file.
+//! The configs of Kafka 4.3.1 and `write.caching`, parsed once from the tables in this directory.
 //!
-//! Those of brokers, topics and groups hold Kafka's documentation (name, type, default, valid
-//! values, importance, update mode or server default) and two columns of ours: what chronik does with the
-//! config, and one sentence about it, or about what to do instead. Update modes are Kafka's, but for what secures
-//! a node: that never changes over the wire.
+//! The broker, topic and group tables contain the data from Kafka's documentation (name, type, default, valid
+//! values, importance, and update mode or server default) and two chronik columns: the level of support, and
+//! a one-sentence description or alternative. Update modes are Kafka's, except that security configs can
+//! never be changed dynamically.
 
 use std::sync::OnceLock;
 
@@ -59,9 +59,10 @@ pub fn topic_config(name: &str) -> Result<&'static ConfigDefinition, ConfigError
     find(topic_configs(), "topic", name)
 }
 
-/// The broker configs that mean the same as this one, in the order in which they win: its own name first.
+/// Returns a broker config and its synonyms, in order of precedence.
 ///
-/// Kafka's `DynamicBrokerConfig.brokerConfigSynonyms`. The second value is the factor to this config's unit.
+/// Corresponds to Kafka's `DynamicBrokerConfig.brokerConfigSynonyms`. The second value of each pair is the
+/// factor that converts to the unit of the first entry.
 #[must_use]
 pub fn broker_synonyms(name: &'static str) -> Vec<(&'static str, i64)> {
     const HOUR: i64 = 3_600_000;
@@ -99,7 +100,7 @@ fn find(
 }
 
 /// # Panics
-/// On a row that cannot be read: the tables are part of the program, and a test reads them all.
+/// If the row cannot be parsed. The tables are compiled in, and a test parses all of them.
 fn broker_row(line: &'static str) -> ConfigDefinition {
     let columns: Vec<&'static str> = line.split('\t').collect();
     let update_mode = match columns[5] {
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_reads_and_every_default_passes_its_own_check() {
+    fn every_row_parses_and_every_default_is_valid() {
         assert_eq!(topic_configs().len(), 34);
         assert_eq!(broker_configs().len(), 344);
         for definition in topic_configs().iter().chain(broker_configs()) {
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_values_are_refused_with_kafkas_words() {
+    fn invalid_values_are_rejected_with_kafkas_messages() {
         let refused =
             |name: &str, value: &str| topic_config(name).unwrap().check(value).unwrap_err().to_string();
         assert_eq!(

@@ -1,21 +1,21 @@
-//! `leader.replication.throttled.replicas` and `follower.replication.throttled.replicas` of a topic: whose
-//! catching up is throttled.
+//! The topic configs `leader.replication.throttled.replicas` and `follower.replication.throttled.replicas`,
+//! which select the replicas whose catch-up traffic is throttled.
 
 use chronik_wal::types::NodeId;
 
 use super::definition::split_list;
 
-/// The replicas that such a config names.
+/// The replicas that one of these configs selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ThrottledReplicas {
-    /// `*`: all of the topic.
+    /// `*`: all replicas of the topic.
     All,
-    /// `partition:broker,…`, in order; none by default.
+    /// `partition:broker,…`, sorted; empty by default.
     Listed(Box<[(i32, NodeId)]>),
 }
 
 impl ThrottledReplicas {
-    /// Reads a value that was checked ([`super::definition::Validator::ThrottledReplicas`]).
+    /// Parses a validated value ([`super::definition::Validator::ThrottledReplicas`]).
     #[must_use]
     pub fn read(value: &str) -> Self {
         if value == "*" {
@@ -30,7 +30,7 @@ impl ThrottledReplicas {
         Self::Listed(listed.into())
     }
 
-    /// Whether a partition's replica on this broker is among them.
+    /// Whether a partition's replica on this broker is selected.
     #[must_use]
     pub fn covers(&self, partition: i32, broker: NodeId) -> bool {
         match self {
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_covers_what_it_names_and_a_star_everything() {
+    fn list_selects_named_replicas_and_star_selects_all() {
         let listed = ThrottledReplicas::read("10:2, 0:101,0:102");
         assert!(
             listed.covers(0, NodeId(101)) && listed.covers(0, NodeId(102)) && listed.covers(10, NodeId(2))

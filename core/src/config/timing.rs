@@ -1,4 +1,5 @@
-//! The election timeout and heartbeat interval of a node's Raft groups, and the waits that follow from them. Pure.
+//! The election timeout and heartbeat interval of a node's Raft groups, and the timeouts derived from them.
+//! Pure.
 
 /// The timing of Raft. It should be the same on all nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,10 +17,11 @@ impl Default for RaftTiming {
 }
 
 impl RaftTiming {
-    /// With more, a failover would outlast the ten seconds for which a node trusts its ACLs.
+    /// Maximum election timeout. With a longer one, a failover would outlast the ten seconds for which a node
+    /// trusts its ACLs.
     pub const ELECTION_TIMEOUT_MS_MAX: u64 = 3_000;
 
-    /// Lengthens a wait that was chosen for the default election timeout.
+    /// Scales a duration that was chosen for the default election timeout to the configured one.
     #[must_use]
     pub fn scaled(self, ms: u64) -> u64 {
         ms * self.election_timeout_ms / Self::default().election_timeout_ms

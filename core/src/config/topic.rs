@@ -1,7 +1,7 @@
-//! A topic's configuration: checks new values, and gives the typed view that partitions act on.
+//! Topic configs: validation of new values, and the typed view that partitions act on.
 //!
-//! The typed view is made when a topic appears or a config changes, on shard 0, and read from every shard in
-//! the snapshot.
+//! Shard 0 builds the typed view when a topic is created or a config changes. Every shard reads it from the
+//! snapshot.
 
 use chronik_wal::batch::TimestampType;
 use chronik_wal::compress::{self, CompressionLevels};
@@ -11,16 +11,17 @@ use super::layers::{BrokerLayers, ConfigMap, topic_value};
 use super::tables::topic_config;
 use super::throttled::ThrottledReplicas;
 
-/// Largest batch a topic may allow: as much as a request may have by default (core/docs/safety.md, rule 24).
+/// Largest batch size that a topic may allow: the default maximum request size (core/docs/safety.md, rule
+/// 24).
 pub const MESSAGE_BYTES_MAX: i32 = 100 * 1024 * 1024;
 
-/// The same as long as a node of the cluster runs a chronik that takes no larger ones.
+/// The batch size limit while any node of the cluster runs a chronik version that accepts no larger batches.
 pub const MESSAGE_BYTES_MAX_FIRST: i32 = 32 * 1024 * 1024;
 
-/// With `write.caching`, the longest time of acknowledgements that a power failure can lose.
+/// With `write.caching`, the longest window of acknowledged writes that a power failure can lose.
 pub const WRITE_CACHING_MS_MAX: u64 = 100;
 
-/// What batches are stored with.
+/// The compression with which batches are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
     /// As the producer sent them.
@@ -37,40 +38,41 @@ pub enum Compression {
     Zstd(i32),
 }
 
-/// What a partition acts on, resolved from the topic's own configs over the broker's.
+/// The effective configuration of a partition: the topic's own configs, with the broker's as defaults.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicConfig {
     /// Old segments are deleted by time and size.
     pub cleanup_delete: bool,
-    /// Of each key only the newest record is kept.
+    /// Only the newest record of each key is kept.
     pub cleanup_compact: bool,
-    /// How long records are kept; `None` for ever.
+    /// How long records are kept; `None` for unlimited.
     pub retention_ms: Option<i64>,
-    /// How many bytes of a partition are kept; `None` for all.
+    /// How many bytes of a partition are kept; `None` for unlimited.
     pub retention_bytes: Option<u64>,
     /// Size at which a segment is closed.
     pub segment_bytes: u64,
     /// Age at which a segment is closed.
     pub segment_ms: u64,
-    /// The most that may be taken from `segment_ms` at random.
+    /// Maximum random jitter subtracted from `segment_ms`.
     pub segment_jitter_ms: u64,
     /// Largest batch accepted, as it is on the wire.
     pub max_message_bytes: u32,
-    /// Replicas that must have a record on disk before acks=all is answered.
+    /// Number of replicas that must have a record on disk before an acks=all write is acknowledged.
     pub min_insync_replicas: u32,
     /// Batches may be acknowledged before they are synced; see [`TopicConfig::write_caching_ms`].
     pub write_caching: bool,
-    /// With write caching, the age of an uncommitted acknowledgement at which further ones wait for the sync.
+    /// With write caching, the age of an acknowledged but uncommitted batch at which further acknowledgements
+    /// wait for the sync.
     pub flush_ms: u64,
     /// With write caching, the number of uncommitted records at which acknowledgements wait for the sync.
     pub flush_messages: i64,
-    /// Which time records carry.
+    /// The timestamp type of records.
     pub timestamp_type: TimestampType,
-    /// How far a timestamp may lie behind the broker's clock.
+    /// How far a timestamp may be behind the broker's clock.
     pub timestamp_before_max_ms: i64,
-    /// How far a timestamp may lie ahead of the broker's clock.
+    /// How far a timestamp may be ahead of the broker's clock.
     pub timestamp_after_max_ms: i64,
-    /// What batches are stored with.
+    /// The compression with which batches are stored.
     pub compression: Compression,
     /// How long a deleted file stays before it is unlinked.
     pub file_delete_delay_ms: u64,
@@ -78,20 +80,21 @@ pub struct TopicConfig {
     pub index_interval_bytes: u32,
     /// How long a tombstone outlives compaction.
     pub delete_retention_ms: u64,
-    /// Share of a log that must be new since the last compaction before the next one.
+    /// Fraction of the partition log that must be uncompacted before the next compaction.
     pub min_cleanable_ratio: f64,
     /// Records younger than this are not compacted.
     pub min_compaction_lag_ms: i64,
-    /// Records older than this are compacted whatever their share is.
+    /// Records older than this are compacted regardless of `min_cleanable_ratio`.
     pub max_compaction_lag_ms: i64,
-    /// Replicas that, as leaders, send at a limited rate to those that catch up.
+    /// Replicas that, as leaders, throttle the data they send to followers that are catching up.
     pub leader_throttled: ThrottledReplicas,
     /// Replicas that catch up at a limited rate.
     pub follower_throttled: ThrottledReplicas,
 }
 
 impl TopicConfig {
-    /// The configuration of the metadata log itself: only an image ever allows a deletion from it.
+    /// Returns the configuration of the metadata log. It has no retention: entries are deleted only once a
+    /// metadata image covers them.
     #[must_use]
     pub fn internal_log() -> Self {
         let mut config = Self::resolve(&ConfigMap::new(), &BrokerLayers::default());
@@ -101,14 +104,15 @@ impl TopicConfig {
         config
     }
 
-    /// For how long acknowledgements may run ahead of the commit; none where each waits for it.
+    /// Returns how long acknowledgements may run ahead of the commit, or `None` if each waits for the commit.
     #[must_use]
     pub fn write_caching_ms(&self) -> Option<u64> {
         let is_on = self.write_caching && self.flush_ms > 0 && self.flush_messages > 1;
         is_on.then_some(self.flush_ms.min(WRITE_CACHING_MS_MAX))
     }
 
-    /// The codec that batches are stored with, and the levels; none for the producer's own.
+    /// Returns the codec and levels with which batches are stored, or `None` to keep the producer's
+    /// compression.
     #[must_use]
     pub fn codec(&self) -> Option<(compress::Compression, CompressionLevels)> {
         let mut levels = CompressionLevels::default();
@@ -132,10 +136,10 @@ impl TopicConfig {
         Some((codec, levels))
     }
 
-    /// Resolves a topic's own configs over those of the broker.
+    /// Resolves a topic's own configs, with the broker's as defaults.
     ///
     /// # Panics
-    /// When a value has not passed [`check_topic_configs`]: every layer is checked where it comes in.
+    /// If a value has not passed [`check_topic_configs`]. Every layer is validated when it is loaded.
     #[must_use]
     pub fn resolve(overrides: &ConfigMap, layers: &BrokerLayers) -> Self {
         let text = |name: &'static str| {
@@ -186,16 +190,16 @@ impl TopicConfig {
     }
 }
 
-/// Whether a `cleanup.policy` has records compacted.
+/// Whether a `cleanup.policy` includes compaction.
 #[must_use]
 pub fn is_compacting(policy: &str) -> bool {
     split_list(policy).contains(&"compact")
 }
 
-/// Checks one value for a topic of a user and brings it into the form it is kept in.
+/// Validates one config value of a user topic and returns it in normalized form.
 ///
 /// # Errors
-/// Unknown name, bad value, or a value that promises what chronik does not do.
+/// If the name is unknown, the value is invalid, or chronik does not support the value.
 pub fn check_topic_config(name: &str, value: &str) -> Result<String, ConfigError> {
     let definition = topic_config(name)?;
     let value = definition.check(value)?;
@@ -208,16 +212,16 @@ pub fn check_topic_config(name: &str, value: &str) -> Result<String, ConfigError
     }
 }
 
-/// Checks a topic's configs as a whole; call it with what they will be after a change.
+/// Validates all configs of a topic. Pass the configs as they will be after a change.
 ///
 /// # Errors
-/// The first that is refused.
+/// The first invalid config.
 pub fn check_topic_configs(configs: &ConfigMap) -> Result<(), ConfigError> {
     configs.iter().try_for_each(|(name, value)| check_topic_config(name, value).map(drop))?;
     check_together(configs)
 }
 
-/// Checks that a topic's configs, each of them good, fit together.
+/// Checks that a topic's individually valid configs are consistent with each other.
 ///
 /// # Errors
 /// The first contradiction.
@@ -274,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_work_is_refused() {
+    fn invalid_and_unsupported_values_are_rejected() {
         let refused = [
             ("cleanup.policy", "shred"),
             ("remote.storage.enable", "true"),

@@ -13,82 +13,82 @@ use crate::config::cli::ClientArgs;
 /// `topic`.
 #[derive(Clone, Debug, Args)]
 pub struct TopicArgs {
-    /// Where, and for whom.
+    /// Connection and output flags.
     #[command(flatten)]
     pub client: ClientArgs,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: TopicCommand,
 }
 
-/// What to do with topics.
+/// The subcommands of `topic`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum TopicCommand {
-    /// Make a topic.
+    /// Create a topic.
     #[command(
         after_help = "Example: chronik-server topic create orders --partitions 6 --config retention.ms=86400000"
     )]
     Create {
-        /// Its name.
+        /// The topic name.
         topic: String,
-        /// How many partitions; without it, what the cluster's num.partitions says.
+        /// Number of partitions. Default: the cluster's num.partitions.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
         partitions: Option<i32>,
-        /// How many nodes have each record; without it, what the cluster's default.replication.factor says.
+        /// Replication factor. Default: the cluster's default.replication.factor.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
         replicas: Option<i16>,
-        /// A config by Kafka's own name. May be repeated.
+        /// A topic config under its Kafka name. May be repeated.
         #[arg(long, value_name = "NAME=VALUE", value_parser = key_value)]
         config: Vec<(String, String)>,
-        /// Be content when it is there already.
+        /// Succeed if the topic already exists.
         #[arg(long)]
         if_not_exists: bool,
     },
-    /// Show all topics.
+    /// List all topics.
     List {
-        /// Those too in which the cluster keeps its own state.
+        /// Include internal topics.
         #[arg(long)]
         internal: bool,
     },
-    /// Show a topic's configs and partitions, who has them and what they hold.
+    /// Show the configs of topics, and the leader, replicas and offsets of each partition.
     #[command(after_help = "Example: chronik-server topic describe orders")]
     Describe {
-        /// Their names.
+        /// The topic names.
         #[arg(required = true)]
         topic: Vec<String>,
     },
-    /// Change a topic: its configs, then its partitions, then its replicas.
+    /// Change a topic's configs, partition count and replication factor, in that order.
     #[command(after_help = "\
 Examples:
   chronik-server topic alter orders --replicas 3
   chronik-server topic alter orders --partitions 12 --config retention.ms=3600000 --reset segment.bytes")]
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Alter {
-        /// Its name.
+        /// The topic name.
         topic: String,
-        /// Have so many partitions, no fewer than now. Keys may go to others from then on.
+        /// Increase the number of partitions to N. Keys may map to different partitions afterwards.
         #[arg(long, value_name = "N", group = "change", value_parser = clap::value_parser!(i32).range(1..))]
         partitions: Option<i32>,
-        /// Have each record on so many nodes; waits until it is.
+        /// Set the replication factor, and wait until the reassignment is complete.
         #[arg(long, value_name = "N", group = "change", value_parser = clap::value_parser!(u16).range(1..))]
         replicas: Option<u16>,
-        /// Set a config by Kafka's own name. May be repeated.
+        /// Set a topic config under its Kafka name. May be repeated.
         #[arg(long, value_name = "NAME=VALUE", group = "change", value_parser = key_value)]
         config: Vec<(String, String)>,
-        /// Give a config its default again. May be repeated.
+        /// Reset a topic config to its default. May be repeated.
         #[arg(long, value_name = "NAME", group = "change")]
         reset: Vec<String>,
-        /// Seconds to wait for replicas; what has been begun goes on when they are over.
+        /// Seconds to wait for --replicas. Reassignments already started continue after the timeout.
         #[arg(long, value_name = "SECONDS", default_value_t = 600)]
         timeout: u64,
     },
-    /// Delete topics and all that they hold.
+    /// Delete topics and all their records.
     #[command(after_help = "Example: chronik-server topic delete orders")]
     Delete {
-        /// Their names.
+        /// The topic names.
         #[arg(required = true)]
         topic: Vec<String>,
-        /// Be content when one is not there.
+        /// Succeed if a topic does not exist.
         #[arg(long)]
         if_exists: bool,
     },
@@ -97,49 +97,50 @@ Examples:
 /// `group`.
 #[derive(Clone, Debug, Args)]
 pub struct GroupArgs {
-    /// Where, and for whom.
+    /// Connection and output flags.
     #[command(flatten)]
     pub client: ClientArgs,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: GroupCommand,
 }
 
-/// What to do with consumer groups.
+/// The subcommands of `group`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum GroupCommand {
-    /// Show all groups.
+    /// List all groups.
     List,
-    /// Show how far groups have read, what is left, and who reads.
+    /// Show the committed offsets, lag and members of groups.
     #[command(after_help = "Example: chronik-server group describe readers")]
     Describe {
-        /// Their names.
+        /// The group ids.
         #[arg(required = true)]
         group: Vec<String>,
     },
-    /// Let a group without members go on from another place.
+    /// Reset the committed offsets of an empty group.
     #[command(after_help = "\
 Examples:
   chronik-server group reset readers --to earliest --dry-run
   chronik-server group reset readers --topic orders --to 2026-01-31T12:00")]
     Reset {
-        /// Its name.
+        /// The group id.
         group: String,
-        /// Only this topic; without it, all that the group has read of. May be repeated.
+        /// Reset only this topic. May be repeated. Default: all topics for which the group has committed
+        /// offsets.
         #[arg(long, value_name = "TOPIC")]
         topic: Vec<String>,
-        /// earliest, latest, an offset, -N for N before the end, a time (2026-01-31T12:00) or how long ago
-        /// (10m, 2h, 1d).
+        /// The new position: earliest, latest, an offset, -N for N records before the end, a time
+        /// (2026-01-31T12:00) or an age (10m, 2h, 1d).
         #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
         to: Place,
-        /// Only show what it comes to.
+        /// Only show the resulting offsets.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Delete groups without members, with all that they know of what they have read.
+    /// Delete empty groups and their committed offsets.
     #[command(after_help = "Example: chronik-server group delete readers")]
     Delete {
-        /// Their names.
+        /// The group ids.
         #[arg(required = true)]
         group: Vec<String>,
     },
@@ -155,7 +156,7 @@ Examples:
 
 Ends with 0 when every record is on the disks of a majority; else with 1, and names the lines that are not.")]
 pub struct ProduceArgs {
-    /// Where, and for whom.
+    /// Connection and output flags.
     #[command(flatten)]
     pub client: ClientArgs,
     /// The topic.
@@ -164,39 +165,40 @@ pub struct ProduceArgs {
     #[arg(long, value_name = "FILE")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub file: Option<PathBuf>,
-    /// The bytes that end a record, instead of LF, CRLF or CR; '' makes the whole input one record.
+    /// The bytes that end a record. Default: LF, CRLF or CR. '' makes the whole input one record.
     #[arg(long, value_name = "TEXT", value_parser = unescape)]
     pub delimiter: Option<Bytes>,
-    /// What stands between key and value; without it, records have no key.
+    /// The separator between key and value. Default: records have no key.
     #[arg(long, value_name = "TEXT", value_parser = unescape, conflicts_with = "from_json")]
     pub key_separator: Option<Bytes>,
-    /// A key or value that is just this text is null.
+    /// Treat a key or value that equals this text as null.
     #[arg(long, value_name = "TEXT", value_parser = unescape, conflicts_with = "from_json")]
     pub null: Option<Bytes>,
-    /// A header for every record. May be repeated.
+    /// A header to add to every record. May be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
     pub header: Vec<(String, String)>,
-    /// Each line is a record as `consume --json` prints it; key, value, headers and timestamp are taken.
+    /// Parse each line as a record in the format of `consume --json`. Uses the fields key, value, headers and
+    /// timestamp.
     #[arg(long, conflicts_with = "delimiter")]
     pub from_json: bool,
-    /// The partition; without it, the key decides as with Kafka's own clients, and records without one are
-    /// spread.
+    /// The partition to write to. Default: chosen by key as in Kafka's clients; records without a key are
+    /// spread over all partitions.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Option<i32>,
-    /// none, gzip, snappy, lz4 or zstd.
+    /// Compression codec: none, gzip, snappy, lz4 or zstd.
     #[arg(long, value_name = "CODEC", default_value = "none", hide_default_value = true)]
     pub compression: Codec,
-    /// Seconds to go on trying when records are not acknowledged.
+    /// Seconds to keep retrying records that are not acknowledged.
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub timeout: u64,
 }
 
-/// Bytes of an argument. An alias, lest clap take a `Vec` for a list of arguments.
+/// The bytes of an argument. An alias, because clap would treat a `Vec` as a list of arguments.
 pub type Bytes = bytes::Bytes;
 
 /// A compression codec by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-#[expect(missing_docs, reason = "their names say it")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum Codec {
     None,
     Gzip,
@@ -216,33 +218,33 @@ Examples:
   chronik-server consume orders --from 10m --format '%p %o %k: %s'
   chronik-server consume orders --json | jq .value")]
 pub struct ConsumeArgs {
-    /// Where, and for whom.
+    /// Connection and output flags.
     #[command(flatten)]
     pub client: ClientArgs,
     /// The topic.
     pub topic: String,
-    /// Where to begin: beginning, end, an offset, -N for the last N of each partition, a time
-    /// (2026-01-31T12:00, with or without a zone) or how long ago (90s, 10m, 2h, 1d). Without it: end; with
-    /// --until-end or --group beginning.
+    /// Where to start: beginning, end, an offset, -N for the last N records of each partition, a time
+    /// (2026-01-31T12:00, with or without a zone) or an age (90s, 10m, 2h, 1d). Default: end, or beginning
+    /// with --until-end or --group.
     #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
     pub from: Option<Place>,
-    /// End after so many records.
+    /// Exit after N records.
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,
-    /// End when all has been read that was there at the start.
+    /// Exit after reading all records that existed when the command started.
     #[arg(long)]
     pub until_end: bool,
-    /// Read as a member of this consumer group: partitions are shared, and the group goes on where it was;
-    /// --from is for partitions of which it has read nothing yet.
+    /// Consume as a member of this consumer group: share its partitions and resume from its committed
+    /// offsets. --from then applies only to partitions without a committed offset.
     #[arg(long, value_name = "NAME", conflicts_with = "partition")]
     pub group: Option<String>,
-    /// Only this partition. May be repeated.
+    /// Read only this partition. May be repeated.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Vec<i32>,
-    /// How records are printed, see below.
+    /// Output format of records; see below.
     #[arg(long, value_name = "FORMAT", default_value = "value", conflicts_with = "json")]
     pub format: super::consume::Format,
-    /// What follows each record, instead of a new line.
+    /// Text to print after each record. Default: a newline.
     #[arg(long, value_name = "TEXT", value_parser = unescape, conflicts_with = "json")]
     pub delimiter: Option<Bytes>,
 }

@@ -1,5 +1,5 @@
-//! The nodes of a cluster one by one: a topic's leaders, and a connection to each node that has to be asked
-//! itself.
+//! Access to individual nodes: the leaders of a topic's partitions, and a connection to each node that must
+//! be contacted directly.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,14 +22,14 @@ use crate::cluster_command::view::all_topics;
 use crate::config::cli::ClientArgs;
 use crate::config::suggest::nearest;
 
-/// A topic that has just been made is known to every node within this many looks.
+/// Maximum number of Metadata requests for an unknown topic. A new topic reaches every node within this time.
 const LOOKS_MAX: usize = 4;
-/// Between two looks.
+/// Pause between retries.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
 /// The nodes of a cluster.
 pub(super) struct Brokers {
-    /// For what any node answers.
+    /// Client for requests that any node can serve.
     pub(super) client: Client,
     pub(super) access: Access,
     addresses: BTreeMap<i32, String>,
@@ -56,7 +56,8 @@ impl Brokers {
         self.topic_ids.get(topic).copied().unwrap_or_default()
     }
 
-    /// The leader of each partition of a topic, by the partition's number; none where there is none just now.
+    /// Returns the leader of each partition of a topic, indexed by partition. `None` if a partition currently
+    /// has no leader.
     pub(super) fn leaders(&mut self, topic: &str) -> Result<Vec<Option<i32>>, Failure> {
         let asked = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request =
@@ -92,20 +93,20 @@ impl Brokers {
         Err(self.unknown(topic)?)
     }
 
-    /// Says that there is no such topic, and what to do about it.
+    /// Returns the error for an unknown topic, with a suggested fix.
     pub(super) fn unknown(&mut self, topic: &str) -> Result<Failure, Failure> {
         let answer: MetadataResponse = self.client.ask(ApiKey::Metadata, &all_topics())?;
         let names: Vec<String> =
             answer.topics.iter().flat_map(|row| &row.name).map(|name| name.to_string()).collect();
         let meant = nearest(topic, names.iter().map(String::as_str));
-        let meant = meant.map(|name| format!(" (there is '{name}')")).unwrap_or_default();
+        let meant = meant.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default();
         Ok(Failure::Refused(format!(
-            "there is no topic '{topic}'{meant}; make it with: chronik-server topic create {topic}{}",
+            "there is no topic '{topic}'{meant}; create it with: chronik-server topic create {topic}{}",
             self.access.flags()
         )))
     }
 
-    /// All nodes that can be reached.
+    /// Returns all reachable nodes.
     pub(super) fn nodes(&mut self) -> Result<Vec<i32>, Failure> {
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
         let answer: MetadataResponse = self.client.ask(ApiKey::Metadata, &request)?;
@@ -119,7 +120,7 @@ impl Brokers {
         }
     }
 
-    /// Where a node is.
+    /// Records the address of a node.
     pub(super) fn know(&mut self, node: i32, address: &str) {
         self.client.learn(address);
         if self.addresses.insert(node, address.to_owned()).is_some_and(|old| old != address) {
@@ -127,7 +128,8 @@ impl Brokers {
         }
     }
 
-    /// Asks this very node, once. After an error the next question opens another connection.
+    /// Sends a request to one specific node, without retries. After an error, the next request opens a new
+    /// connection.
     pub(super) fn ask<A: Encodable + Message, B: Decodable>(
         &mut self,
         node: i32,
@@ -142,7 +144,7 @@ impl Brokers {
             None => Connection::open(address, &self.access).map_err(told)?,
         };
         let answer = connection.ask(api, request).map_err(told)?;
-        let lacks = || io::Error::new(io::ErrorKind::Unsupported, format!("{address} has no {}", api.name()));
+        let lacks = || io::Error::new(io::ErrorKind::Unsupported, format!("{address} does not support {}", api.name()));
         let answer = answer.ok_or_else(lacks)?;
         self.connections.insert(node, connection);
         Ok(answer)

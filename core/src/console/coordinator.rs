@@ -1,4 +1,4 @@
-//! The node that keeps a consumer group: found, asked, and found again when the group has moved.
+//! Sends requests to a consumer group's coordinator, and rediscovers the coordinator when it moves.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -20,13 +20,13 @@ use crate::cluster_command::Failure;
 use crate::cluster_command::change::{said, topic_name};
 use crate::cluster_command::transport::is_denied;
 
-/// A group has a coordinator again within this.
+/// Maximum time to wait for a group to have a coordinator.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A partition of a topic.
 pub(super) type TopicPartition = (String, i32);
 
-/// The way to a group's coordinator.
+/// A client for one group's coordinator.
 pub(super) struct Coordinator {
     pub(super) group: GroupId,
     node: Option<i32>,
@@ -37,7 +37,8 @@ impl Coordinator {
         Self { group: group_id(group), node: None }
     }
 
-    /// Asks the coordinator. `code` reads the error by which an answer tells that it is none, or not yet.
+    /// Sends a request to the coordinator. `code` extracts the response's error code, which shows whether the
+    /// node is not the coordinator or is still loading.
     pub(super) fn ask<A: Encodable + Message, B: Decodable>(
         &mut self,
         brokers: &mut Brokers,
@@ -65,7 +66,7 @@ impl Coordinator {
             self.node = None;
             if begun.elapsed() >= PATIENCE {
                 return Err(Failure::NotInTime(format!(
-                    "group '{}' does not answer: {why}",
+                    "the coordinator of group '{}' does not respond: {why}",
                     self.group.as_str()
                 )));
             }
@@ -73,7 +74,7 @@ impl Coordinator {
         }
     }
 
-    /// The coordinator's node, or why there is none just now.
+    /// Returns the coordinator's node id, or the reason why there is currently none.
     fn find(&mut self, brokers: &mut Brokers) -> Result<Result<i32, String>, Failure> {
         if let Some(node) = self.node {
             return Ok(Ok(node));
@@ -81,7 +82,7 @@ impl Coordinator {
         let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![self.group.0.clone()]);
         let answer: FindCoordinatorResponse = brokers.client.ask(ApiKey::FindCoordinator, &request)?;
         let Some(row) = answer.coordinators.first() else {
-            return Ok(Err("the answer names no coordinator".to_owned()));
+            return Ok(Err("the response names no coordinator".to_owned()));
         };
         match ResponseError::try_from_code(row.error_code) {
             None => {
@@ -121,8 +122,8 @@ impl Coordinator {
         Ok(offsets)
     }
 
-    /// Commits offsets, as this member in this generation; ("", −1) is for a group without members. Gives the
-    /// first error.
+    /// Commits offsets with this member id and generation; use ("", −1) for an empty group. Returns the first
+    /// error.
     pub(super) fn commit(
         &mut self,
         brokers: &mut Brokers,

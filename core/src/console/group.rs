@@ -1,4 +1,4 @@
-//! `group`: consumer groups, how far they are, and setting them back or forward.
+//! `group`: lists, describes and deletes consumer groups, and resets their offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -25,7 +25,7 @@ use crate::cluster_command::change::{progress, said};
 use crate::cluster_command::{Failure, Outcome, table, tell};
 use crate::console::args::{GroupArgs, GroupCommand};
 
-/// The state of a group that is not there.
+/// The state of a group that does not exist.
 const DEAD: &str = "Dead";
 /// The state of a group without members.
 const EMPTY: &str = "Empty";
@@ -46,7 +46,7 @@ fn carry_out(args: &GroupArgs) -> Result<Outcome, Failure> {
     }
 }
 
-/// Every node tells of the groups that it keeps.
+/// Lists the groups. Each node reports the groups that it coordinates.
 fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
     let mut groups = BTreeMap::new();
     let mut silent = Vec::new();
@@ -64,7 +64,7 @@ fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
     silent.iter().for_each(|why| progress(&format!("groups may be missing; {why}")));
     let groups: Vec<_> = groups.into_values().collect();
     if groups.is_empty() && silent.is_empty() {
-        progress("there is no group yet; consumers make them");
+        progress("there is no group yet; consumers create them");
     }
     Ok(Outcome { is_well: silent.is_empty(), ..listed(&groups) })
 }
@@ -101,7 +101,7 @@ fn unknown(group: &str) -> Failure {
     Failure::Refused(format!("there is no group '{group}'; chronik-server group list shows them"))
 }
 
-/// A group of any kind, and its offsets.
+/// Returns the description and offsets of a group of any type.
 fn look(
     brokers: &mut Brokers,
     coordinator: &mut Coordinator,
@@ -152,7 +152,7 @@ fn reset(
     let (group, committed) = look(brokers, &mut coordinator)?;
     if ![EMPTY, DEAD].contains(&group.group_state.as_str()) {
         return Err(Failure::Refused(format!(
-            "group '{name}' has {} member(s) that read on from where they are: stop them first",
+            "group '{name}' has {} active member(s): stop them before resetting its offsets",
             group.members.len()
         )));
     }
@@ -162,7 +162,7 @@ fn reset(
     if topics.is_empty() {
         return Err(match group.group_state.as_str() {
             DEAD => unknown(name),
-            _ => Failure::Refused(format!("group '{name}' has read nothing yet: name a topic with --topic")),
+            _ => Failure::Refused(format!("group '{name}' has no committed offsets: specify a topic with --topic")),
         });
     }
     let committed: BTreeMap<TopicPartition, i64> = committed.into_iter().collect();
@@ -188,12 +188,12 @@ fn reset(
         let nobody = (&StrBytes::default(), -1);
         if let Some(error) = coordinator.commit(brokers, nobody, &offsets)? {
             let why = said(error.code(), None);
-            return Err(Failure::Refused(format!("group '{name}' is not reset: {why}")));
+            return Err(Failure::Refused(format!("cannot reset group '{name}': {why}")));
         }
     }
-    let verb = if dry_run { "would go on" } else { "goes on" };
+    let verb = if dry_run { "would be reset" } else { "was reset" };
     let text = format!(
-        "{}group {} {verb} there\n",
+        "{}group {} {verb} to these offsets\n",
         table(&["TOPIC", "PARTITION", "FROM", "TO"], &rows),
         printable(name)
     );
@@ -216,7 +216,7 @@ fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> 
             Some(ResponseError::NonEmptyGroup) => "it has members: stop them first".to_owned(),
             Some(error) => said(error.code(), None),
         };
-        progress(&format!("group '{name}' is not deleted: {why}"));
+        progress(&format!("cannot delete group '{name}': {why}"));
         refused.push(json!({ "group": name, "reason": why }));
     }
     let text = deleted.iter().map(|name| format!("group {} is deleted\n", printable(name))).collect();

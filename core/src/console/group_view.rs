@@ -29,8 +29,7 @@ pub(super) fn listed(groups: &[ListedGroup]) -> Outcome {
     Outcome::done(text, json)
 }
 
-/// One group of `group describe`: what it has read of each partition, what is left, and the member that reads
-/// it.
+/// Formats one group for `group describe`: the committed offset, lag and assigned member of each partition.
 pub(super) fn described(
     name: &str,
     group: &DescribedGroup,
@@ -82,7 +81,8 @@ pub(super) fn described(
     (text, value)
 }
 
-/// Which member reads which partition, as far as the assignment is written as Kafka's consumers write it.
+/// Returns the member assigned to each partition. Assignments that are not in the standard consumer protocol
+/// format are skipped.
 fn readers(members: &[DescribedGroupMember]) -> BTreeMap<TopicPartition, &DescribedGroupMember> {
     let mut readers = BTreeMap::new();
     for member in members {

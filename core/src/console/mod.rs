@@ -1,22 +1,21 @@
-//! `chronik-server topic`, `produce`, `consume`, `group`: everyday work without another tool, as a plain
-//! Kafka client.
+//! `chronik-server topic`, `produce`, `consume`, `group`: everyday operations that need no other tool.
 //!
-//! They ask what any Kafka client may ask, by way of the client that the `cluster` commands have. They run on
-//! the main thread; no shard is near.
+//! These commands are ordinary Kafka clients and use the same client as the `cluster` commands. They run on
+//! the main thread; no shard is involved.
 //!
 //! ```text
-//! args.rs      their command lines
-//! brokers.rs   a topic's leaders, and a connection to each node that is asked itself
-//! offsets.rs   where partitions begin and end, and what was written since a time
-//! place.rs     "from where", as people write it: beginning, end, an offset, a time
-//! text.rs      escapes, and bytes as JSON
-//! topic.rs     topics; topic_view.rs shows them
-//! coordinator.rs   the node that keeps a group
-//! group.rs     consumer groups; group_view.rs shows them
-//! produce/     records in: input.rs reads them, send.rs has them stored
-//! consume/     records out: read.rs fetches them, format.rs prints them
+//! args.rs      command-line definitions
+//! brokers.rs   partition leaders, and direct connections to individual nodes
+//! offsets.rs   start and end offsets of partitions, and offsets by timestamp
+//! place.rs     parses a position: beginning, end, an offset, a time
+//! text.rs      escape sequences, and bytes as JSON
+//! topic.rs     topic commands; topic_view.rs formats their output
+//! coordinator.rs   finds and queries a group's coordinator
+//! group.rs     group commands; group_view.rs formats their output
+//! produce/     input.rs parses records, send.rs sends them
+//! consume/     read.rs fetches records, format.rs prints them
 //! ```
-//! What is data goes to standard output, all else to standard error. Exit codes are those of `cluster`.
+//! Data goes to standard output, everything else to standard error. Exit codes are those of `cluster`.
 
 pub mod args;
 mod brokers;

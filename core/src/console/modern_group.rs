@@ -1,4 +1,5 @@
-//! Consumer, share and streams groups for `group`: asked by their own APIs, and given the form of a classic group.
+//! Consumer, share and streams groups for `group`: queried through their own APIs and converted to the form
+//! of a classic group.
 
 use bytes::{BufMut, BytesMut};
 use chronik_net::codec::modern::{
@@ -21,7 +22,8 @@ use crate::cluster_command::change::{said, topic_name};
 /// The protocol type of a share group.
 pub(super) const SHARE: &str = "share";
 
-/// A message of ours in one version, as connections take those of the general codec.
+/// Adapts one version of a chronik message type to the traits of the general-purpose codec, which connections
+/// use.
 struct Versioned<T, const VERSION: i16>(T);
 
 impl<T, const VERSION: i16> Message for Versioned<T, VERSION> {
@@ -47,7 +49,7 @@ impl<T: Wire, const VERSION: i16> Decodable for Versioned<T, VERSION> {
 }
 
 impl Coordinator {
-    /// The group, if it is of one of these kinds.
+    /// Describes the group, if it is a consumer, share or streams group.
     pub(super) fn modern_group(&mut self, brokers: &mut Brokers) -> Result<Option<DescribedGroup>, Failure> {
         let all = self.ask(
             brokers,
@@ -102,7 +104,7 @@ impl Coordinator {
         ))
     }
 
-    /// The offsets below which a share group has done everything.
+    /// Returns a share group's start offsets, below which all records are processed.
     pub(super) fn starts(&mut self, brokers: &mut Brokers) -> Result<Vec<(TopicPartition, i64)>, Failure> {
         let request = DescribeShareOffsets {
             groups: vec![AskedStarts { group_id: self.group.as_str().into(), topics: None }],
@@ -122,7 +124,7 @@ impl Coordinator {
         Ok(rows.filter(|(_, offset)| *offset >= 0).collect())
     }
 
-    /// Sets them.
+    /// Sets a share group's start offsets.
     pub(super) fn set_starts(
         &mut self,
         brokers: &mut Brokers,
@@ -145,7 +147,7 @@ impl Coordinator {
         answer.topics.iter().flat_map(|topic| &topic.partitions).try_for_each(|row| self.check(&row.fault))
     }
 
-    /// The one group of an answer.
+    /// Sends a request for one group and returns that group from the response.
     fn sole<G: Wire + Default, const VERSION: i16>(
         &mut self,
         brokers: &mut Brokers,
@@ -196,7 +198,7 @@ fn member(names: [Name; 3], assignment: Assignment<TopicPartitions>) -> Describe
     });
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);
-    // What cannot be written cannot be read either: then its partitions are shown without a reader.
+    // If encoding fails, decoding fails too, and the partitions are shown without a member.
     let _ =
         ConsumerProtocolAssignment::default().with_assigned_partitions(rows.collect()).encode(&mut bytes, 0);
     let [id, client, host] = names.map(text);

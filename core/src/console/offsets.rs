@@ -1,4 +1,4 @@
-//! ListOffsets over a whole topic: where partitions begin and end, and what was written since a time.
+//! ListOffsets for a whole topic: start and end offsets, and offsets by timestamp.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,21 +16,21 @@ use crate::cluster_command::Failure;
 use crate::cluster_command::change::{said, topic_name};
 use crate::cluster_command::transport::is_denied;
 
-/// Asks for the end of a partition.
+/// The timestamp that requests the end offset.
 const LATEST: i64 = -1;
-/// Asks for its beginning.
+/// The timestamp that requests the start offset.
 const EARLIEST: i64 = -2;
-/// A partition has a leader again within this.
+/// Maximum time to wait for a partition to have a leader.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a partition holds: offsets from `start` to below `end`.
+/// The offset range of a partition: `start` inclusive, `end` exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) start: i64,
     pub(super) end: i64,
 }
 
-/// Where these partitions begin and end.
+/// Returns the offset ranges of these partitions.
 pub(super) fn extents(
     brokers: &mut Brokers,
     topic: &str,
@@ -39,11 +39,11 @@ pub(super) fn extents(
     let extents = extents_within(brokers, topic, partitions, PATIENCE)?;
     match partitions.iter().find(|index| !extents.contains_key(index)) {
         None => Ok(extents),
-        Some(missing) => Err(Failure::NotInTime(format!("{topic}-{missing} has no leader that answers"))),
+        Some(missing) => Err(Failure::NotInTime(format!("{topic}-{missing} has no reachable leader"))),
     }
 }
 
-/// The same for those that answer within this time.
+/// Returns the offset ranges of the partitions whose leaders respond within `patience`.
 pub(super) fn extents_within(
     brokers: &mut Brokers,
     topic: &str,
@@ -60,7 +60,7 @@ pub(super) fn extents_within(
     Ok(ends.iter().map(extent).collect())
 }
 
-/// The offset that `place` comes to in each partition, within what it holds.
+/// Resolves `place` to an offset in each partition, clamped to the partition's range.
 pub(super) fn resolve(
     brokers: &mut Brokers,
     topic: &str,
@@ -79,13 +79,13 @@ pub(super) fn resolve(
         Place::End => extent.end,
         Place::Offset(offset) => offset.clamp(extent.start, extent.end),
         Place::Last(count) => extent.end.saturating_sub(count).max(extent.start),
-        // Nothing is as young as that: the end.
+        // If no record is that recent, use the end offset.
         Place::Time(_) => of_time.get(index).copied().filter(|offset| *offset >= 0).unwrap_or(extent.end),
     };
     Ok(extents.iter().map(|(index, extent)| (*index, offset(index, extent))).collect())
 }
 
-/// Asks the leader of each partition, until every one has answered or the time is up.
+/// Queries the leader of each partition, until all have responded or `patience` has elapsed.
 fn ask(
     brokers: &mut Brokers,
     topic: &str,
@@ -109,7 +109,7 @@ fn ask(
             let topics = ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(asked);
             let request =
                 ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topics]);
-            // A leader that does not answer is asked again, or its successor is.
+            // If a leader does not respond, retry with the same or the new leader.
             let answer: io::Result<ListOffsetsResponse> = brokers.ask(leader, ApiKey::ListOffsets, &request);
             let answer = match answer {
                 Ok(answer) => answer,

@@ -1,4 +1,4 @@
-//! Places in a log as people write them: `beginning`, `end`, an offset, `-5`, a time, how long ago.
+//! Parses a position in a partition: `beginning`, `end`, an offset, `-5`, a time, or an age.
 
 use std::str::FromStr;
 
@@ -6,18 +6,18 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-/// A place in each partition of a topic.
+/// A position, applied to each partition of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// The first record that is still there.
+    /// The earliest retained record.
     Beginning,
     /// After the last record.
     End,
     /// An offset.
     Offset(i64),
-    /// So many records before the end.
+    /// N records before the end.
     Last(i64),
-    /// The first record written at this time or later: Unix ms.
+    /// The first record with this timestamp (Unix ms) or a later one.
     Time(i64),
 }
 
@@ -32,14 +32,14 @@ impl FromStr for Place {
             _ => {}
         }
         if let Some(count) = text.strip_prefix('-').filter(|rest| is_number(rest)) {
-            return count.parse().map(Self::Last).map_err(|_| "that is more than any log has".to_owned());
+            return count.parse().map(Self::Last).map_err(|_| "the record count is too large".to_owned());
         }
         if is_number(text) {
-            return text.parse().map(Self::Offset).map_err(|_| "that is beyond the last offset".to_owned());
+            return text.parse().map(Self::Offset).map_err(|_| "the offset is too large".to_owned());
         }
         let time = time(text, Timestamp::now(), &TimeZone::system());
         time.map(|time| Self::Time(time.as_millisecond())).ok_or_else(|| {
-            "must be beginning, end, an offset, a time (2026-01-31T12:00) or how long ago (10m, 2h, 1d)"
+            "must be beginning, end, an offset, a time (2026-01-31T12:00) or an age (10m, 2h, 1d)"
                 .to_owned()
         })
     }
@@ -49,7 +49,7 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// A moment with its zone, one of the local clock, or so long before `now`.
+/// Parses a time with a zone, a local time, or a duration before `now`.
 fn time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     if let Ok(time) = text.parse() {
         return Some(time);
@@ -57,7 +57,7 @@ fn time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     if let Ok(time) = text.parse::<DateTime>() {
         return zone.to_timestamp(time).ok();
     }
-    // A day has 24 hours here, as a plain count of seconds has it.
+    // A day is always 24 hours here.
     let ago: SignedDuration = match text.strip_suffix('d').and_then(|days| days.parse::<u16>().ok()) {
         Some(days) => SignedDuration::from_hours(24 * i64::from(days)),
         None => text.parse().ok()?,
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_as_people_write_them() {
+    fn parses_positions() {
         let place = |text: &str| text.parse::<Place>().unwrap_or_else(|error| panic!("{text}: {error}"));
         assert_eq!(place("beginning"), Place::Beginning);
         assert_eq!(place("Latest"), Place::End);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_a_zone_or_the_local_one_or_are_counted_back() {
+    fn parses_zoned_local_and_relative_times() {
         let now: Timestamp = "2026-03-01T12:00:00Z".parse().unwrap();
         let zone = TimeZone::fixed(jiff::tz::offset(1));
         for (text, is) in [

@@ -1,11 +1,12 @@
-//! Text of the command line and of JSON: escapes, pairs, bytes that may be no text.
+//! Text helpers for the command line and JSON: escape sequences, `NAME=VALUE` pairs, and bytes that may not
+//! be UTF-8.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-/// Reads `\t`, `\n`, `\r`, `\0`, `\\` and `\xHH`; all else stands for itself.
+/// Decodes `\t`, `\n`, `\r`, `\0`, `\\` and `\xHH`. Other text is unchanged.
 pub(super) fn unescape(text: &str) -> Result<Bytes, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -23,9 +24,9 @@ pub(super) fn unescape(text: &str) -> Result<Bytes, String> {
                 length = 4;
                 let digits = rest.get(at + 2..at + 4);
                 let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-                byte.ok_or("\\x is followed by two hexadecimal digits")?
+                byte.ok_or("\\x must be followed by two hexadecimal digits")?
             }
-            _ => return Err("a backslash is followed by t, n, r, 0, xHH or another backslash".to_owned()),
+            _ => return Err("a backslash must be followed by t, n, r, 0, xHH or another backslash".to_owned()),
         });
         rest = &rest[at + length..];
     }
@@ -41,13 +42,13 @@ pub(super) fn key_value(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// `NAME=VALUE` of a record's header, whose name may have any blanks.
+/// Parses `NAME=VALUE` of a record header, keeping any whitespace in the name.
 pub(super) fn header(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
     pair.ok_or_else(|| "must be NAME=VALUE".to_owned())
 }
 
-/// Bytes as a JSON string where they are text, else as `{"base64": …}`. Null stays null.
+/// Converts bytes to a JSON string if they are UTF-8, otherwise to `{"base64": …}`. Null stays null.
 pub(super) fn bytes_to_json(bytes: Option<&[u8]>) -> Value {
     match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
         None => Value::Null,

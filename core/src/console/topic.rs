@@ -1,4 +1,4 @@
-//! `topic`: making topics, looking at them, changing and deleting them.
+//! `topic`: creates, lists, describes, alters and deletes topics.
 
 use std::process::ExitCode;
 
@@ -24,13 +24,14 @@ use crate::cluster_command::client::Client;
 use crate::cluster_command::{Failure, Outcome, tell};
 use crate::console::args::{TopicArgs, TopicCommand};
 
-/// How long the cluster may take over a single change.
+/// Timeout of a single change request, in milliseconds.
 const ANSWER_MS: i32 = 30_000;
-/// Looks at new partitions until all have leaders. They are there when these are over, too.
+/// Maximum number of polls for the leaders of new partitions. The partitions exist even if the limit is
+/// reached.
 const LOOKS_MAX: usize = 50;
-/// IncrementalAlterConfigs: a value is set.
+/// IncrementalAlterConfigs operation: set a value.
 const SET: i8 = 0;
-/// A value is taken away.
+/// IncrementalAlterConfigs operation: delete a value.
 const DELETE: i8 = 1;
 
 /// Runs one command.
@@ -93,16 +94,16 @@ fn create(
     let is_there = row.error_code == ResponseError::TopicAlreadyExists.code();
     if row.error_code != 0 && !(is_there && if_not_exists) {
         let why = said(row.error_code, row.error_message.as_ref());
-        return Err(Failure::Refused(format!("topic '{topic}' is not made: {why}")));
+        return Err(Failure::Refused(format!("cannot create topic '{topic}': {why}")));
     }
     let partitions = wait_for_leaders(brokers, topic, 1)?;
-    let verb = if is_there { "is there already" } else { "is made" };
+    let verb = if is_there { "already exists" } else { "was created" };
     let text = format!("topic {topic} {verb}: {partitions} partition(s)\n");
     Ok(Outcome::done(text, json!({ "topic": topic, "partitions": partitions, "made": !is_there })))
 }
 
-/// Waits until a topic has so many partitions and all have leaders, but not for ever. Gives how many there
-/// are.
+/// Waits, for a bounded time, until a topic has at least `least` partitions and all have leaders. Returns the
+/// number of partitions.
 fn wait_for_leaders(brokers: &mut Brokers, topic: &str, least: usize) -> Result<usize, Failure> {
     let mut partitions = 0;
     for _ in 0..LOOKS_MAX {
@@ -163,12 +164,12 @@ fn replicate(access: &Access, topic: &str, count: u16, timeout_secs: u64) -> Res
 fn unless_refused(topic: &str, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
     match code {
         0 => Ok(()),
-        _ => Err(Failure::Refused(format!("topic '{topic}' is not changed: {}", said(code, message)))),
+        _ => Err(Failure::Refused(format!("cannot alter topic '{topic}': {}", said(code, message)))),
     }
 }
 
 fn no_word_of(topic: &str) -> Failure {
-    Failure::Refused(format!("topic '{topic}': the answer does not speak of it"))
+    Failure::Refused(format!("topic '{topic}' is missing from the response"))
 }
 
 fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<Outcome, Failure> {
@@ -188,7 +189,7 @@ fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<O
                 true => "there is no such topic".to_owned(),
                 false => said(row.error_code, row.error_message.as_ref()),
             };
-            progress(&format!("topic '{name}' is not deleted: {why}"));
+            progress(&format!("cannot delete topic '{name}': {why}"));
             refused.push(json!({ "topic": name, "reason": why }));
         }
     }

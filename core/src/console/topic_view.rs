@@ -1,4 +1,4 @@
-//! `topic list` and `topic describe`: what there is, as tables or JSON.
+//! `topic list` and `topic describe`, as tables or JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) fn list(brokers: &mut Brokers, internal: bool) -> Result<Outcome, Fai
     let outcome = listed(&view, internal);
     if outcome.text.is_empty() {
         let flags = brokers.access.flags();
-        progress(&format!("there is no topic yet; make one with: chronik-server topic create NAME{flags}"));
+        progress(&format!("there is no topic yet; create one with: chronik-server topic create NAME{flags}"));
     }
     Ok(outcome)
 }
@@ -72,12 +72,13 @@ pub(super) fn describe(brokers: &mut Brokers, topics: &[String]) -> Result<Outco
         let partitions: Vec<&Partition> =
             view.partitions.iter().filter(|partition| partition.topic == *topic).collect();
         if partitions.is_empty() {
-            // The list of all topics omits those that the user may not describe; asking by name says so.
+            // The list of all topics omits those that the user may not describe. A request by name returns
+            // the authorization error.
             brokers.leaders(topic)?;
             return Err(brokers.unknown(topic)?);
         }
         let configs = configs(brokers, topic)?;
-        // A partition without a leader says nothing of what it holds.
+        // The offsets of a partition without a leader cannot be queried.
         let led: Vec<i32> =
             partitions.iter().filter(|one| one.leader.is_some()).map(|one| one.index).collect();
         let extents = extents_within(brokers, topic, &led, Duration::ZERO)?;
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_are_listed_with_what_is_amiss() {
+    fn list_shows_unhealthy_partitions() {
         let mut view = View::default();
         assert_eq!(listed(&view, true).text, "");
         view.partitions = vec![
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_is_described_with_what_it_holds() {
+    fn describe_shows_configs_and_offsets() {
         let (led, lost) = (partition("a", 0, Some(1), &[1, 2]), partition("a", 1, None, &[]));
         let configs = BTreeMap::from([("retention.ms".to_owned(), "5".to_owned())]);
         let extents = BTreeMap::from([(0, Extent { start: 3, end: 9 })]);

@@ -16,10 +16,11 @@ use crate::config::server::parse_endpoint;
 /// `security`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SecurityCommand {
-    /// Make all that a secured cluster starts with: certificates, an administrator, a file for each node.
+    /// Generate the files for a secured cluster: certificates, an administrator, and a node file for each
+    /// node.
     ///
-    /// Clients, other nodes and the admin endpoint are served by TLS alone, clients log in by SCRAM-SHA-512, and
-    /// access control lists are on. Nothing that exists is written over.
+    /// Clients, other nodes and the admin endpoint use TLS only, clients authenticate with SCRAM-SHA-512, and
+    /// ACLs are enabled. Existing files are never overwritten.
     #[command(after_help = "\
 One node, and the way in:
   chronik-server security init --dir secured --host broker.example --kafka 0.0.0.0:9093
@@ -43,25 +44,25 @@ nodes are not.")]
 /// `security init`.
 #[derive(Clone, Debug, Args)]
 pub struct InitArgs {
-    /// Where the files go. In a directory that an earlier run has made, more nodes are added to its cluster.
+    /// Output directory. If an earlier run created it, the nodes are added to that cluster.
     #[arg(long, value_name = "DIR")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub dir: PathBuf,
-    /// A node by its id, or with the addresses by which clients and other nodes reach it. May be repeated. Without it,
-    /// node 1.
+    /// A node, given by id only or with its addresses for clients and for other nodes. May be repeated.
+    /// Default: node 1.
     #[arg(long, value_name = "ID[=KAFKA,RAFT]", value_parser = NodeName::parse)]
     pub node: Vec<NodeName>,
-    /// The name or address by which a node without addresses is reached, localhost when left out. More of them, and
-    /// those beside nodes with addresses, are further names for the certificates. May be repeated.
+    /// Host name or address of a node that is given by id only. Default: localhost. Every --host is also
+    /// added to the certificates of all nodes. May be repeated.
     #[arg(long, value_name = "NAME")]
     pub host: Vec<String>,
-    /// Where a node without addresses listens for clients.
+    /// Address on which a node given by id only listens for clients.
     #[arg(long, value_name = "ADDR", value_parser = address, default_value = "localhost:9093")]
     pub kafka: Endpoint,
-    /// Where it listens for other nodes; port 5000 and its id when left out.
+    /// Address on which a node given by id only listens for other nodes. Default port: 5000 plus the node id.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub raft: Option<Endpoint>,
-    /// Where the nodes keep their data; without it, beside their files.
+    /// Data directory of the nodes. Default: next to each node file.
     #[arg(long, value_name = "DIR")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub data_dir: Option<PathBuf>,
@@ -74,68 +75,71 @@ fn address(text: &str) -> Result<Endpoint, String> {
 /// `user`.
 #[derive(Clone, Debug, Args)]
 pub struct UserArgs {
-    /// Where, and for whom.
+    /// Connection and output flags.
     #[command(flatten)]
     pub client: ClientArgs,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: UserCommand,
 }
 
-/// What to do with users.
+/// The subcommands of `user`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum UserCommand {
-    /// Make a user, who may do nothing until acl add allows it.
+    /// Create a user. The user has no permissions until `acl add` grants them.
     #[command(after_help = "\
 Examples:
   chronik-server user add alice
   chronik-server user add billing --generate --write-config billing.properties")]
     Add {
-        /// The name, without User:.
+        /// The user name, without the User: prefix.
         name: String,
         /// SCRAM-SHA-256 or SCRAM-SHA-512. May be repeated.
         #[arg(long, value_name = "NAME", value_parser = scram, default_value = "SCRAM-SHA-512")]
         mechanism: Vec<Mechanism>,
-        /// Where the password comes from.
+        /// The source of the password.
         #[command(flatten)]
         password: PasswordArgs,
     },
-    /// Show all users and how they may log in.
+    /// List all users and their SASL mechanisms.
     List,
-    /// Give a user another password.
+    /// Change a user's password.
     #[command(after_help = "Example: chronik-server user passwd alice")]
     Passwd {
-        /// The name, without User:.
+        /// The user name, without the User: prefix.
         name: String,
-        /// Only for this mechanism; without it, for all that the user has. May be repeated.
+        /// Change only the password for this mechanism. May be repeated. Default: all of the user's
+        /// mechanisms.
         #[arg(long, value_name = "NAME", value_parser = scram)]
         mechanism: Vec<Mechanism>,
-        /// Where the password comes from.
+        /// The source of the password.
         #[command(flatten)]
         password: PasswordArgs,
     },
-    /// Delete a user. What acl add has allowed stays.
+    /// Delete a user. The user's ACLs are kept.
     #[command(after_help = "Example: chronik-server user delete alice")]
     Delete {
-        /// The name, without User:.
+        /// The user name, without the User: prefix.
         name: String,
-        /// Only this way to log in; without it, all. May be repeated.
+        /// Delete only the password for this mechanism. May be repeated. Default: all mechanisms.
         #[arg(long, value_name = "NAME", value_parser = scram)]
         mechanism: Vec<Mechanism>,
     },
 }
 
-/// Where a password comes from. It never stands on the command line, which every user of the machine can read.
+/// The source of a password. A password is never given on the command line, which every user of the machine
+/// can read.
 #[derive(Clone, Debug, Args)]
 pub struct PasswordArgs {
-    /// Take the password from the first line of this file, - for standard input; else it is asked for.
+    /// Read the password from the first line of this file (- for standard input). Default: prompt for it.
     #[arg(long, value_name = "FILE", conflicts_with = "generate")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub password_file: Option<PathBuf>,
-    /// Make a password, and print it unless --write-config takes it.
+    /// Generate a password. It is printed, unless --write-config is given.
     #[arg(long)]
     pub generate: bool,
-    /// Write a new file by which this user gets in: for --command-config, and for Kafka's own tools and clients.
+    /// Write a new client properties file for this user, for --command-config and for Kafka's tools and
+    /// clients.
     #[arg(long, value_name = "FILE")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub write_config: Option<PathBuf>,
@@ -144,18 +148,18 @@ pub struct PasswordArgs {
 /// `acl`.
 #[derive(Clone, Debug, Args)]
 pub struct AclArgs {
-    /// Where, and for whom.
+    /// Connection and output flags.
     #[command(flatten)]
     pub client: ClientArgs,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: AclCommand,
 }
 
-/// What to do with access control lists.
+/// The subcommands of `acl`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum AclCommand {
-    /// Allow or deny something. What is denied stays so, whatever else is allowed.
+    /// Add ACLs that allow or deny operations. Deny takes precedence over allow.
     #[command(after_help = "\
 Examples:
   chronik-server acl add --allow-principal User:alice --producer --topic orders
@@ -167,65 +171,66 @@ Examples:
     #[command(group = ArgGroup::new("what").required(true).multiple(true)
         .args(["operation", "producer", "consumer"]))]
     Add(RuleArgs),
-    /// Show what is allowed and denied; with the name of a topic or the like, all that applies to it.
+    /// List ACLs. With a resource, such as --topic, list all ACLs that apply to it.
     #[command(after_help = "\
 Examples:
   chronik-server acl list --principal User:alice
   chronik-server acl list --topic orders")]
     List {
-        /// Only what names this principal. May be repeated.
+        /// List only the ACLs of this principal. May be repeated.
         #[arg(long, value_name = "TYPE:NAME")]
         principal: Vec<String>,
-        /// Only what applies to these.
+        /// List only the ACLs that apply to these resources.
         #[command(flatten)]
         resources: ResourceArgs,
     },
-    /// Delete what acl add has made: the same words delete it again, fewer words delete more.
+    /// Delete ACLs. The flags of an `acl add` delete the ACLs that it added; fewer flags match more ACLs.
     #[command(after_help = "\
 Examples:
   chronik-server acl delete --allow-principal User:alice --producer --topic orders
   chronik-server acl delete --principal User:alice")]
     Delete {
-        /// All that names this principal, allowed and denied. May be repeated.
+        /// Delete both the allow and the deny ACLs of this principal. May be repeated.
         #[arg(long, value_name = "TYPE:NAME", conflicts_with_all = ["allow_principal", "deny_principal"])]
         principal: Vec<String>,
-        /// Which ones.
+        /// The ACLs to delete.
         #[command(flatten)]
         rule: RuleArgs,
     },
 }
 
-/// Who may do what, in the words of `kafka-acls.sh`.
+/// The flags that describe ACLs, as in `kafka-acls.sh`.
 #[derive(Clone, Debug, Default, Args)]
 pub struct RuleArgs {
-    /// Whom to allow it, such as User:alice; 'User:*' for everybody. May be repeated.
+    /// Principal to allow, such as User:alice, or 'User:*' for everyone. May be repeated.
     #[arg(long, value_name = "TYPE:NAME")]
     pub allow_principal: Vec<String>,
-    /// Whom to deny it. May be repeated.
+    /// Principal to deny. May be repeated.
     #[arg(long, value_name = "TYPE:NAME")]
     pub deny_principal: Vec<String>,
-    /// Only from this address. May be repeated.
+    /// Allow only from this client address. May be repeated.
     #[arg(long, value_name = "IP", requires = "allow_principal")]
     pub allow_host: Vec<String>,
-    /// Only from this address. May be repeated.
+    /// Deny only from this client address. May be repeated.
     #[arg(long, value_name = "IP", requires = "deny_principal")]
     pub deny_host: Vec<String>,
     /// Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs, ClusterAction, IdempotentWrite,
     /// CreateTokens, DescribeTokens, TwoPhaseCommit or All. May be repeated.
     #[arg(long, value_name = "NAME", value_parser = operation)]
     pub operation: Vec<Operation>,
-    /// What a producer needs: Write, Describe and Create on the topic, Write and Describe on the transactional id.
+    /// The operations that a producer needs: Write, Describe and Create on the topic, Write and Describe on
+    /// the transactional id.
     #[arg(long, conflicts_with = "operation", requires = "topic")]
     pub producer: bool,
-    /// What a consumer needs: Read and Describe on the topic, Read on the group.
+    /// The operations that a consumer needs: Read and Describe on the topic, Read on the group.
     #[arg(long, conflicts_with = "operation", requires_all = ["topic", "group"])]
     pub consumer: bool,
-    /// On what.
+    /// The resources that the ACLs apply to.
     #[command(flatten)]
     pub resources: ResourceArgs,
 }
 
-/// What rules are about.
+/// The flags that select resources.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ResourceArgs {
     /// A topic; '*' for all. May be repeated.
@@ -243,10 +248,10 @@ pub struct ResourceArgs {
     /// A delegation token. May be repeated.
     #[arg(long, value_name = "ID")]
     pub delegation_token: Vec<String>,
-    /// A user for whom tokens are made or described. May be repeated.
+    /// A user for whom delegation tokens are created or described. May be repeated.
     #[arg(long, value_name = "TYPE:NAME")]
     pub user_principal: Vec<String>,
-    /// All names that begin so.
+    /// Treat the resource names as prefixes.
     #[arg(long)]
     pub prefixed: bool,
 }
@@ -254,12 +259,12 @@ pub struct ResourceArgs {
 fn scram(text: &str) -> Result<Mechanism, String> {
     let mechanism = Mechanism::from_name(&text.to_ascii_uppercase());
     let mechanism = mechanism.filter(|mechanism| mechanism.code().is_some());
-    mechanism.ok_or_else(|| "passwords are kept for SCRAM-SHA-256 and SCRAM-SHA-512".to_owned())
+    mechanism.ok_or_else(|| "must be SCRAM-SHA-256 or SCRAM-SHA-512".to_owned())
 }
 
 fn operation(text: &str) -> Result<Operation, String> {
     Operation::parse(text).ok_or_else(|| {
         let names: Vec<&str> = Operation::EVERY.iter().map(|operation| operation.name()).collect();
-        format!("there is no such operation; they are {}", names.join(", "))
+        format!("there is no such operation; the operations are {}", names.join(", "))
     })
 }

@@ -1,6 +1,6 @@
-//! Files that hold secrets: read whole, and written new, for the owner's eyes alone.
+//! Reads and writes files that hold secrets. New files are accessible only to their owner.
 //!
-//! Invariant: nothing that exists is written over; what cannot be written whole leaves nothing behind.
+//! Invariant: an existing file is never overwritten, and a failed write leaves nothing behind.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -14,22 +14,22 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     file::read(path, Latin1::InComments).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
-/// Writes these files, for the owner's eyes alone.
+/// Creates these files, accessible only to their owner.
 ///
 /// # Errors
-/// One is there already, or cannot be written.
+/// If a file already exists or cannot be written.
 pub(super) fn write(directory: &Path, files: &[(PathBuf, String)]) -> Result<(), String> {
     let mut written: Vec<PathBuf> = Vec::new();
     for (name, text) in files {
         let path = directory.join(name);
         let outcome = write_new(&path, text, &mut written);
         let Err(error) = outcome else { continue };
-        // What is left here would be in the way of the next try.
+        // Remove everything written so far, which would otherwise block the next attempt.
         for path in written.iter().rev() {
             let _ = if path.is_dir() { fs::remove_dir(path) } else { fs::remove_file(path) };
         }
         return Err(match error.kind() {
-            ErrorKind::AlreadyExists => format!("{} is there already, and stays as it is", path.display()),
+            ErrorKind::AlreadyExists => format!("{} already exists and was not overwritten", path.display()),
             _ => format!("cannot write {}: {error}", path.display()),
         });
     }
@@ -48,7 +48,8 @@ fn write_new(path: &Path, text: &str, written: &mut Vec<PathBuf>) -> io::Result<
     file.sync_all()
 }
 
-/// The last of a relative path's ancestors is the empty one, which stands for where we are.
+/// Whether a directory must be created. The last ancestor of a relative path is empty and stands for the
+/// working directory.
 fn is_missing(folder: &Path) -> bool {
     !folder.as_os_str().is_empty() && !folder.exists()
 }
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_written_whole_leaves_nothing_behind() {
+    fn failed_write_leaves_nothing_behind() {
         let place = tempfile::tempdir().unwrap();
         let root = place.path().join("a/b");
         let file = |name: &str| (PathBuf::from(name), "text".to_owned());
@@ -70,7 +71,7 @@ mod tests {
 
         fs::write(root.join("one"), "mine").unwrap();
         let error = write(&root, &[file("d/three"), file("one")]).unwrap_err();
-        assert!(error.ends_with("/one is there already, and stays as it is"), "{error}");
+        assert!(error.ends_with("/one already exists and was not overwritten"), "{error}");
         assert_eq!(fs::read_to_string(root.join("one")).unwrap(), "mine");
         assert!(!root.join("d").exists());
     }

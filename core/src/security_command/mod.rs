@@ -1,18 +1,17 @@
-//! `chronik-server security init`, `user` and `acl`: from an empty machine to a secured cluster, and who may do
-//! what in it.
+//! `chronik-server security init`, `user` and `acl`: set up a secured cluster, and manage its users and ACLs.
 //!
-//! `init` works on files alone. The others are Kafka clients like the `cluster` commands, and ask for nothing that
-//! `kafka-configs.sh` and `kafka-acls.sh` could not ask for.
+//! `init` works only on files. The other commands are Kafka clients like the `cluster` commands, and send
+//! only requests that `kafka-configs.sh` and `kafka-acls.sh` could send.
 //!
 //! ```text
-//! args.rs      their command lines
-//! init/        nodes.rs (where nodes are, and their files), directory.rs (what an earlier run has made)
-//! user.rs      users and their passwords; password.rs says where one comes from
-//! properties.rs   the file by which a user gets in; files.rs writes it, and all others
-//! acl/         rules.rs (from words to bindings and filters), messages.rs (those as Kafka has them)
+//! args.rs      command-line definitions
+//! init/        nodes.rs (node addresses and node files), directory.rs (the output of an earlier run)
+//! user.rs      users and their passwords; password.rs reads or generates a password
+//! properties.rs   a user's client properties file; files.rs writes this and all other files
+//! acl/         rules.rs (flags to bindings and filters), messages.rs (conversion to Kafka messages)
 //! ```
-//! Invariants: no password stands on a command line, in an error or, unless it was made here, in the output; a file
-//! that exists is never written over.
+//! Invariants: no password appears on a command line or in an error, and only generated passwords appear in
+//! the output. An existing file is never overwritten.
 
 mod acl;
 pub mod args;

@@ -1,4 +1,5 @@
-//! Where a password comes from: a file, the terminal without an echo, or a generator. Never the command line.
+//! Obtains a password from a file, from the terminal without echo, or from a generator. Never from the
+//! command line.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -11,10 +12,10 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 
 use super::args::PasswordArgs;
 
-/// Whoever names a longer line has named another file.
+/// Maximum password length, in bytes. A longer line suggests that the wrong file was given.
 const BYTES_MAX: u64 = 1024;
 
-/// Gives the password for a user, or why there is none.
+/// Returns the password for a user, or an error message.
 pub(super) fn obtain(args: &PasswordArgs, user: &str) -> Result<String, String> {
     match &args.password_file {
         _ if args.generate => Ok(random_text()),
@@ -36,45 +37,45 @@ fn first_line(input: impl BufRead, place: &str) -> Result<String, String> {
     if line.len() as u64 > BYTES_MAX {
         return Err(format!("{place} begins with a line that is too long for a password"));
     }
-    let line = String::from_utf8(line).map_err(|_| format!("{place} is no UTF-8 text"))?;
+    let line = String::from_utf8(line).map_err(|_| format!("{place} is not valid UTF-8"))?;
     match line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
-        "" => Err(format!("{place} begins with an empty line, and not with a password")),
+        "" => Err(format!("{place} begins with an empty line instead of a password")),
         password => Ok(password.to_owned()),
     }
 }
 
-/// The terminal from which the command was started, wherever its input and output go.
+/// The controlling terminal, even if standard input and output are redirected.
 struct Terminal(File);
 
 impl Terminal {
     fn open() -> Result<Self, String> {
         let terminal = File::options().read(true).write(true).open("/dev/tty");
         terminal.map(Self).map_err(|_| {
-            "there is no terminal to ask for the password on: give --password-file FILE, or --generate"
+            "there is no terminal to prompt for the password: use --password-file FILE or --generate"
                 .to_owned()
         })
     }
 
     fn ask_twice(&self, user: &str) -> Result<String, String> {
         let password = self.ask(&format!("Password for {}: ", printable(user)))?;
-        match self.ask("The same again: ")? == password {
+        match self.ask("Repeat the password: ")? == password {
             true => Ok(password),
             false => Err("the two passwords differ: nothing was changed".to_owned()),
         }
     }
 
     fn ask(&self, question: &str) -> Result<String, String> {
-        let failed = |error: io::Error| format!("cannot ask on the terminal: {error}");
+        let failed = |error: io::Error| format!("cannot prompt on the terminal: {error}");
         let _quiet = Quiet::begin(&self.0).map_err(failed)?;
         (&self.0).write_all(question.as_bytes()).map_err(failed)?;
         let line = first_line(BufReader::new(&self.0), "the terminal");
-        // The new line that was typed has not been shown either.
+        // The typed newline was not echoed either.
         (&self.0).write_all(b"\n").map_err(failed)?;
-        line.map_err(|_| "an empty password is none: nothing was changed".to_owned())
+        line.map_err(|_| "the password must not be empty: nothing was changed".to_owned())
     }
 }
 
-/// While it lives, the terminal does not show what is typed.
+/// Guard that turns off terminal echo until it is dropped.
 struct Quiet<'a> {
     terminal: &'a File,
     before: Termios,
@@ -85,7 +86,7 @@ impl<'a> Quiet<'a> {
         let before = tcgetattr(terminal)?;
         let mut quiet = before.clone();
         quiet.local_modes.remove(LocalModes::ECHO);
-        // What was typed ahead is thrown away: it was shown, and meant for something else.
+        // Discard type-ahead input: it was echoed, and was meant for something else.
         tcsetattr(terminal, OptionalActions::Flush, &quiet)?;
         Ok(Self { terminal, before })
     }
@@ -93,7 +94,7 @@ impl<'a> Quiet<'a> {
 
 impl Drop for Quiet<'_> {
     fn drop(&mut self) {
-        // A terminal that is gone needs no echo.
+        // If the terminal is gone, there is nothing to restore.
         let _ = tcsetattr(self.terminal, OptionalActions::Now, &self.before);
     }
 }
@@ -110,7 +111,7 @@ mod tests {
         for (bytes, problem) in [
             (&b"\nsecret"[..], "f begins with an empty line"),
             (b"", "f begins with an empty line"),
-            (b"\xffsecret", "f is no UTF-8"),
+            (b"\xffsecret", "f is not valid UTF-8"),
             (&[b'x'; 2000], "too long for a password"),
         ] {
             let error = first_line(bytes, "f").unwrap_err();

@@ -1,15 +1,15 @@
-//! The properties file by which a user gets in: for Kafka's own tools and clients, and for this program's commands.
+//! Formats a user's client properties file, for Kafka's tools and clients and for this program's commands.
 //! Pure.
 //!
-//! The authority's certificate stands in the file itself, so that it can be copied to wherever it is needed. Java
-//! reads such files as Latin-1, so everything beyond ASCII is escaped.
+//! The CA certificate is embedded, so that the file can be copied anywhere. Java reads such files as Latin-1,
+//! so all non-ASCII characters are escaped.
 
 use std::fmt;
 
 use chronik_security::client::Protocol;
 use chronik_security::sasl::Mechanism;
 
-/// A user's way in. It has no `Debug`: the password is in it.
+/// A user's connection settings. Does not implement `Debug`, because it holds the password.
 pub(super) struct WayIn<'a> {
     /// Kafka addresses, separated by commas.
     pub(super) bootstrap: &'a str,
@@ -19,7 +19,7 @@ pub(super) struct WayIn<'a> {
     pub(super) password: &'a str,
     /// The certificates to trust, as PEM.
     pub(super) trusted: Option<&'a str>,
-    /// Whether a node's certificate must name the host that was dialled.
+    /// Whether a node's certificate must match the host name that the client connects to.
     pub(super) verify_host: bool,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for WayIn<'_> {
     }
 }
 
-/// A value as `java.util.Properties` reads it back from one line.
+/// Escapes a value so that `java.util.Properties` reads it back from a single line.
 fn escaped(value: &str) -> String {
     let mut escaped = String::with_capacity(value.len());
     for c in value.chars() {
@@ -77,7 +77,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_the_password_is_it_is_read_again(password in "\\PC{1,20}") {
+        fn any_password_round_trips(password in "\\PC{1,20}") {
             let pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
             let way = WayIn {
                 bootstrap: "a:1,b:2",

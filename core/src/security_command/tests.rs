@@ -1,4 +1,4 @@
-//! `user` and `acl` against a node on loopback that demands TLS and a login, and looks at what they ask for.
+//! Tests `user` and `acl` against a fake loopback node that requires TLS and SASL, and checks their requests.
 
 use std::io::Write as _;
 
@@ -37,7 +37,7 @@ enum Word {
     Acl(Box<AclArgs>),
 }
 
-/// A cluster that knows `alice`, whose new password must be `pencil`, and one rule about her.
+/// Responds as a cluster with the user `alice` and one ACL for her. Any new password must be `pencil`.
 fn answer(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
     let alice = StrBytes::from_static_str("alice");
     match api {
@@ -122,7 +122,7 @@ struct Place {
 }
 
 impl Place {
-    /// A node, and files that lead to it.
+    /// Starts a node and writes the files needed to connect to it.
     fn new() -> Self {
         let node = Node::start(Demands::new(Protocol::SaslSsl), answer);
         let place = Self { folder: tempfile::tempdir().unwrap() };
@@ -145,7 +145,7 @@ impl Place {
         std::fs::File::create(self.folder.path().join(name)).unwrap().write_all(text.as_bytes()).unwrap();
     }
 
-    /// `@` in front of a word stands for the folder.
+    /// Runs a command line. A leading `@` makes a word a path in the test directory.
     fn run(&self, line: &str) -> Result<Outcome, Failure> {
         let line = format!("chronik-server {line} --command-config @admin.properties");
         let words = line.split_whitespace().map(|word| match word.strip_prefix('@') {
@@ -168,13 +168,13 @@ impl Place {
 }
 
 #[test]
-fn users_are_made_changed_and_deleted() {
+fn users_are_created_changed_and_deleted() {
     let place = Place::new();
     assert_eq!(
         place.told(
             "user add bob --password-file @password --mechanism scram-sha-256 --mechanism SCRAM-SHA-512"
         ),
-        "user bob is made (SCRAM-SHA-256, SCRAM-SHA-512)\n"
+        "user bob was created (SCRAM-SHA-256, SCRAM-SHA-512)\n"
     );
     place.told("user add carol --password-file @password --write-config @carol.properties");
     let carol = std::fs::read_to_string(place.folder.path().join("carol.properties")).unwrap();
@@ -186,13 +186,13 @@ fn users_are_made_changed_and_deleted() {
     };
     assert_eq!((login(&carol), &carol.trusted), (["carol", "pencil"].map(str::to_owned), &admin.trusted));
     let there = place.refusal("user add dave --generate --write-config @carol.properties");
-    assert!(there.ends_with("carol.properties is there already, and stays as it is"), "{there}");
+    assert!(there.ends_with("carol.properties already exists and was not overwritten"), "{there}");
     let taken = place.refusal("user add alice --password-file @password --mechanism SCRAM-SHA-256");
-    assert!(taken.contains("has a password for SCRAM-SHA-256 already"), "{taken}");
+    assert!(taken.contains("already has a password for SCRAM-SHA-256"), "{taken}");
     assert_eq!(
         place.told("user passwd alice --password-file @password"),
         "user alice has a new password (SCRAM-SHA-256)\n",
-        "for what she has"
+        "only the user's existing mechanisms change"
     );
     assert!(place.refusal("user passwd bob --generate").contains("there is no user 'bob'"));
     let deleted = place.run("user delete alice").unwrap();
@@ -212,7 +212,7 @@ fn users_are_made_changed_and_deleted() {
 }
 
 #[test]
-fn rules_are_added_shown_and_deleted() {
+fn acls_are_added_listed_and_deleted() {
     let place = Place::new();
     let added = place.run("acl add --allow-principal User:bob --producer --topic orders").unwrap();
     assert!(added.is_well && added.json["added"].as_array().is_some_and(|added| added.len() == 3));
@@ -224,7 +224,7 @@ fn rules_are_added_shown_and_deleted() {
         partly.text
     );
     let why = partly.json["refused"][0]["reason"].as_str().unwrap_or_default();
-    assert!(why.contains("needs Alter on the cluster"), "{why}");
+    assert!(why.contains("requires Alter on the cluster"), "{why}");
     let list = place.run("acl list --principal User:alice").unwrap();
     assert_eq!(list.json["acls"][0]["name"], "orders");
     assert!(

@@ -1,4 +1,4 @@
-//! `user`: who can log in by a password. The password is salted here: the cluster never gets to see it.
+//! `user`: manages SCRAM users. Passwords are salted and hashed here, so the cluster never sees them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,13 +29,13 @@ use crate::cluster_command::change::{progress, said};
 use crate::cluster_command::client::Client;
 use crate::cluster_command::{Failure, Outcome, table, tell};
 
-/// How often passwords are hashed: twice what Kafka's tools do, for a login that still takes no time.
+/// SCRAM iteration count: twice that of Kafka's tools, and still fast enough for authentication.
 pub(super) const ITERATIONS: u32 = 8192;
 
-/// What is said of a user after `user passwd`.
+/// The message printed after `user passwd`.
 const CHANGED: &str = "has a new password";
 
-/// The ways in which a user can log in, and how often each password is hashed.
+/// A user's SCRAM mechanisms, each with its iteration count.
 type Ways = BTreeMap<Mechanism, i32>;
 
 /// Runs one command.
@@ -52,10 +52,10 @@ pub(super) fn carry_out(args: &UserArgs) -> Result<Outcome, Failure> {
             check_name(name)?;
             let known = ways(&mut client, name)?;
             if let Some(taken) = mechanism.iter().find(|mechanism| known.contains_key(mechanism)) {
-                let why = format!("user '{name}' has a password for {taken} already; user passwd changes it");
+                let why = format!("user '{name}' already has a password for {taken}; change it with user passwd");
                 return Err(Failure::Refused(why));
             }
-            store(&mut client, &access, name, mechanism, password, "is made")
+            store(&mut client, &access, name, mechanism, password, "was created")
         }
         UserCommand::Passwd { name, mechanism, password } => {
             let known = ways(&mut client, name)?;
@@ -71,14 +71,14 @@ pub(super) fn carry_out(args: &UserArgs) -> Result<Outcome, Failure> {
     }
 }
 
-/// A name that would be taken, and then fit nobody who logs in.
+/// Rejects a name that the cluster would accept but that no client could authenticate with.
 fn check_name(name: &str) -> Result<(), Failure> {
     let wrong = |why: &str| Err(Failure::Refused(format!("user '{name}' {why}")));
     match name.strip_prefix("User:") {
-        Some(bare) => wrong(&format!("is to be given as '{bare}': only access control lists write User:")),
+        Some(bare) => wrong(&format!("must be given as '{bare}': the User: prefix is used only in ACLs")),
         None if name.is_empty() => wrong("has no name"),
         None if !name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') => {
-            wrong("cannot log in by SCRAM, which takes names of ASCII alone")
+            wrong("cannot authenticate with SCRAM, which supports only ASCII names")
         }
         None => Ok(()),
     }
@@ -92,14 +92,14 @@ fn ways(client: &mut Client, name: &str) -> Result<Ways, Failure> {
     Ok(describe(client, Some(name))?.remove(name).unwrap_or_default())
 }
 
-/// All users, or this one if there is such a user.
+/// Describes all users, or only the given user if it exists.
 fn describe(client: &mut Client, only: Option<&str>) -> Result<BTreeMap<String, Ways>, Failure> {
     let named = only.map(|name| vec![UserName::default().with_name(text(name))]);
     let request = DescribeUserScramCredentialsRequest::default().with_users(named);
     let answer: DescribeUserScramCredentialsResponse =
         client.ask(ApiKey::DescribeUserScramCredentials, &request)?;
     let refused = |code, message: &Option<StrBytes>| {
-        Err(Failure::Refused(format!("users are not shown: {}", said(code, message.as_ref()))))
+        Err(Failure::Refused(format!("cannot list users: {}", said(code, message.as_ref()))))
     };
     if answer.error_code != 0 {
         return refused(answer.error_code, &answer.error_message);
@@ -139,14 +139,14 @@ fn store(
     let request = AlterUserScramCredentialsRequest::default()
         .with_upsertions(mechanisms.iter().map(credential).collect());
     if access.is_overheard() {
-        progress(&format!("this connection has no TLS: whoever reads along can log in as {name}"));
+        progress(&format!("this connection has no TLS: anyone who intercepts it can authenticate as {name}"));
     }
-    // ORDER: the file comes first, since without it nobody may know the password that was made.
+    // ORDER: write the file first, because it may be the only copy of a generated password.
     if let Some(path) = &source.write_config {
         write_config(path, access, name, mechanisms, &password).map_err(Failure::Refused)?;
     }
     if let Err(failure) = alter(client, name, &request) {
-        // It leads nowhere, and would be in the way of the next try.
+        // The file's credentials are not valid, and it would block the next attempt.
         let _ = source.write_config.as_ref().map(std::fs::remove_file);
         return Err(failure);
     }
@@ -154,7 +154,7 @@ fn store(
     let mut told = format!("user {} {done} ({})\n", printable(name), names.join(", "));
     let mut json = json!({ "user": name, "mechanisms": names });
     if let Some(path) = &source.write_config {
-        told.push_str(&format!("the way in: --command-config {}\n", path.display()));
+        told.push_str(&format!("connect with: --command-config {}\n", path.display()));
         json["config"] = json!(path);
     } else if source.generate {
         told.push_str(&format!("password: {password}\n"));
@@ -163,7 +163,7 @@ fn store(
     Ok(Outcome::done(told, json))
 }
 
-/// Writes the file by which a user comes by the listener that this command has come by.
+/// Writes a client properties file with which the user connects to the listener that this command uses.
 fn write_config(
     path: &Path,
     access: &Access,
@@ -173,15 +173,15 @@ fn write_config(
 ) -> Result<(), String> {
     let security = access.security();
     if !security.protocol.has_sasl() {
-        let why = "this listener takes no passwords, so that there is no way in to write down";
-        return Err(format!("{why}: leave out --write-config, or come by another one"));
+        let why = "this listener does not use SASL, so no client properties can be written for it";
+        return Err(format!("{why}: omit --write-config, or connect to another listener"));
     }
     let trusted = match &security.trusted {
         Some(PemSource::File(path)) => Some(files::read(path)?),
         Some(PemSource::Text(text)) => Some(text.clone()),
         None => None,
     };
-    // The strongest one comes last.
+    // The strongest mechanism sorts last.
     let mechanism = mechanisms.iter().max().copied().unwrap_or(Mechanism::ScramSha512);
     let way_in = WayIn {
         bootstrap: &access.bootstrap,
@@ -201,7 +201,7 @@ fn alter(client: &mut Client, name: &str, request: &AlterUserScramCredentialsReq
         None => Ok(()),
         Some(row) => {
             let why = said(row.error_code, row.error_message.as_ref());
-            Err(Failure::Refused(format!("user '{name}' is not changed: {why}")))
+            Err(Failure::Refused(format!("cannot alter user '{name}': {why}")))
         }
     }
 }
@@ -224,11 +224,12 @@ fn delete(client: &mut Client, name: &str, only: &[Mechanism], flags: &str) -> R
         AlterUserScramCredentialsRequest::default().with_deletions(gone.iter().map(deletion).collect());
     alter(client, name, &request)?;
     let is_whole = gone.len() == known.len();
-    // Whoever gets the name next would get these as well.
+    // A future user with the same name would inherit these ACLs.
     let left = if is_whole { acl::count_of(client, &format!("User:{name}")) } else { 0 };
     if left > 0 {
         progress(&format!(
-            "{left} rule(s) about User:{name} are left: chronik-server acl delete --principal User:{name}{flags}"
+            "{left} ACL(s) for User:{name} remain; delete them with: chronik-server acl delete --principal \
+             User:{name}{flags}"
         ));
     }
     let names: Vec<&str> = gone.iter().map(|mechanism| mechanism.name()).collect();
@@ -241,7 +242,7 @@ fn delete(client: &mut Client, name: &str, only: &[Mechanism], flags: &str) -> R
 
 fn listed(users: &BTreeMap<String, Ways>) -> Outcome {
     if users.is_empty() {
-        progress("there is no user with a password yet; make one with: chronik-server user add NAME");
+        progress("there is no user with a password yet; create one with: chronik-server user add NAME");
         return Outcome::done(String::new(), json!({ "users": [] }));
     }
     let names = |ways: &Ways| ways.keys().map(|mechanism| mechanism.name()).collect::<Vec<_>>().join(", ");

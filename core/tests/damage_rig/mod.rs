@@ -1,4 +1,4 @@
-//! A server process and a client that speaks raw frames.
+//! A server process, and a client that sends raw frames.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -24,7 +24,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
-/// Longer than any start or answer takes on a busy machine.
+/// Timeout for startup and responses, long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running server; killed when dropped.
@@ -45,7 +45,7 @@ fn command(dir: &Path, more: &[&str]) -> Command {
     command
 }
 
-/// Starts a server that must not start; what it said. Exactly one line, and a failure's exit code.
+/// Starts a server that must fail with exit code 1 and exactly one error line. Returns that line.
 pub fn start_fails(dir: &Path, more: &[&str]) -> String {
     let output = command(dir, more).output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
@@ -63,12 +63,12 @@ pub fn repair(dir: &Path, more: &[&str]) -> (i32, String, String) {
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
-/// Starts and stops until the WAL has been recycled: all that was written before lies below a checkpoint
-/// then.
+/// Restarts the server until a WAL segment has been recycled, so that everything written earlier is covered
+/// by a checkpoint.
 pub fn free_segments(dir: &Path) {
     for round in 0..12u32 {
         let server = Server::start(dir);
-        // Where it took some rounds already the machine is slow, and needs longer within a round.
+        // Needing several rounds means that the machine is slow, so wait longer in each.
         let patience = Duration::from_millis(600) * (2.max(round) - 1);
         let freed = server.wait_for("WAL segment freed", patience);
         server.stop();
@@ -159,7 +159,7 @@ pub struct Fetched {
     pub error: i16,
     /// Epoch and end offset of the log's last common part.
     pub diverging: Option<(i32, i64)>,
-    /// Values at the offset asked for and after.
+    /// Record values from the requested offset onwards.
     pub values: Vec<String>,
     next: i64,
     high_watermark: i64,
@@ -211,7 +211,7 @@ impl Client {
         assert_eq!(answer.topics[0].error_code, 0, "{:?}", answer.topics[0].error_message);
     }
 
-    /// Asks again for as long as the partition has no leader yet, as right after a start or its creation.
+    /// Retries while the partition has no leader, as happens right after startup or topic creation.
     fn until_led<T>(&mut self, mut ask: impl FnMut(&mut Self) -> (i16, T)) -> T {
         let begun = Instant::now();
         loop {
@@ -280,7 +280,7 @@ impl Client {
         }
     }
 
-    /// Every value of a partition, or the error met.
+    /// Returns every value of a partition, or the first error code.
     pub fn read_all(&mut self, topic: &str, partition: i32) -> Result<Vec<String>, i16> {
         let mut values = Vec::new();
         let mut next = 0;

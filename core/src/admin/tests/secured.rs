@@ -1,5 +1,4 @@
-//! The endpoint as its clients see it, over sockets: plain as ever, under TLS, and with people who may not read
-//! everything.
+//! Tests the endpoint over sockets: plain HTTP, TLS, and users with limited permissions.
 
 use std::fs::Permissions;
 use std::io::{Read, Write};
@@ -28,7 +27,7 @@ use crate::security::{Gate, NodeSecurity};
 
 const PASSWORD: &str = "never-to-be-shown";
 
-/// An authority and what it has signed.
+/// A CA, and a directory for the certificates that it signs.
 struct Place {
     folder: tempfile::TempDir,
     authority: Authority,
@@ -49,7 +48,7 @@ impl Place {
         path
     }
 
-    /// A node's identity, good for so many days.
+    /// Issues a node certificate that is valid for `days`.
     fn identity(&self, days: u32) -> ServerIdentity {
         let issued = self.authority.node(&["127.0.0.1".to_owned()], days).unwrap();
         let files = Files {
@@ -62,7 +61,7 @@ impl Place {
         server(&TlsSettings { files, client_auth: ClientAuth::Requested, ..TlsSettings::default() }).unwrap()
     }
 
-    /// A client that trusts this place, with a certificate or without.
+    /// Returns a client that trusts this CA, with an optional client certificate.
     fn client(&self, issued: Option<&Issued>) -> Arc<ClientConfig> {
         let identity = issued.map(|issued| {
             (self.write("client.pem", &issued.certificate_pem), self.write("client.key", &issued.key_pem))
@@ -121,7 +120,7 @@ impl Site {
         socket
     }
 
-    /// Status and whole answer to a request over plain HTTP.
+    /// Sends a request over plain HTTP. Returns the status and the whole response.
     fn plain(&self, request: &[u8]) -> (u16, String) {
         let mut socket = self.connect();
         socket.write_all(request).unwrap();
@@ -130,7 +129,7 @@ impl Site {
         (status(&answer), answer)
     }
 
-    /// The same over HTTPS.
+    /// Sends a GET over HTTPS. Returns the status and the whole response.
     fn secured(
         &self,
         client: &Arc<ClientConfig>,
@@ -142,7 +141,7 @@ impl Site {
             StreamOwned::new(ClientConnection::new(client.clone(), name).unwrap(), self.connect());
         stream.write_all(get(path, header).as_bytes())?;
         let mut answer = String::new();
-        // Fails if the end does not come with TLS's own farewell.
+        // Fails if the connection ends without a TLS close_notify.
         stream.read_to_string(&mut answer)?;
         Ok((status(&answer), answer))
     }
@@ -173,11 +172,11 @@ fn may_describe(principal: &str) -> Binding {
 }
 
 #[test]
-fn a_plain_endpoint_without_lists_is_as_ever() {
+fn plain_endpoint_without_acls_is_open_to_everyone() {
     let site = Site::new(Protection::default());
     for path in ["/", "/metrics", "/v1/status", "/v1/groups", "/health"] {
         assert_eq!(site.plain(get(path, "").as_bytes()).0, 200, "{path}");
-        assert_eq!(site.plain(get(path, &basic("alice", "wrong")).as_bytes()).0, 200, "nobody asks: {path}");
+        assert_eq!(site.plain(get(path, &basic("alice", "wrong")).as_bytes()).0, 200, "credentials are ignored: {path}");
     }
     let mut long = b"GET / HTTP/1.1\r\nX: ".to_vec();
     long.resize(9_000, b'x');
@@ -198,7 +197,7 @@ fn a_plain_endpoint_without_lists_is_as_ever() {
 }
 
 #[test]
-fn https_knows_its_readers_by_certificate() {
+fn https_authenticates_clients_by_certificate() {
     let place = Place::new();
     let site = Site::new(https(place.identity(50), None));
     let stranger = place.client(None);
@@ -223,7 +222,7 @@ fn https_knows_its_readers_by_certificate() {
     let trusted = Some(place.folder.path().join("ca.pem"));
     let forger =
         client(&ClientSettings { trusted, identity: Some((certificate, key)), verify_host: true }).unwrap();
-    assert!(site.secured(&forger, "/health/live", "").is_err(), "a certificate that is shown has to be good");
+    assert!(site.secured(&forger, "/health/live", "").is_err(), "a presented certificate must be valid");
 
     let (status, answer) = site.plain(get("/metrics", "").as_bytes());
     assert!(status == 400 && answer.contains("https://"), "{answer}");
@@ -235,7 +234,7 @@ fn https_knows_its_readers_by_certificate() {
 }
 
 #[test]
-fn a_new_certificate_is_for_new_connections() {
+fn reloaded_certificate_applies_to_new_connections() {
     let place = Place::new();
     let site = Site::new(https(place.identity(50), None));
     let current = site.world.state.protection.identity.clone().unwrap();
@@ -246,11 +245,11 @@ fn a_new_certificate_is_for_new_connections() {
     };
     health("\"warnings\": []");
     current.store(Arc::new(place.identity(9)));
-    health("the certificate for admin ends in ");
+    health("the certificate for admin expires in ");
 }
 
 #[test]
-fn users_log_in_and_read_what_they_may() {
+fn users_are_authenticated_and_authorized() {
     let place = Place::new();
     let site = Site::new(https(place.identity(50), authorization(true)));
     let stranger = place.client(None);
@@ -267,7 +266,7 @@ fn users_log_in_and_read_what_they_may() {
         answer
     });
     assert_eq!(answers[0].0, 401);
-    assert!(answers.iter().all(|answer| *answer == answers[0]), "nobody learns what was wrong");
+    assert!(answers.iter().all(|answer| *answer == answers[0]), "the response does not reveal the cause");
     let long = "x".repeat(100_000);
     assert_eq!(ask(&format!("Authorization: Bearer {long}\r\n")).0, 401, "a long token is read");
     assert_eq!(ask(&format!("X: {long}{long}\r\n")).0, 431, "up to a limit");
@@ -289,7 +288,7 @@ fn users_log_in_and_read_what_they_may() {
 }
 
 #[test]
-fn a_plain_endpoint_takes_strangers_for_anonymous() {
+fn plain_endpoint_treats_unauthenticated_clients_as_anonymous() {
     let header = basic("alice", PASSWORD);
     let asked = |site: &Site, header: &str| site.plain(get("/metrics", header).as_bytes()).0;
     let site = Site::new(http(authorization(true)));
@@ -301,13 +300,13 @@ fn a_plain_endpoint_takes_strangers_for_anonymous() {
     view.snapshot.store(Arc::new(snapshot));
     assert_eq!(asked(&site, ""), 200);
     let site = Site::new(http(authorization(false)));
-    assert_eq!(asked(&site, ""), 200, "what is not enforced keeps nobody out");
+    assert_eq!(asked(&site, ""), 200, "unenforced ACLs reject nobody");
     assert_eq!(site.world.state.protection.security.audit.counts.let_through.get(), 1);
 }
 
-/// A client that says nothing, or half of what it should, holds a thread for so long and no longer.
+/// A client that sends nothing, or only part of a handshake, holds a thread only until the deadline.
 #[test]
-fn a_handshake_ends_by_the_deadline() {
+fn tls_handshake_times_out_at_the_deadline() {
     let place = Place::new();
     let config = place.identity(50).config;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -323,7 +322,7 @@ fn a_handshake_ends_by_the_deadline() {
 }
 
 #[test]
-fn the_metrics_tell_of_listeners_and_quotas() {
+fn metrics_cover_listeners_and_quotas() {
     let place = Place::new();
     let gate = Gate {
         protocol: Protocol::SaslSsl,
@@ -357,7 +356,7 @@ fn the_metrics_tell_of_listeners_and_quotas() {
     ] {
         assert!(metrics.contains(&format!("\nchronik_{line}\n")), "{line} in\n{metrics}");
     }
-    assert!(!metrics.contains("place=\"listener PLAINTEXT\""), "it shakes no hands");
+    assert!(!metrics.contains("place=\"listener PLAINTEXT\""), "a plaintext listener has no TLS series");
     let left =
         metrics.split("chronik_certificate_remaining_seconds{place=\"listener CLIENTS\"} ").nth(1).unwrap();
     let left_s: i64 = left.lines().next().unwrap().parse().unwrap();
@@ -365,12 +364,12 @@ fn the_metrics_tell_of_listeners_and_quotas() {
     let (_, status) = world.json("/v1/status");
     assert_eq!(status["certificates"][0]["place"], "listener CLIENTS");
     assert!((2..=3).contains(&status["certificates"][0]["days_left"].as_i64().unwrap()));
-    assert!(status["warnings"][0].as_str().unwrap().contains("for listener CLIENTS ends in "));
+    assert!(status["warnings"][0].as_str().unwrap().contains("for listener CLIENTS expires in "));
     drop((first, third));
 }
 
 #[test]
-fn no_answer_holds_a_secret() {
+fn no_response_contains_a_secret() {
     let site = Site::new(http(authorization(false)));
     let credentials = basic("alice", PASSWORD);
     let view = site.world.state.view.get().unwrap();
@@ -390,7 +389,7 @@ fn no_answer_holds_a_secret() {
 }
 
 #[test]
-fn a_node_that_turns_its_clients_away_is_not_ready() {
+fn node_with_stale_acls_is_not_ready() {
     for enforce in [true, false] {
         let (mut security, recency) =
             (NodeSecurity::new(BTreeMap::new(), authorization(enforce), None), Arc::new(Recency::new(true)));

@@ -1,7 +1,8 @@
-//! Where replicas and leaders are to go: pure plans over a [`View`].
+//! Plans replica and leader moves from a [`View`]. Pure.
 //!
-//! A plan is a list of new replica lists, the preferred leader first. What is not named stays as it is.
-//! Replicas go to the broker with the fewest, to another rack than those that stay where there is one.
+//! A plan is a list of new replica lists, each with the preferred leader first. Partitions not in the plan
+//! are unchanged. A new replica goes to the broker with the fewest replicas, in a different rack from the
+//! remaining replicas if possible.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +16,9 @@ mod shards;
 pub struct Move {
     /// Its topic.
     pub topic: String,
-    /// Its number.
+    /// Its partition index.
     pub index: i32,
-    /// Its replicas as they are to be, the preferred leader first.
+    /// The target replicas, preferred leader first.
     pub replicas: Vec<i32>,
 }
 
@@ -30,13 +31,13 @@ impl Move {
 /// The plan of a drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Drain {
-    /// What is moved.
+    /// The reassignments.
     pub moves: Vec<Move>,
-    /// Partitions for whose replica no other node has room: all of them have one already.
+    /// Partitions whose replica cannot move because every other eligible node already has one.
     pub stuck: Vec<String>,
 }
 
-/// How many replicas, and how many preferred leaders, each node has; kept up to date while planning.
+/// The number of replicas and preferred leaders per node, kept up to date while planning.
 struct Load {
     replicas: BTreeMap<i32, usize>,
     leaders: BTreeMap<i32, usize>,
@@ -44,7 +45,7 @@ struct Load {
 }
 
 impl Load {
-    /// The load of `nodes`, by the replicas as they are to be.
+    /// Computes the load of `nodes` from the target replicas.
     fn of(view: &View, nodes: &BTreeSet<i32>) -> Self {
         let none: BTreeMap<i32, usize> = nodes.iter().map(|node| (*node, 0)).collect();
         let rack = |node: &i32| view.nodes.get(node).and_then(|node| node.rack.clone());
@@ -79,7 +80,8 @@ impl Load {
         !replicas.contains(&to) && !replicas.iter().filter(|node| **node != from).any(same_rack)
     }
 
-    /// The node that takes a replica beside `others`: another rack first, then the fewest replicas.
+    /// Returns the best node for a replica in addition to `others`: a different rack first, then the fewest
+    /// replicas.
     fn least_loaded(&self, others: &[i32]) -> Option<i32> {
         let taken: BTreeSet<Option<&str>> = others.iter().map(|node| self.rack(*node)).collect();
         let candidates = self.replicas.iter().filter(|(node, _)| !others.contains(node));
@@ -87,7 +89,7 @@ impl Load {
         candidates.map(|(node, count)| key(node, *count)).min().map(|(_, _, node)| node)
     }
 
-    /// These replicas, starting with the node that is the preferred leader of the fewest partitions.
+    /// Reorders `replicas` so that the node in `may_lead` with the fewest preferred leaderships comes first.
     fn led_evenly(&self, mut replicas: Vec<i32>, may_lead: &[i32]) -> Vec<i32> {
         let count = |node: &i32| self.leaders.get(node).copied().unwrap_or(usize::MAX);
         let first = replicas.iter().copied().filter(|node| may_lead.contains(node));
@@ -101,8 +103,8 @@ impl Load {
     }
 }
 
-/// Moves every replica off `node`. With `shrink`, partitions that find no other node go on with fewer
-/// replicas.
+/// Plans moving every replica off `node`. With `shrink`, a partition for which no other node is available
+/// loses the replica.
 #[must_use]
 pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
     let mut nodes = view.eligible();
@@ -123,7 +125,8 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
         }
         load.count(&before, -1);
         if before.first() == Some(&node) {
-            // A replica that has the records already leads next; the new one only if it is alone.
+            // Prefer a replica that already has the records as the next leader. The new replica leads only if
+            // it is the only one.
             let may_lead = if stays.is_empty() { after.clone() } else { stays };
             after = load.led_evenly(after, &may_lead);
         }
@@ -133,14 +136,14 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
     drain
 }
 
-/// Evens out replicas, then preferred leaders, over the nodes that are up. Empty when they are even: no two
-/// nodes differ by more than one, as far as the racks allow.
+/// Balances replicas, then preferred leaders, over the nodes that are up. The plan is empty if they are
+/// balanced: no two nodes differ by more than one, as far as the racks allow.
 #[must_use]
 pub fn rebalance(view: &View) -> Vec<Move> {
     rebalance_shards(view, &Layout::default())
 }
 
-/// As [`rebalance`], and evens out the shards of the nodes too, as far as `layout` knows them.
+/// Like [`rebalance`], but also balances the shards of the nodes that `layout` covers.
 #[must_use]
 pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
     let nodes = view.eligible();
@@ -167,7 +170,8 @@ pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
     changed.map(|(partition, after)| Move::new(partition, after)).collect()
 }
 
-/// One replica at a time from the node with the most to the one with the fewest. Returns whether any moved.
+/// Moves one replica at a time from the node with the most to the node with the fewest. Returns whether any
+/// moved.
 fn even_replicas(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
     let mut by_node: BTreeMap<i32, BTreeSet<usize>> = BTreeMap::new();
@@ -187,7 +191,7 @@ fn even_replicas(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
     has_changed
 }
 
-/// The pair of nodes that differ the most, and a partition that the first has and the second has not.
+/// Returns the two nodes that differ the most, and a partition that can move from the first to the second.
 fn next_replica(
     load: &Load,
     by_node: &BTreeMap<i32, BTreeSet<usize>>,
@@ -202,7 +206,7 @@ fn next_replica(
     None
 }
 
-/// One preferred leader at a time from the node with the most to the one with the fewest that has a replica.
+/// Moves one preferred leadership at a time from the node with the most to the replica node with the fewest.
 /// Returns whether any moved.
 fn even_leaders(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
@@ -224,7 +228,7 @@ fn next_leader(load: &Load, placed: &[Vec<i32>]) -> Option<(i32, usize)> {
     })
 }
 
-/// Pairs of nodes whose counts differ by more than one, those that differ the most first.
+/// Returns the pairs of nodes whose counts differ by more than one, largest difference first.
 fn uneven(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
     let mut pairs = Vec::new();
     for (from, more) in counts {
@@ -238,8 +242,8 @@ fn uneven(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
     pairs.into_iter().map(|(_, from, to)| (from, to)).collect()
 }
 
-/// Gives every partition of a topic so many replicas, the preferred leader first as before. Replicas that are
-/// not in sync are removed first, then the last ones that do not lead.
+/// Plans setting the replication factor of a topic to `replicas`, keeping the preferred leader first. When
+/// shrinking, out-of-sync replicas are removed first, then followers from the end of the list.
 #[must_use]
 pub fn replicate(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
     let mut load = Load::of(view, &view.eligible());
@@ -267,7 +271,7 @@ pub fn replicate(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
     moves
 }
 
-/// Internal topics grow with the cluster to as many replicas as it has nodes, and no more than `most`.
+/// Plans raising the replication factor of internal topics to the number of nodes, but at most `most`.
 #[must_use]
 pub fn grow_internal(view: &View, most: usize) -> Vec<Move> {
     let nodes = view.eligible();
@@ -291,7 +295,8 @@ pub fn grow_internal(view: &View, most: usize) -> Vec<Move> {
     moves
 }
 
-/// The replicas of a partition with `node` preferred as leader; none when it has no replica there.
+/// Returns the move that makes `node` the preferred leader, or `None` if the node has no replica of the
+/// partition.
 #[must_use]
 pub fn preferred_first(partition: &Partition, node: i32) -> Option<Move> {
     let mut replicas = partition.target();

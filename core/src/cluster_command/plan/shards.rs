@@ -1,11 +1,12 @@
-//! Evens out replicas or preferred leaders over shards, once the nodes are even. Pure.
+//! Balances replicas or preferred leaders over shards, once the nodes are balanced. Pure.
 //!
-//! A partition's shard on each node is fixed by its Raft group, so only the choice of nodes can change. Two nodes
-//! exchange partitions while that lowers the sum of the squared counts on their shards: first within each topic,
-//! then over all topics. Where no two nodes can gain, several pass partitions on in a ring.
+//! A partition's shard on each node is fixed by its Raft group, so only the choice of nodes can change. Two
+//! nodes exchange partitions as long as that lowers the sum of the squared counts on their shards: first
+//! within each topic, then over all topics. If no pair of nodes can improve, several nodes rotate partitions
+//! in a ring.
 //!
-//! Invariants: nodes get no less even; no topic gets less even; every step lowers a sum, so the search ends, and
-//! a second plan is empty.
+//! Invariants: neither the nodes nor any topic become less balanced. Every step lowers a sum, so the search
+//! terminates and a second plan is empty.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use super::Load;
 use crate::cluster_command::layout::Layout;
 use crate::cluster_command::view::View;
 
-/// What is evened out.
+/// The quantity being balanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// A step moves a replica to another node.
@@ -22,10 +23,10 @@ pub(super) enum Role {
     Leader,
 }
 
-/// A topic by its first partition's position in the view; none for all topics.
+/// A topic, identified by the position of its first partition in the view, or `None` for all topics.
 type Scope = Option<usize>;
 
-/// Partitions that may go from one node to another, by their shards on the two.
+/// Partitions that may move from one node to another, keyed by their source and target shard.
 type Candidates = BTreeMap<(u16, u16), Vec<usize>>;
 
 struct Search<'a> {
@@ -38,7 +39,7 @@ struct Search<'a> {
     counts: BTreeMap<(Scope, i32, u16), i64>,
 }
 
-/// Changes `placed`, the replicas of the view's partitions, and keeps `load` in step.
+/// Rebalances `placed`, the replica lists of the view's partitions, and updates `load` to match.
 pub(super) fn even(role: Role, view: &View, layout: &Layout, load: &mut Load, placed: &mut [Vec<i32>]) {
     let nodes: Vec<i32> =
         load.replicas.keys().copied().filter(|node| layout.shard_count(*node) > 0).collect();
@@ -84,7 +85,7 @@ impl Search<'_> {
         }
     }
 
-    /// By how much a step lowers the sum of squares, in halves.
+    /// Returns half the amount by which a step lowers the sum of squares.
     fn gain(&self, scope: Scope, (from, to): (i32, i32), shards: (u16, u16)) -> i64 {
         let count = |node, shard| self.counts.get(&(scope, node, shard)).copied().unwrap_or(0);
         count(from, shards.0) - count(to, shards.1) - 1
@@ -105,7 +106,8 @@ impl Search<'_> {
         found
     }
 
-    /// Takes the candidate that gains most. Over all topics, only one whose own topic loses nothing.
+    /// Takes the candidate with the highest gain. When balancing over all topics, skips candidates that would
+    /// unbalance their own topic.
     fn take_best(
         &self,
         scope: Scope,
@@ -139,8 +141,9 @@ impl Search<'_> {
         self.count(at, 1);
     }
 
-    /// Moves partitions from one node to the other while that gains. Unless `from` has more, one goes back for
-    /// each. Returns whether anything moved.
+    /// Moves partitions from one node to the other as long as that improves the balance. Unless `from` has
+    /// more partitions, each move is paired with one in the opposite direction. Returns whether anything
+    /// moved.
     fn exchange(&mut self, scope: Scope, range: std::ops::Range<usize>, from: i32, to: i32) -> bool {
         let mut forth = self.candidates(range.clone(), from, to);
         let mut back = self.candidates(range, to, from);
@@ -164,7 +167,8 @@ impl Search<'_> {
         has_changed
     }
 
-    /// Passes one partition on from each node of a ring, if some ring gains. Returns whether one did.
+    /// Moves one partition from each node of a ring to the next, if a ring with a positive gain exists.
+    /// Returns whether anything moved.
     fn rotate(&mut self, scope: Scope, range: std::ops::Range<usize>, pairs: &[(i32, i32)]) -> bool {
         let best = |search: &Self, (from, to): (i32, i32)| {
             search.take_best(scope, (from, to), &mut search.candidates(range.clone(), from, to))
@@ -201,7 +205,7 @@ fn gaining_ring(gains: &[((i32, i32), i64)]) -> Vec<(i32, i32)> {
             }
         }
     }
-    // A node that still improves in the last round lies behind a ring.
+    // A node that still improves in the last round is reachable from a ring.
     let Some(start) = improved.map(|node| totals.keys().fold(node, |node, _| before[&node])) else {
         return Vec::new();
     };
@@ -217,7 +221,8 @@ mod tests {
     use super::*;
     use crate::cluster_command::view::{Node, Partition};
 
-    /// A cluster as earlier versions left it: both the node and the shard are the group id modulo their numbers.
+    /// Builds a worst-case cluster: the node and the shard are the Raft group id modulo the node count and
+    /// the shard count.
     fn aligned(nodes: i32, shards: u16, factor: i32, topics: &[i32]) -> (View, Layout) {
         let (mut view, mut layout) = (View::default(), Layout::default());
         for node in 0..nodes {
@@ -243,7 +248,8 @@ mod tests {
         view
     }
 
-    /// The fewest and the most partitions of a shard, counting the first `replicas` of each.
+    /// Returns the minimum and maximum number of partitions per shard, counting the first `replicas` replicas
+    /// of each partition.
     fn range(partitions: &[Partition], layout: &Layout, replicas: usize) -> (usize, usize) {
         let slots =
             layout.shard_counts.iter().flat_map(|(node, count)| (0..*count).map(|shard| (*node, shard)));
@@ -289,12 +295,12 @@ mod tests {
     }
 
     #[test]
-    fn moves_between_nodes_that_shard_moves_make_possible_are_in_the_first_plan() {
+    fn first_plan_includes_node_moves_enabled_by_shard_moves() {
         check_rebalance((8, 8, 2, 96, false));
     }
 
     #[test]
-    fn several_nodes_pass_leaders_on_where_no_two_can_exchange_them() {
+    fn leaders_rotate_in_a_ring_when_no_pair_can_swap() {
         check_rebalance((6, 9, 3, 318, false));
         check_rebalance((8, 2, 2, 392, true));
     }
@@ -303,7 +309,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn a_rebalanced_cluster_is_even_and_stays_as_it_is(
+        fn rebalancing_is_even_and_idempotent(
             case in (1i32..=8, 2u16..=16, 1i32..=3, 1i32..400, any::<bool>()),
         ) {
             check_rebalance(case);

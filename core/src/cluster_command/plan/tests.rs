@@ -1,4 +1,4 @@
-//! Tests of the plans: what they move, what they leave alone, that they end even.
+//! Tests of the plans: which replicas move, which stay, and that the result is balanced.
 
 use proptest::prelude::*;
 
@@ -47,19 +47,19 @@ fn spread(view: &View) -> (usize, usize) {
 }
 
 #[test]
-fn a_drained_node_keeps_nothing_and_a_replica_with_the_records_leads_next() {
+fn drain_moves_all_replicas_and_prefers_an_existing_replica_as_leader() {
     let view = view_of(&[None; 4], &[&[1, 2, 3], &[2, 3, 4], &[3, 1, 4]]);
     let drain = drain(&view, 1, false);
     assert_eq!(drain.stuck, Vec::<String>::new());
     assert_eq!(drain.moves.len(), 2, "the second partition has no replica on node 1");
-    assert_eq!(drain.moves[0].replicas, [2, 3, 4].map(i32::from), "led by one that was there before");
+    assert_eq!(drain.moves[0].replicas, [2, 3, 4].map(i32::from), "an existing replica becomes the leader");
     let moved = after(&view, &drain.moves);
     assert_eq!(moved.counts(1), (0, 0));
     assert!(moved.partitions.iter().all(|partition| partition.replicas.len() == 3));
 }
 
 #[test]
-fn what_has_no_other_node_is_told_unless_fewer_replicas_will_do() {
+fn drain_reports_stuck_partitions_unless_shrinking() {
     let view = view_of(&[None; 3], &[&[1, 2, 3], &[2, 3], &[1]]);
     let told = drain(&view, 1, false);
     assert_eq!(told.stuck, ["t-0"], "t-2 goes to another node");
@@ -68,11 +68,11 @@ fn what_has_no_other_node_is_told_unless_fewer_replicas_will_do() {
     assert!(shrunk.stuck.is_empty());
     assert_eq!(after(&view, &shrunk.moves).counts(1), (0, 0));
     let alone = view_of(&[None], &[&[1]]);
-    assert_eq!(drain(&alone, 1, true).stuck, ["t-0"], "never to no replica at all");
+    assert_eq!(drain(&alone, 1, true).stuck, ["t-0"], "the last replica is never removed");
 }
 
 #[test]
-fn a_dead_node_takes_nothing_and_can_be_drained() {
+fn dead_node_gets_no_replicas_and_can_be_drained() {
     let mut view = view_of(&[None; 4], &[&[1, 2, 3], &[2, 3, 1]]);
     view.nodes.get_mut(&4).unwrap().is_up = false;
     assert_eq!(drain(&view, 1, false).stuck, ["t-0", "t-1"]);
@@ -98,7 +98,7 @@ fn a_fresh_node_gets_its_share_of_replicas_and_leaders() {
     let moved = after(&view, &moves);
     assert_eq!(moved.counts(3), (4, 8));
     assert!(spread(&moved).0 <= 1 && spread(&moved).1 <= 1, "{:?}", spread(&moved));
-    assert_eq!(rebalance(&moved), [], "what is even stays");
+    assert_eq!(rebalance(&moved), [], "a balanced cluster needs no moves");
 }
 
 #[test]
@@ -130,10 +130,10 @@ fn a_leader_moves_only_to_a_replica() {
 }
 
 proptest! {
-    /// Whatever the placement: replicas end even, none is lost or doubled, and a second look finds nothing to
-    /// do.
+    /// For any replica assignment: the result is balanced, no replica is lost or duplicated, and a second
+    /// plan is empty.
     #[test]
-    fn any_placement_ends_even(
+    fn any_assignment_ends_balanced(
         node_count in 1..6usize,
         seeds in prop::collection::vec((1..4usize, 0..720usize), 0..40),
     ) {
@@ -165,7 +165,7 @@ proptest! {
 fn a_topic_gets_as_many_replicas_as_are_asked_for() {
     let view = view_of(&[None; 3], &[&[1], &[1], &[2, 3]]);
     let moves = replicate(&view, "t", 2);
-    assert_eq!(moves.len(), 2, "one has them already");
+    assert_eq!(moves.len(), 2, "one partition already has two replicas");
     assert!(moves.iter().all(|one| one.replicas.len() == 2 && one.replicas[0] == 1), "{moves:?}");
     assert!(replicate(&after(&view, &moves), "t", 2).is_empty());
     assert!(replicate(&view, "other", 2).is_empty());
@@ -174,7 +174,7 @@ fn a_topic_gets_as_many_replicas_as_are_asked_for() {
     view.partitions[0].in_sync = vec![1, 3];
     view.partitions[1].leader = Some(3);
     let moves = replicate(&view, "t", 2);
-    assert_eq!(moves[0].replicas, [1, 3], "the one that lags goes");
+    assert_eq!(moves[0].replicas, [1, 3], "the lagging replica is removed");
     assert_eq!(moves[1].replicas, [1, 3], "the leader stays");
-    assert_eq!(replicate(&view, "t", 0)[0].replicas.len(), 1, "never none");
+    assert_eq!(replicate(&view, "t", 0)[0].replicas.len(), 1, "at least one replica remains");
 }

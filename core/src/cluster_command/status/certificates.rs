@@ -1,4 +1,4 @@
-//! When the certificates end that the nodes show to this command, for `cluster health`.
+//! Checks the expiry of the certificates that the nodes present, for `cluster health`.
 
 use chronik_net::rt::clock;
 use chronik_security::tls::expires_at_s;
@@ -10,7 +10,7 @@ use crate::cluster_command::connection::connect;
 use crate::cluster_command::transport::{Transport, host_of};
 use crate::cluster_command::view::View;
 
-/// A line for each that ends soon, of the nodes that have answered. Nothing where listeners speak plain text.
+/// Returns a warning for each responding node whose certificate expires soon. Empty for plaintext listeners.
 pub(in crate::cluster_command) fn ending(view: &View, answers: &Answers, access: &Access) -> Vec<String> {
     let now_s = clock::wall_ms() / 1_000;
     let answering = view.nodes.iter().filter(|(id, _)| answers.get(id).is_some_and(Result::is_ok));
@@ -19,7 +19,7 @@ pub(in crate::cluster_command) fn ending(view: &View, answers: &Answers, access:
         .collect()
 }
 
-/// Shakes hands for the certificate's sake, and goes.
+/// Performs a TLS handshake only to read the certificate's expiry time.
 fn end_s(address: &str, access: &Access) -> Option<i64> {
     let tls = access.tls.as_ref()?;
     match &Transport::open(connect(address).ok()?, host_of(address), Some(tls)).ok()? {

@@ -1,4 +1,4 @@
-//! `cluster status` and `cluster health`: a [`View`] as a table, as JSON, and as a verdict.
+//! `cluster status` and `cluster health`: renders a [`View`] as a table, as JSON, or as a health verdict.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::{Outcome, table};
 pub(super) mod certificates;
 pub(super) mod policy;
 
-/// Partitions named for one reason; their number is always whole.
+/// Maximum number of partitions named per problem. The reported count always includes all of them.
 const NAMED_MAX: usize = 10;
 
 /// `cluster status`.
@@ -63,7 +63,7 @@ pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
         text += &format!("\n{}", table(&["NODE", "LEADERS PER SHARD", "MIB PER SHARD"], &rows));
     }
     if view.is_denied {
-        text.push_str(&format!("the metadata group and moving partitions are not shown: {DENIED}\n"));
+        text.push_str(&format!("the metadata quorum and reassignments are not shown: {DENIED}\n"));
         json["error"] = json!(DENIED);
     }
     Outcome { text, json, is_well: !view.is_denied }
@@ -78,7 +78,7 @@ fn state(view: &View, id: i32, node: &Node) -> String {
     }
 }
 
-/// A node's part in the metadata group.
+/// Describes a node's role in the metadata quorum.
 fn place(view: &View, id: i32, node: &Node) -> String {
     match &node.member {
         Some(_) if view.controller == Some(id) => "leader".to_owned(),
@@ -127,21 +127,21 @@ fn json(view: &View) -> Value {
     })
 }
 
-/// What each node that is up says, when it is asked alone: its leaders, or why it says nothing.
+/// The Metadata response of each node that is up, or the error from querying it.
 pub(super) type Answers = BTreeMap<i32, Result<MetadataResponse, String>>;
 
-/// Asks every node that is up.
+/// Sends a Metadata request to every node that is up.
 pub(super) fn ask_each(view: &View, access: &Access) -> Answers {
     let ask = |node: &Node| match Client::ask_only(&node.address, access, ApiKey::Metadata, &all_topics()) {
         Ok(Some(answer)) => Ok(answer),
-        Ok(None) => Err("does not serve Metadata".to_owned()),
+        Ok(None) => Err("does not support Metadata".to_owned()),
         Err(error) => Err(error.to_string()),
     };
     view.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, node)| (*id, ask(node))).collect()
 }
 
-/// `cluster health`: well when every node answers and agrees, and every partition has all its replicas. What is
-/// said of certificates is noted. Warnings and notes do not change the exit code.
+/// `cluster health`: healthy if all nodes respond and agree on the leaders, and every partition has all its
+/// replicas in sync. Certificate messages are shown as notes. Warnings and notes do not change the exit code.
 pub(super) fn health(
     view: &View,
     answers: &Answers,
@@ -168,11 +168,11 @@ pub(super) fn health(
 fn problems(view: &View, answers: &Answers) -> Vec<String> {
     let mut problems = Vec::new();
     if view.is_denied {
-        problems.push(format!("the metadata group cannot be checked: {DENIED}"));
+        problems.push(format!("the metadata quorum cannot be checked: {DENIED}"));
     } else if let Some(error) = &view.quorum_error {
         problems.push(format!(
-            "the metadata group has no leader that answers ({error}): nothing can be changed until a majority of its \
-             members can reach each other"
+            "the metadata quorum has no reachable leader ({error}): no changes are possible until a \
+             majority of its members can reach each other"
         ));
     }
     for (id, node) in &view.nodes {
@@ -186,11 +186,11 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
         match &node.member {
             _ if view.quorum_error.is_some() => {}
             Some(member) if member.is_voter && node.is_up && !member.is_heard => problems.push(format!(
-                "node {id} is up, but the metadata leader does not hear the voter that it is listed as: its disk is being \
-                 replaced, or the two cannot reach each other"
+                "node {id} is up, but the active controller has no contact with its voter: its disk is \
+                 being replaced, or the two nodes cannot reach each other"
             )),
             Some(member) if member.is_voter => {}
-            _ => problems.push(format!("node {id} is no voter of the metadata group (yet)")),
+            _ => problems.push(format!("node {id} is not (yet) a voter in the metadata quorum")),
         }
     }
     partitions(&mut problems, "without a leader", view.offline());
@@ -207,7 +207,7 @@ fn partitions<'a>(problems: &mut Vec<String>, what: &str, found: impl Iterator<I
     problems.push(format!("{} partition(s) {what}: {}", names.len(), listed(&names)));
 }
 
-/// The first names, and how many more there are.
+/// Lists the first names, followed by the number of remaining ones.
 fn listed(names: &[String]) -> String {
     let named = names[..names.len().min(NAMED_MAX)].join(", ");
     match names.len().saturating_sub(NAMED_MAX) {
@@ -216,8 +216,7 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-/// Partitions for which two nodes name different leaders of the same epoch, or leaders more than a moment
-/// apart.
+/// Returns a message for each partition for which the nodes report different leaders.
 fn disagreements(answers: &Answers) -> Vec<String> {
     let mut named: BTreeMap<(String, i32), BTreeMap<i32, Vec<i32>>> = BTreeMap::new();
     for (id, answer) in answers {
@@ -233,13 +232,13 @@ fn disagreements(answers: &Answers) -> Vec<String> {
     let differ = named.into_iter().filter(|(_, leaders)| leaders.len() > 1);
     let differ = differ.take(NAMED_MAX).map(|((topic, index), leaders)| {
         let said: Vec<String> =
-            leaders.iter().map(|(leader, nodes)| format!("{leader} (says node {nodes:?})")).collect();
-        format!("the nodes name different leaders of {topic}-{index}: {}", said.join(", "))
+            leaders.iter().map(|(leader, nodes)| format!("{leader} (according to node {nodes:?})")).collect();
+        format!("the nodes report different leaders for {topic}-{index}: {}", said.join(", "))
     });
     differ.collect()
 }
 
-/// Remarks that are no faults.
+/// Returns remarks that are not faults.
 fn notes(view: &View) -> Vec<String> {
     let mut notes = Vec::new();
     let moving = view.moving().count();
@@ -251,10 +250,10 @@ fn notes(view: &View) -> Vec<String> {
     });
     let elsewhere = elsewhere.count();
     if elsewhere > 0 {
-        notes.push(format!("{elsewhere} partition(s) are led by another replica than the preferred one"));
+        notes.push(format!("{elsewhere} partition(s) are not led by their preferred leader"));
     }
     if view.nodes.len() == 1 {
-        notes.push("one node alone: what it loses is lost".to_owned());
+        notes.push("single-node cluster: data lost on this node cannot be recovered".to_owned());
     }
     notes
 }

@@ -34,7 +34,7 @@ const SHARED: [&str; 10] = [
 /// The nodes that have each value of each setting.
 pub(in crate::cluster_command) type Values = BTreeMap<String, BTreeMap<String, Vec<i32>>>;
 
-/// Asks every node that is up for its effective settings. One that does not respond is left out.
+/// Queries every node that is up for its effective settings. Nodes that do not respond are omitted.
 pub(in crate::cluster_command) fn read(view: &View, access: &Access) -> Values {
     let defaults = topic_configs().iter().filter_map(|config| config.server_default);
     let names = defaults.flat_map(broker_synonyms).map(|(name, _)| name).chain(SHARED);
@@ -56,11 +56,11 @@ pub(in crate::cluster_command) fn read(view: &View, access: &Access) -> Values {
     values
 }
 
-/// The warnings about this cluster.
+/// Returns the warnings for this cluster.
 pub(in crate::cluster_command) fn warnings(view: &View, values: &Values) -> Vec<String> {
     let mut warnings = Vec::new();
     let nodes = view.nodes.len();
-    // Internal topics get more replicas by themselves.
+    // The replication factor of internal topics is raised automatically.
     let topics_with = |replicas: usize| {
         let partitions =
             view.partitions.iter().filter(|one| !one.is_internal && one.target().len() == replicas);
@@ -75,7 +75,7 @@ pub(in crate::cluster_command) fn warnings(view: &View, values: &Values) -> Vec<
     if let Some(names) = topics_with(1).filter(|_| nodes > 1) {
         let (count, names) = (names.len(), listed(&names));
         warnings.push(format!(
-            "{count} topic(s) have one replica and lose records with its disk: {names}; {remedy}"
+            "{count} topic(s) have one replica and lose records if its disk fails: {names}; {remedy}"
         ));
     }
     if let Some(names) = topics_with(2) {

@@ -67,14 +67,14 @@ fn a_node_that_is_drained_is_shown_as_such() {
 }
 
 #[test]
-fn a_sound_cluster_is_healthy() {
+fn cluster_without_problems_is_healthy() {
     let outcome = health(&three(), &agreed(), Vec::new());
     assert_eq!((outcome.text.as_str(), outcome.is_well), ("healthy\n", true));
     assert_eq!(outcome.json["healthy"], true);
 }
 
 #[test]
-fn whatever_is_amiss_is_said() {
+fn health_reports_every_problem() {
     let mut view = three();
     view.nodes.get_mut(&3).unwrap().is_up = false;
     view.nodes.get_mut(&2).unwrap().member = None;
@@ -88,19 +88,19 @@ fn whatever_is_amiss_is_said() {
     for part in [
         "node 3 (h3:9092) is down",
         "node 1 (h1:9092) cannot be reached from here: connection refused",
-        "node 2 is no voter",
+        "node 2 is not (yet) a voter",
         "1 partition(s) without a leader: t-0",
         "1 partition(s) with replicas that are not in sync: t-1",
-        "the nodes name different leaders of t-1: 1 (says node [3]), 2 (says node [2])",
+        "the nodes report different leaders for t-1: 1 (according to node [3]), 2 (according to node [2])",
     ] {
         assert!(outcome.text.contains(part), "{part} is missing in\n{}", outcome.text);
     }
 }
 
-/// A rolling restart goes on when the cluster is healthy: while the lost disk still counts for a quorum, the
-/// loss of the next node would be one too many.
+/// A rolling restart continues once the cluster is healthy. While the lost disk's replica still counts
+/// towards a quorum, stopping the next node would lose the majority.
 #[test]
-fn a_replaced_disk_is_amiss_until_the_lost_one_counts_no_more() {
+fn replaced_disk_is_unhealthy_until_the_lost_replica_is_removed() {
     let mut view = three();
     (view.partitions[1].adding, view.partitions[1].removing) = (vec![3], vec![3]);
     let outcome = health(&view, &agreed(), Vec::new());
@@ -113,7 +113,7 @@ fn a_replaced_disk_is_amiss_until_the_lost_one_counts_no_more() {
     view.nodes.get_mut(&3).unwrap().member.as_mut().unwrap().is_heard = false;
     let outcome = health(&view, &agreed(), Vec::new());
     assert!(
-        outcome.text.starts_with("node 3 is up, but the metadata leader does not hear"),
+        outcome.text.starts_with("node 3 is up, but the active controller has no contact"),
         "{}",
         outcome.text
     );
@@ -121,13 +121,13 @@ fn a_replaced_disk_is_amiss_until_the_lost_one_counts_no_more() {
 }
 
 #[test]
-fn a_metadata_group_without_a_leader_is_the_first_thing_said() {
+fn leaderless_metadata_quorum_is_reported_first() {
     let mut view = three();
     view.quorum_error = Some("NOT_LEADER_OR_FOLLOWER".to_owned());
     view.nodes.values_mut().for_each(|node| node.member = None);
     let outcome = health(&view, &agreed(), Vec::new());
     assert!(
-        outcome.text.starts_with("the metadata group has no leader that answers (NOT_LEADER"),
+        outcome.text.starts_with("the metadata quorum has no reachable leader (NOT_LEADER"),
         "{}",
         outcome.text
     );
@@ -145,10 +145,10 @@ fn a_long_list_is_cut() {
 }
 
 #[test]
-fn a_certificate_that_ends_soon_is_noted() {
+fn certificate_that_expires_soon_is_noted() {
     use crate::cluster_command::access::Access;
     use crate::cluster_command::tests::node::{Demands, Node, encoded};
-    // The node's own is good for five days.
+    // The node's certificate is valid for five days.
     let demands = Demands::new(chronik_security::client::Protocol::Ssl);
     let node = Node::start(demands, |_, version, _| encoded(&MetadataResponse::default(), version));
     let properties = format!("security.protocol=SSL\n{}", node.trust());
@@ -157,7 +157,7 @@ fn a_certificate_that_ends_soon_is_noted() {
     view.nodes.get_mut(&2).unwrap().address = node.address.clone();
     let answers = Answers::from([(2, leaders(&[1, 2])), (3, Err("gone".to_owned()))]);
     let told = certificates::ending(&view, &answers, &access);
-    assert!(told.len() == 1 && told[0].starts_with("the certificate for node 2 ends in "), "{told:?}");
+    assert!(told.len() == 1 && told[0].starts_with("the certificate for node 2 expires in "), "{told:?}");
     assert!(certificates::ending(&view, &answers, &Access::plain(&node.address)).is_empty());
     let outcome = health(&three(), &agreed(), told);
     assert!(outcome.is_well && outcome.text.starts_with("healthy\nnote: the certificate for node 2 "));
@@ -174,10 +174,10 @@ fn a_missing_acl_is_not_reported_as_a_missing_leader() {
     let denied = view(ResponseError::ClusterAuthorizationFailed);
     for outcome in [status(&denied), health(&denied, &Answers::new(), Vec::new())] {
         assert!(!outcome.is_well && outcome.json.to_string().contains(DENIED));
-        assert!(outcome.text.contains(DENIED) && !outcome.text.contains("no leader"), "{}", outcome.text);
+        assert!(outcome.text.contains(DENIED) && !outcome.text.contains("no reachable leader"), "{}", outcome.text);
     }
     let other = health(&view(ResponseError::NotLeaderOrFollower), &Answers::new(), Vec::new());
-    assert!(other.text.contains("no leader that answers (NOT_LEADER_OR_FOLLOWER)"), "{}", other.text);
+    assert!(other.text.contains("no reachable leader (NOT_LEADER_OR_FOLLOWER)"), "{}", other.text);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The client against nodes that ask for more than an open port, and what it says when it does not get in.
+//! Tests the client against nodes that require TLS or SASL, and its error messages when it is rejected.
 
 pub(crate) mod node;
 
@@ -40,9 +40,10 @@ fn ask(client: &mut Client) -> Result<MetadataResponse, Failure> {
     client.ask(ApiKey::Metadata, &MetadataRequest::default())
 }
 
-/// Why the node does not let this client in: one line without the password, which begins with the address.
+/// Returns the reason why the node rejects this client. Checks that it is one line, begins with the address,
+/// and omits the password.
 fn refusal(node: &Node, properties: &str) -> String {
-    let Err(failure) = ask(&mut client(node, properties)) else { panic!("let in by {properties}") };
+    let Err(failure) = ask(&mut client(node, properties)) else { panic!("unexpectedly accepted with {properties}") };
     assert!(matches!(failure, Failure::Refused(_)), "{failure:?}");
     let text = failure.to_string();
     let why = text.strip_prefix(&format!("{}: ", node.address)).unwrap_or_else(|| panic!("{text}"));
@@ -51,7 +52,7 @@ fn refusal(node: &Node, properties: &str) -> String {
 }
 
 #[test]
-fn a_client_gets_in_by_what_the_listener_demands() {
+fn client_connects_with_every_security_protocol() {
     for protocol in [Protocol::Plaintext, Protocol::Ssl, Protocol::SaslPlaintext, Protocol::SaslSsl] {
         let node = start(protocol);
         let trust = if protocol.has_tls() { node.trust() } else { String::new() };
@@ -63,73 +64,73 @@ fn a_client_gets_in_by_what_the_listener_demands() {
 }
 
 #[test]
-fn a_wrong_login_is_told_with_its_mechanism() {
+fn authentication_errors_name_the_mechanism() {
     let node = start(Protocol::SaslSsl);
     let login = |mechanism: &str, password: &str| {
         let login = format!("sasl.mechanism={mechanism}\nsasl.username=admin\nsasl.password={password}\n");
         refusal(&node, &format!("security.protocol=SASL_SSL\n{}{login}", node.trust()))
     };
     let wrong = login("SCRAM-SHA-512", "hunter3");
-    assert_eq!(node.connections.load(Ordering::Relaxed), 1, "nobody guesses");
-    assert!(wrong.starts_with("SCRAM-SHA-512 does not let user 'admin' in: "), "{wrong}");
+    assert_eq!(node.connections.load(Ordering::Relaxed), 1, "a wrong password is not retried");
+    assert!(wrong.starts_with("SCRAM-SHA-512 authentication failed for user 'admin': "), "{wrong}");
     let other = login("SCRAM-SHA-256", "hunter2");
-    assert!(other.contains("does not take SCRAM-SHA-256") && other.contains("(SCRAM-SHA-512)"), "{other}");
+    assert!(other.contains("does not support SCRAM-SHA-256") && other.contains("(SCRAM-SHA-512)"), "{other}");
     let none = refusal(&node, &format!("security.protocol=SSL\n{}", node.trust()));
-    assert!(none.contains("wants a login by SCRAM-SHA-512: set security.protocol=SASL_SSL"), "{none}");
+    assert!(none.contains("requires SASL authentication with SCRAM-SHA-512: set security.protocol=SASL_SSL"), "{none}");
     let needless = refusal(&start(Protocol::SaslPlaintext), "");
     assert!(needless.contains("set security.protocol=SASL_PLAINTEXT"), "{needless}");
     let open = start(Protocol::Ssl);
     let needless = refusal(&open, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", open.trust()));
-    assert!(needless.contains("asks for no login"), "{needless}");
+    assert!(needless.contains("does not use SASL"), "{needless}");
 }
 
 #[test]
-fn a_listener_that_speaks_otherwise_is_told() {
+fn tls_mismatch_is_diagnosed() {
     let (secured, plain) = (start(Protocol::SaslSsl), start(Protocol::Plaintext));
     let tls = refusal(&secured, "");
-    assert!(tls.starts_with("the listener speaks TLS, and this command plain text"), "{tls}");
+    assert!(tls.starts_with("the listener uses TLS, but this command uses plaintext"), "{tls}");
     let text = refusal(&plain, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", secured.trust()));
-    assert!(text.starts_with("the listener speaks plain text, and this command TLS"), "{text}");
+    assert!(text.starts_with("the listener uses plaintext, but this command uses TLS"), "{text}");
 }
 
 #[test]
-fn a_certificate_that_is_not_trusted_is_told() {
+fn certificate_errors_are_explained() {
     let (node, stranger) = (start(Protocol::Ssl), Authority::new("Other CA", 10).unwrap());
     let ssl = |authority: &Authority| {
         let pem = authority.certificate_pem().replace('\n', "\\n");
         format!("security.protocol=SSL\nssl.truststore.certificates={pem}\n")
     };
     let unknown = refusal(&node, &ssl(&stranger));
-    assert!(unknown.starts_with("its certificate is not trusted: ssl.truststore."), "{unknown}");
+    assert!(unknown.starts_with("the node's certificate is not trusted: ssl.truststore."), "{unknown}");
 
     let mut other = Node { address: node.address.replace("localhost", "127.0.0.1"), ..node };
     let host = refusal(&other, &ssl(&other.authority));
-    assert!(host.starts_with("its certificate is for another host (localhost): "), "{host}");
+    assert!(host.starts_with("the node's certificate is for another host (localhost): "), "{host}");
     let anyhow = format!("{}ssl.endpoint.identification.algorithm=\n", ssl(&other.authority));
     assert!(ask(&mut client(&other, &anyhow)).is_ok());
 
     other =
         Node::start(Demands { client_auth: ClientAuth::Required, ..Demands::new(Protocol::Ssl) }, metadata);
     let none = refusal(&other, &ssl(&other.authority));
-    assert!(none.starts_with("it wants a certificate of its clients"), "{none}");
+    assert!(none.starts_with("the listener requires a client certificate"), "{none}");
     let identity = |authority: &Authority| {
         let issued = authority.client("alice", 5).unwrap();
         let [certificate, key] = [issued.certificate_pem, issued.key_pem].map(|pem| pem.replace('\n', "\\n"));
         format!("ssl.keystore.certificate.chain={certificate}\nssl.keystore.key={key}\n")
     };
     let wrong = refusal(&other, &format!("{}{}", ssl(&other.authority), identity(&stranger)));
-    assert!(wrong.starts_with("it does not take this client's certificate"), "{wrong}");
+    assert!(wrong.starts_with("the node rejected the client certificate"), "{wrong}");
     let right = format!("{}{}", ssl(&other.authority), identity(&other.authority));
     assert!(ask(&mut client(&other, &right)).is_ok());
 }
 
 #[test]
-fn a_login_that_ends_is_renewed_on_the_same_connection() {
+fn expiring_session_is_renewed_on_the_same_connection() {
     let demands = Demands { reauthenticate_ms: 1_300, ..Demands::new(Protocol::SaslPlaintext) };
     let node = Node::start(Demands { mechanism: Mechanism::ScramSha256, ..demands }, metadata);
     let login = SCRAM.replace("512", "256");
     let mut client = client(&node, &format!("security.protocol=SASL_PLAINTEXT\n{login}"));
-    // The second pause is longer than the login holds.
+    // The second pause is longer than the session lifetime.
     for pause_ms in [0, 1_150, 1_400] {
         sleep(Duration::from_millis(pause_ms));
         assert!(ask(&mut client).is_ok());
@@ -138,7 +139,7 @@ fn a_login_that_ends_is_renewed_on_the_same_connection() {
 }
 
 #[test]
-fn nobody_there_is_no_refusal() {
+fn closed_port_is_unreachable_rather_than_refused() {
     let failure = ask(&mut Client::new(&Access::plain("127.0.0.1:1"))).unwrap_err();
     assert!(matches!(failure, Failure::Unreachable(_)), "{failure:?}");
 }

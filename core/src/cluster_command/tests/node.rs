@@ -1,5 +1,5 @@
-//! A node for tests, on loopback: a thread for each connection, TLS by the library of real nodes, clients let in by
-//! the state machine of real nodes, and answers that the test gives.
+//! A fake node on loopback, with one thread per connection. It uses the TLS library and the authentication
+//! state machine of real nodes; the test supplies all other responses.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -27,13 +27,13 @@ use crate::security::login::{Admission, Client, Progress};
 
 /// The name that the node's certificate is for.
 pub(crate) const HOST: &str = "localhost";
-/// The one user there is.
+/// Name and password of the only user.
 pub(crate) const USER: (&str, &str) = ("admin", "hunter2");
 
-/// Answers a request of this API and version.
+/// Produces the response to a request of this API and version.
 pub(crate) type Answer = fn(ApiKey, i16, &mut Bytes) -> BytesMut;
 
-/// What the node asks of its clients.
+/// The node's security requirements for clients.
 pub(crate) struct Demands {
     pub(crate) protocol: Protocol,
     pub(crate) mechanism: Mechanism,
@@ -52,9 +52,9 @@ impl Demands {
 pub(crate) struct Node {
     /// `HOST:PORT`.
     pub(crate) address: String,
-    /// Who has signed its certificate.
+    /// The CA that signed the node's certificate.
     pub(crate) authority: Authority,
-    /// How many have come.
+    /// Number of connections accepted.
     pub(crate) connections: Arc<AtomicUsize>,
 }
 
@@ -129,7 +129,7 @@ impl Verifiers for Serving {
 }
 
 impl Serving {
-    /// Who speaks plain text where TLS is wanted is cut off without a word, as by real nodes.
+    /// Serves one connection. Like a real node, silently disconnects a plaintext client if TLS is required.
     fn accept(&self, stream: TcpStream) {
         let Some(tls) = &self.tls else { return self.serve(stream) };
         let mut first = [0];
@@ -138,7 +138,7 @@ impl Serving {
         }
     }
 
-    /// Until the client goes, or does what it may not.
+    /// Serves requests until the client disconnects or violates the protocol.
     fn serve(&self, mut stream: impl Read + Write) {
         let mut client = Client::new(Some(self.gate.clone()));
         if !self.gate.protocol.has_sasl() {

@@ -1,19 +1,19 @@
-//! Whether a node's own addresses and its peer list agree, with itself and with one another. Pure.
+//! Checks that a node's own addresses and its peer list are consistent. Pure.
 //!
-//! A list that is wrong on one node of three is found out late, when the nodes meet; what can be seen in one
-//! file is refused here.
+//! A peer list that is wrong on one node of three is otherwise detected late, when the nodes connect. Every
+//! inconsistency that is visible within one node file is rejected here.
 
 use super::settings::Settings;
 use super::{DEFAULT_LISTENER, Listener, Peer, ServerConfig, ServerConfigError};
 use crate::config::endpoint::Endpoint;
 
 impl Settings {
-    /// Refuses addresses that contradict one another.
+    /// Rejects addresses that contradict each other.
     pub(super) fn check_agreement(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
         self.check_peer_addresses(config)?;
         if let Some(own) = config.peers.get(&config.node_id) {
             let node = config.node_id;
-            // Beside secured listeners the list may mean one of those; that was looked for already.
+            // With secured listeners, the peer entry may refer to one of them; that was already checked.
             if config.security.listeners.is_empty() && config.listeners.contains_key(DEFAULT_LISTENER) {
                 self.check_own("advertise.kafka", &own.kafka, &format!("peers.{node}.kafka"))?;
             }
@@ -22,7 +22,7 @@ impl Settings {
         self.check_binds(config)
     }
 
-    /// Each address of the list is one that a node can be found at, and no two are the same.
+    /// Checks that every peer address is connectable and unique.
     fn check_peer_addresses(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
         let mut seen: Vec<(String, &Endpoint)> = Vec::new();
         for (node, Peer { kafka, raft }) in &config.peers {
@@ -31,12 +31,13 @@ impl Settings {
                 let Endpoint { host, port } = endpoint;
                 if *port == 0 || is_wildcard(host) {
                     let problem = format!(
-                        "{what} of peer {node} is {host}:{port}, where nobody can find it; name a host and a port"
+                        "{what} of peer {node} is {host}:{port}, which cannot be connected to; specify a \
+                         concrete host and port"
                     );
                     return Err(self.error(&key, problem));
                 }
                 if let Some((other, _)) = seen.iter().find(|(_, other)| *other == endpoint) {
-                    let problem = format!("{what} of peer {node} is {host}:{port}, which is {other} as well");
+                    let problem = format!("{what} of peer {node} is {host}:{port}, which is also {other}");
                     return Err(self.error(&key, problem));
                 }
                 seen.push((format!("{what} of peer {node}"), endpoint));
@@ -45,12 +46,13 @@ impl Settings {
         Ok(())
     }
 
-    /// This node's own addresses agree with its entry in the list.
+    /// Checks that this node's advertised address matches its entry in the peer list.
     fn check_own(&self, key: &str, listed: &Endpoint, listed_key: &str) -> Result<(), ServerConfigError> {
         match self.endpoint(key)? {
             Some(own) if own != *listed => {
                 let problem = format!(
-                    "{key} = {}:{} contradicts {listed_key} = {}:{}: the other nodes have the latter; make them the same",
+                    "{key} = {}:{} contradicts {listed_key} = {}:{}, which the other nodes use; set both to \
+                     the same address",
                     own.host, own.port, listed.host, listed.port
                 );
                 Err(self.error(key, problem))
@@ -59,7 +61,7 @@ impl Settings {
         }
     }
 
-    /// No two ports of this node are the same one.
+    /// Checks that `bind.raft` does not share its port with another listener of this node.
     fn check_binds(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
         let mut taken: Vec<(&str, &Endpoint)> = vec![("bind.admin", &config.admin)];
         taken.extend(config.listeners.values().map(|Listener { bind, .. }| ("a Kafka listener", bind)));
@@ -73,7 +75,7 @@ impl Settings {
             Some((name, _)) => {
                 let port = raft.bind.port;
                 let problem =
-                    format!("bind.raft has port {port}, which {name} has too: give it one of its own");
+                    format!("bind.raft uses port {port}, which {name} also uses: choose a different port");
                 Err(self.error("bind.raft", problem))
             }
             None => Ok(()),
@@ -81,7 +83,7 @@ impl Settings {
     }
 }
 
-/// Whether it means every address of a machine.
+/// Whether `host` is a wildcard address, which stands for all interfaces.
 pub(super) fn is_wildcard(host: &str) -> bool {
     matches!(host, "0.0.0.0" | "::")
 }

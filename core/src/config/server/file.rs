@@ -84,7 +84,8 @@ impl Source<'_> {
     }
 }
 
-/// What stands between the items of a list, as Kafka writes it: users are named as certificates are, with commas.
+/// Returns the list separator that Kafka uses for this key. Super users are separated by semicolons, because
+/// certificate subjects contain commas.
 fn separator(key: &str) -> &'static str {
     if matches!(key, "authorization.super_users" | "kafka.super.users") { ";" } else { "," }
 }
@@ -94,7 +95,7 @@ fn scalar_text(value: &DeValue<'_>, separator: &str) -> Result<String, &'static 
     match value {
         DeValue::String(text) => Ok(text.to_string()),
         DeValue::Integer(number) if number.radix() == 10 => Ok(number.as_str().replace(['_', '+'], "")),
-        DeValue::Integer(_) => Err("a number of another base than ten"),
+        DeValue::Integer(_) => Err("a non-decimal number"),
         DeValue::Float(number) => Ok(number.as_str().replace(['_', '+'], "")),
         DeValue::Boolean(flag) => Ok(flag.to_string()),
         DeValue::Array(items) => {

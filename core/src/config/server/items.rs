@@ -1,15 +1,14 @@
-//! Settings that have several values on a command line or in a variable: listeners, peers and Kafka's own
-//! configs, one item each.
+//! Parses the repeatable flags and list variables: listeners, peers and Kafka broker configs.
 
 use super::settings::{Settings, refuse};
 use super::{Origin, ServerConfigError};
 
-/// Takes in one item.
+/// A function that adds one item to the settings.
 pub(super) type AddItem = fn(&mut Settings, &str, Origin) -> Result<(), ServerConfigError>;
 
-/// The one key of a listener whose value has commas of its own.
+/// The only listener key whose value may contain commas.
 const RULES: &str = "ssl_principal_mapping_rules";
-/// The key of a listener that is a list.
+/// The listener key whose value is a list.
 const MECHANISMS: &str = "sasl_mechanisms";
 
 impl Settings {

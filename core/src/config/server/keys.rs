@@ -1,11 +1,12 @@
-//! Which keys mean something. Any other is a typing error, and the node would start without that setting.
+//! Rejects unknown keys. An unknown key is probably a typo, and the node would otherwise start without the
+//! intended setting.
 
 use super::ServerConfigError;
 use super::settings::{Settings, refuse};
 use crate::config::cli::SETTINGS;
 use crate::config::suggest::nearest;
 
-/// What `[listeners.NAME]` may have.
+/// The valid keys of `[listeners.NAME]`.
 const OF_LISTENERS: [&str; 11] = [
     "bind",
     "advertise",
@@ -21,14 +22,14 @@ const OF_LISTENERS: [&str; 11] = [
 ];
 
 impl Settings {
-    /// Refuses keys that mean nothing, with the nearest that does.
+    /// Rejects unknown keys, suggesting the most similar known key.
     pub(super) fn check_keys(&self) -> Result<(), ServerConfigError> {
         for (key, (value, origin)) in &self.values {
             let is_known = match key.split('.').collect::<Vec<_>>()[..] {
                 ["kafka", ..] => true,
                 ["listeners", _, of_listener] => OF_LISTENERS.contains(&of_listener),
                 ["peers", _, "kafka" | "raft"] => true,
-                // Put there by the table itself, which says something even when it is empty.
+                // Marker for the table itself, which enables ACLs even when it is empty.
                 ["authorization"] if value.is_empty() => true,
                 ["authorization"] => {
                     let problem = "authorization is a table: write [authorization] on a line of its own";
@@ -44,7 +45,7 @@ impl Settings {
     }
 }
 
-/// The key that was meant; else all that its table has.
+/// Returns a hint with the most similar key, or else with all valid keys of the table.
 fn hint(key: &str) -> String {
     let listener = key.strip_prefix("listeners.").and_then(|rest| rest.split_once('.'));
     let (table, word) = match listener {
@@ -61,7 +62,7 @@ fn hint(key: &str) -> String {
     if !of_table.is_empty() {
         return match nearest(word, of_table.iter().copied()) {
             Some(meant) => format!("; did you mean {table}.{meant}?"),
-            None => format!("; [{table}] has {}", of_table.join(", ")),
+            None => format!("; valid keys of [{table}] are {}", of_table.join(", ")),
         };
     }
     let others = ["kafka", "listeners.NAME.bind", "listeners.NAME.advertise", "peers", "authorization"];

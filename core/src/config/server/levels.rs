@@ -1,5 +1,6 @@
-//! Log levels as `--log` takes them: `info`, `info,chronik_core=debug`. A wrong word is refused here with the
-//! nearest right one; the filter itself would take it for the name of a module and say nothing of all others.
+//! Validates log levels in the format of `--log`: `info`, `info,chronik_core=debug`. An unknown word is
+//! rejected with a suggestion. The filter itself would treat it as a module name and silence all other
+//! modules.
 
 use crate::config::suggest::nearest;
 
@@ -21,9 +22,9 @@ const CRATES: [&str; 13] = [
     "ureq_proto",
 ];
 
-/// What is wrong with these levels, and how to mend it.
+/// Validates log levels. The error describes the problem and the fix.
 pub(super) fn check(levels: &str) -> Result<(), String> {
-    // What stands in brackets names spans and fields; only the filter itself reads it.
+    // Brackets select spans and fields, which only the filter itself can parse.
     if levels.contains('[') {
         return Ok(());
     }
@@ -45,7 +46,7 @@ pub(super) fn check(levels: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// A module of another crate may be named: it costs nothing.
+/// Validates a module name. Modules of third-party crates are always accepted, since naming one is harmless.
 fn check_module(module: &str) -> Result<(), String> {
     let name = module.split("::").next().unwrap_or(module);
     let is_ours = name.starts_with("chronik");
@@ -60,7 +61,7 @@ fn is_level(text: &str) -> bool {
 fn unknown(what: &str, word: &str, known: &[&str]) -> String {
     let hint = match nearest(word, known.iter().copied()) {
         Some(meant) => format!("did you mean {meant}?"),
-        None => format!("they are {}", known.join(", ")),
+        None => format!("valid values are {}", known.join(", ")),
     };
     format!("there is no {what} '{word}'; {hint}")
 }
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn right_levels_pass_and_wrong_ones_are_told_with_what_was_meant() {
+    fn accepts_valid_levels_and_suggests_fixes_for_invalid_ones() {
         for right in [
             "info",
             "INFO",
@@ -93,10 +94,10 @@ mod tests {
             ("warning", "there is no level 'warning'; did you mean warn?"),
             (
                 "info,chronik_core=verbose",
-                "there is no level 'verbose'; they are off, error, warn, info, debug, trace",
+                "there is no level 'verbose'; valid values are off, error, warn, info, debug, trace",
             ),
             ("chronik_cor=debug", "there is no module 'chronik_cor'; did you mean chronik_core?"),
-            ("chronik=debug", "there is no module 'chronik'; they are"),
+            ("chronik=debug", "there is no module 'chronik'; valid values are"),
             ("chronik-core", "there is no level 'chronik-core'; did you mean chronik_core?"),
         ] {
             let error = check(wrong).unwrap_err();

@@ -1,7 +1,8 @@
-//! The Kafka listeners of a node: which ones it opens, and where clients are sent.
+//! The Kafka listeners of a node: their bind addresses and advertised addresses. Pure.
 //!
-//! `[bind] kafka` makes a plain one, on loopback when nothing is said. That would be a door that nobody asked
-//! for beside a secured one: there it is opened only when it is written. Pure.
+//! `[bind] kafka` creates a plaintext listener, by default on loopback. If a secured listener exists, the
+//! plaintext one is created only when configured explicitly, because it would otherwise be an unintended
+//! unauthenticated entry point.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +14,10 @@ use super::settings::Settings;
 use super::{DEFAULT_LISTENER, Listener, Peer, ServerConfigError};
 use crate::config::endpoint::Endpoint;
 
-/// Where the plain listener is when nothing is said.
+/// Default port of the plaintext listener.
 const USUAL_PORT: u16 = 9092;
 
-/// A listener as it is written.
+/// A listener as configured, before defaults are applied.
 struct Draft {
     name: String,
     bind_key: String,
@@ -26,7 +27,8 @@ struct Draft {
 }
 
 impl Settings {
-    /// The listeners by name. `own` is this node in the list of peers, `protocols` what the listeners speak.
+    /// Returns the listeners by name. `own` is this node's entry in the peer list, and `protocols` has each
+    /// listener's security protocol.
     pub(super) fn listeners(
         &self,
         own: Option<(NodeId, &Peer)>,
@@ -38,23 +40,23 @@ impl Settings {
             let draft = self.named_listener(name)?;
             let (name, bind_key) = (&draft.name, &draft.bind_key);
             if drafts.iter().any(|other| draft.bind.port != 0 && other.bind == draft.bind) {
-                let problem = format!("listener {name} binds an address that another one has");
+                let problem = format!("listener {name} binds the same address as another listener");
                 return Err(self.error(bind_key, problem));
             }
             if drafts.iter().any(|other| other.name == *name) {
                 let problem =
-                    format!("listener {name} is the one that [bind] kafka makes: give this one another name");
+                    format!("listener name {name} is already used by [bind] kafka: choose another name");
                 return Err(self.error(bind_key, problem));
             }
             drafts.push(draft);
         }
         if drafts.is_empty() {
-            let problem = "bind.kafka is empty and there is no other listener: name an address";
+            let problem = "bind.kafka is empty and there is no other listener: specify an address";
             return Err(self.error("bind.kafka", problem.to_owned()));
         }
         if let Some((node, own)) = own {
             match drafts.iter_mut().find(|draft| !is_secured && draft.name == DEFAULT_LISTENER) {
-                // Among plain ones it is this listener that the list means, whatever the others are for.
+                // If all listeners are plaintext, the peer entry always refers to the default listener.
                 Some(first) => _ = first.advertise.get_or_insert(own.kafka.clone()),
                 None => self.find_listed(&mut drafts, node, &own.kafka)?,
             }
@@ -69,20 +71,20 @@ impl Settings {
         settled.collect()
     }
 
-    /// The plain listener that `[bind] kafka` makes, if there is to be one.
+    /// Returns the plaintext listener of `[bind] kafka`, if there is one.
     fn first_listener(&self, is_secured: bool) -> Result<Option<Draft>, ServerConfigError> {
         let (bind_key, advertise_key) = ("bind.kafka", "advertise.kafka");
         let bind = match self.text(bind_key) {
-            // A container's image may have set it: what is empty takes that back.
+            // An empty value disables the listener, overriding a value that a container image may have set.
             Some("") => return Ok(None),
             Some(_) => self.endpoint(bind_key)?,
             None if is_secured => {
                 return match self.text(advertise_key) {
                     None | Some("") => Ok(None),
                     Some(_) => {
-                        let problem = "advertise.kafka is for the plain listener that bind.kafka makes, \
-                                       and beside secured ones there is none unless it is written: \
-                                       set listeners.NAME.advertise instead, or bind.kafka";
+                        let problem = "advertise.kafka applies to the plaintext listener of bind.kafka, which is not \
+                             created by default when secured listeners exist: set listeners.NAME.advertise \
+                             instead, or set bind.kafka";
                         Err(self.error(advertise_key, problem.to_owned()))
                     }
                 };
@@ -99,7 +101,7 @@ impl Settings {
         }))
     }
 
-    /// One of `[listeners.NAME]`.
+    /// Returns the listener of a `[listeners.NAME]` table.
     fn named_listener(&self, name: String) -> Result<Draft, ServerConfigError> {
         let bind_key = format!("listeners.{name}.bind");
         let advertise_key = format!("listeners.{name}.advertise");
@@ -117,8 +119,8 @@ impl Settings {
         Ok(Draft { name, bind_key, advertise_key, bind, advertise })
     }
 
-    /// Finds the listener whose address the list of peers has for this node. One that does not say where
-    /// clients are sent learns it from there.
+    /// Finds the listener that this node's entry in the peer list refers to. A listener without an advertised
+    /// address takes it from that entry.
     fn find_listed(
         &self,
         drafts: &mut [Draft],
@@ -131,7 +133,8 @@ impl Settings {
         let is_alone = drafts.len() == 1;
         let mut silent: Vec<&mut Draft> =
             drafts.iter_mut().filter(|draft| draft.advertise.is_none()).collect();
-        // Ports are mostly the same inside and outside; where they are not, only one listener can be meant.
+        // The advertised port usually equals the bound port. If it does not, only the sole listener or the
+        // default listener can be meant.
         let meant = silent
             .iter()
             .position(|draft| draft.bind.port == listed.port)
@@ -149,15 +152,15 @@ impl Settings {
             .collect();
         let (key, Endpoint { host, port }) = (format!("peers.{node}.kafka"), listed);
         let problem = format!(
-            "{key} = {host}:{port} is none of this node's listeners ({}): make them the same",
+            "{key} = {host}:{port} matches none of this node's listeners ({}): use the address of one of \
+             them",
             known.join(", ")
         );
         Err(self.error(&key, problem))
     }
 }
 
-/// The listener of these two addresses; the second defaults to the first, unless no client could connect to
-/// that.
+/// Builds a listener. The advertised address defaults to the bind address, unless that is a wildcard address.
 pub(super) fn advertised(
     bind_key: &str,
     advertise_key: &str,
@@ -167,11 +170,12 @@ pub(super) fn advertised(
     let everywhere = |endpoint: &Endpoint| is_wildcard(&endpoint.host);
     match advertise {
         Some(advertise) if everywhere(&advertise) => {
-            Err(format!("{advertise_key} = {}: nobody can connect to that; name a host", advertise.host))
+            Err(format!("{advertise_key} = {}: a wildcard address cannot be connected to; specify a host", advertise.host))
         }
         Some(advertise) => Ok(Listener { bind, advertise }),
         None if everywhere(&bind) => Err(format!(
-            "{bind_key} listens on every address, so clients must be told which to use: set {advertise_key} = HOST:PORT"
+            "{bind_key} listens on all interfaces, so an advertised address is required: set \
+             {advertise_key} = HOST:PORT"
         )),
         None => Ok(Listener { advertise: bind.clone(), bind }),
     }

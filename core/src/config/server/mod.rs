@@ -1,8 +1,9 @@
-//! The configuration of a node: file, environment and flags laid over the defaults, then checked as a whole.
+//! Node configuration: merges the node file, environment and flags with the defaults, then validates the
+//! result.
 //!
 //! Pure: the caller reads the file and the environment. Precedence: flag, `CHRONIK_*` variable, file,
-//! default. Every refusal is one line: where the value came from (file and line, variable or flag), what is
-//! wrong, how to mend it.
+//! default. Every error is one line that gives the source of the value (file and line, variable or flag), the
+//! problem, and the fix.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,9 +31,9 @@ mod variables;
 use security::SecurityConfig;
 use settings::Settings;
 
-/// The name of the listener that `[bind] kafka` makes.
+/// The name of the listener that `[bind] kafka` creates.
 pub const DEFAULT_LISTENER: &str = "PLAINTEXT";
-/// The most shards that the runtime and the handshake between nodes take.
+/// Maximum number of shards that the runtime and the peer handshake support.
 pub const SHARDS_MAX: u16 = 256;
 
 /// Where a value came from.
@@ -67,7 +68,7 @@ impl fmt::Display for Origin {
 pub struct ServerConfigError {
     /// Where the value came from.
     pub origin: Origin,
-    /// What is wrong and how to mend it.
+    /// The problem and its fix.
     pub problem: String,
 }
 
@@ -76,11 +77,11 @@ pub struct ServerConfigError {
 pub struct Listener {
     /// Where to listen. Port 0 lets the system choose.
     pub bind: Endpoint,
-    /// Where clients are sent. Port 0 stands for the one that the system chose.
+    /// The address advertised to clients. Port 0 stands for the port that the system chose.
     pub advertise: Endpoint,
 }
 
-/// A node of the cluster, as the file knows it: where to look first.
+/// A node of the cluster as listed in the node file. The addresses are used for first contact.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Its Kafka address.
@@ -89,34 +90,34 @@ pub struct Peer {
     pub raft: Endpoint,
 }
 
-/// How log lines look.
+/// The format of the server log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// What a node is started with.
+/// The configuration that a node is started with.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServerConfig {
     /// This node.
     pub node_id: NodeId,
-    /// Where all data goes.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where the write-ahead log goes, an absolute path; none for where it was, at first the data directory.
+    /// Absolute path of the WAL directory. `None` keeps the previous location, initially the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// How many shards; none for what suits the machine.
+    /// Number of shards; `None` to derive it from the machine.
     pub shards: Option<u16>,
-    /// Memory budget in bytes; none for the limit of the cgroup or the machine.
+    /// Memory budget in bytes; `None` for the limit of the cgroup or the machine.
     pub memory: Option<u64>,
-    /// Free disk space in bytes at which produce is rejected; none for the default.
+    /// Free disk space in bytes at which produce requests are rejected; `None` for the default.
     pub disk_reserve: Option<u64>,
-    /// Most bytes of deleted segment files that wait to be reused; none for the default.
+    /// Maximum bytes of deleted segment files kept for reuse; `None` for the default.
     pub segment_pool: Option<u64>,
-    /// What the shards run on; none for what the machine allows.
+    /// The I/O runtime of the shards; `None` to choose one that the machine supports.
     pub runtime: Option<Runtime>,
     /// Election timeout and heartbeat interval.
     pub timing: RaftTiming,
@@ -124,28 +125,28 @@ pub struct ServerConfig {
     pub rack: Option<String>,
     /// Its Kafka listeners by name.
     pub listeners: BTreeMap<String, Listener>,
-    /// Where other nodes reach it; none for a node on its own.
+    /// The listener for peer connections; `None` for a single node.
     pub raft: Option<Listener>,
     /// The admin endpoint.
     pub admin: Endpoint,
-    /// The nodes of the cluster, this one included; empty for a node on its own.
+    /// The nodes of the cluster, including this one; empty for a single node.
     pub peers: BTreeMap<NodeId, Peer>,
-    /// Log levels, as tracing's filters are written.
+    /// Log levels, in the filter syntax of `tracing`.
     pub log: String,
-    /// How log lines look.
+    /// The format of the server log.
     pub log_format: LogFormat,
-    /// How it is secured.
+    /// The security settings.
     pub security: SecurityConfig,
     /// The static layer of the broker's configs, by Kafka's names.
     pub kafka: ConfigMap,
 }
 
-/// Lays the sources over one another and checks the outcome.
+/// Merges the configuration sources and validates the result.
 ///
 /// `file` is the node file's path and text; `variables` is the environment.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first problem found.
 pub fn resolve(
     file: Option<(&str, &str)>,
     variables: &BTreeMap<String, String>,
@@ -162,7 +163,7 @@ pub fn resolve(
     settings.build()
 }
 
-/// `host:port`, with an IPv6 address in brackets.
+/// Parses `host:port`, with an IPv6 address in brackets.
 #[must_use]
 pub fn parse_endpoint(text: &str) -> Option<Endpoint> {
     let (host, port) = text.trim().rsplit_once(':')?;

@@ -1,7 +1,9 @@
-//! How a node is secured: what its listeners, its links and its clients need to get in.
+//! The security configuration of a node: TLS, SASL and authorization for listeners, peer connections and the
+//! admin endpoint.
 //!
-//! Reading order: the structs here, `words` (single values), `kafka` (the other names that settings have),
-//! `files` (certificates), `listener`, `bearer`, `node` (how the structs are filled), `warnings`, `described`.
+//! Reading order: the structs here, `words` (parsing of single values), `kafka` (Kafka's names for the
+//! settings), `files` (certificates), `listener`, `bearer`, `node` (which build the structs), `warnings`,
+//! `described`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,49 +26,50 @@ mod tests;
 pub(super) mod warnings;
 mod words;
 
-/// Everything about the security of a node. The default is a node without any.
+/// All security settings of a node. The default has no security.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SecurityConfig {
-    /// The Kafka listeners that are more than plain text, by name.
+    /// The Kafka listeners that use TLS or SASL, by name.
     pub listeners: BTreeMap<String, ListenerSecurity>,
-    /// How the nodes of the cluster talk to each other.
+    /// The security settings of peer connections.
     pub links: LinksConfig,
-    /// The admin endpoint's own identity; none for plain HTTP.
+    /// The TLS settings of the admin endpoint; `None` for plain HTTP.
     pub admin: Option<TlsSettings>,
-    /// Access control lists are asked; none where every client may do everything.
+    /// The ACL settings; `None` if every client may do everything.
     pub authorization: Option<AuthorizationConfig>,
-    /// How bearers' tokens are checked.
+    /// The settings for verifying OAuth bearer tokens.
     pub bearer: Option<tokens::Settings>,
-    /// Users that a new cluster begins with, one a line as `kafka-storage format --add-scram` takes them.
+    /// File with the initial users of a new cluster, one per line in the format of
+    /// `kafka-storage format --add-scram`.
     pub first_users: Option<PathBuf>,
-    /// The file with the secret that delegation tokens are made with.
+    /// File with the secret that signs delegation tokens.
     pub token_secret: Option<PathBuf>,
-    /// Whether new passwords may cross a network in plain text.
+    /// Whether passwords may be set over a network without TLS.
     pub sets_users_without_tls: bool,
-    /// How many clients the listeners take that have limits of their own, by name.
+    /// Connection limits of the listeners that have their own, by name.
     pub limits: BTreeMap<String, ListenerLimits>,
-    /// Who signs certificates of those that this node trusts, whatever they are for.
+    /// File with the CA certificates that this node trusts, for any purpose.
     pub trusted: Option<PathBuf>,
-    /// What works, but perhaps not as it is meant. One line each, to be logged at the start.
+    /// Warnings about valid but probably unintended settings. One line each, logged at startup.
     pub warnings: Vec<String>,
 }
 
-/// What a Kafka listener asks of its clients.
+/// The security settings of a Kafka listener.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ListenerSecurity {
     /// `security_protocol`.
     pub protocol: Protocol,
     /// `sasl_mechanisms`.
     pub mechanisms: Vec<Mechanism>,
-    /// Its identity and what it asks of clients' certificates; some exactly where the protocol has TLS.
+    /// The listener's certificate and client certificate policy; `Some` exactly if the protocol uses TLS.
     pub tls: Option<TlsSettings>,
-    /// `ssl.principal.mapping.rules`, which [`MappingRules::parse`] takes.
+    /// `ssl.principal.mapping.rules`, in the format of [`MappingRules::parse`].
     pub mapping: String,
     /// `connections.max.reauth.ms`; 0 for no limit.
     pub reauthenticate_ms: u64,
 }
 
-/// How many clients one listener takes, within what the node does.
+/// Connection limits of one listener. The node-wide limits also apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListenerLimits {
     /// `listener.name.NAME.max.connections`.
@@ -75,36 +78,36 @@ pub struct ListenerLimits {
     pub rate: Option<u32>,
 }
 
-/// How links between nodes are secured.
+/// The security settings of peer connections.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LinksConfig {
     /// `[tls] links`.
     pub mode: LinksMode,
-    /// The identity that this node shows to others; some unless the mode is plain.
+    /// The certificate that this node presents to peers; always `Some` unless the mode is plain.
     pub files: Option<Files>,
     /// `[tls] joining`.
     pub joining: Vec<String>,
 }
 
-/// The steps from plain links to secured ones.
+/// The steps of a migration from plaintext to TLS peer connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinksMode {
-    /// Plain text only.
+    /// Plaintext only.
     #[default]
     Plain,
-    /// Speaks plain text, takes both.
+    /// Connects with plaintext; accepts both.
     Accept,
-    /// Speaks TLS, takes both.
+    /// Connects with TLS; accepts both.
     Dial,
     /// TLS only.
     Require,
 }
 
-/// How access control lists are used.
+/// The ACL settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthorizationConfig {
     /// `super_users` and `allow_everyone_if_no_acl_found`.
     pub rules: AuthorizerRules,
-    /// Whether what is not allowed is refused; else it is only logged.
+    /// Whether denied operations are rejected. Otherwise they are only logged.
     pub enforce: bool,
 }

@@ -1,4 +1,4 @@
-//! The settings of all sources by key, and how a node's configuration is built from them.
+//! The merged settings of all sources, by key, and the code that builds a node's configuration from them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +25,7 @@ use crate::config::layers::{BrokerLayers, ConfigMap};
 use crate::config::size::parse_size;
 use crate::config::timing::RaftTiming;
 
-/// Replicas that topics get by default in a cluster of at least as many nodes.
+/// Default replication factor, once the cluster has that many nodes.
 const REPLICATION_FACTOR_USUAL: i16 = 3;
 
 /// Smallest `memory`, `disk_reserve` and `segment_pool` in MiB. A smaller number probably lacks its unit.
@@ -33,7 +33,8 @@ const MEMORY_MIB_MIN: u64 = 128;
 const DISK_RESERVE_MIB_MIN: u64 = 16;
 const SEGMENT_POOL_MIB_MIN: u64 = 16;
 
-/// All that was set, by key: tables joined by dots, `peers.ID.kafka`, `listeners.NAME.bind`, `kafka.CONFIG`.
+/// All settings by key. Table names are joined by dots: `peers.ID.kafka`, `listeners.NAME.bind`,
+/// `kafka.CONFIG`.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     pub(super) values: BTreeMap<String, (String, Origin)>,
@@ -81,7 +82,7 @@ impl Settings {
         ];
         for (items, flag, add) in lists {
             for item in items {
-                // Without the value of a config: it may be a password that belongs elsewhere.
+                // Omit the value of a config from error messages: it may be a misplaced password.
                 let shown =
                     if flag == "--kafka-config" { item.split('=').next().unwrap_or(item) } else { item };
                 add(self, item, Origin::Flag(format!("{flag} {shown}")))?;
@@ -130,7 +131,7 @@ impl Settings {
 
     fn wal_dir(&self, data_dir: &Path) -> Result<Option<PathBuf>, ServerConfigError> {
         let Some(text) = self.text("wal_dir") else { return Ok(None) };
-        // The directory is remembered, and the next start may come from elsewhere.
+        // Use an absolute path: it is persisted, and the next start may have a different working directory.
         match std::path::absolute(expand_home(text)) {
             Ok(path) if std::path::absolute(data_dir).is_ok_and(|data_dir| path == data_dir) => {
                 Ok(Some(data_dir.to_owned()))
@@ -212,7 +213,7 @@ impl Settings {
         }
     }
 
-    /// The middle parts of `table.NAME.…`, each once.
+    /// Returns each distinct `NAME` of the keys `table.NAME.…`.
     pub(super) fn names_in(&self, table: &str) -> Vec<String> {
         let prefix = format!("{table}.");
         let names = self.values.keys().filter_map(|key| key.strip_prefix(&prefix)?.split('.').next());
@@ -251,7 +252,8 @@ impl Settings {
             if peers.len() > 1 {
                 let count = peers.len();
                 let problem = format!(
-                    "node {node} is one of {count} peers and needs an address for them: set bind.raft"
+                    "node {node} is one of {count} peers and needs an address for peer connections: set \
+                     bind.raft"
                 );
                 return Err(self.error(&format!("peers.{node}.raft"), problem));
             }
@@ -274,7 +276,7 @@ impl Settings {
         })
     }
 
-    /// What `[kafka]` sets.
+    /// Returns the validated configs of `[kafka]`.
     fn kafka_given(&self) -> Result<ConfigMap, ServerConfigError> {
         let mut kafka = ConfigMap::new();
         let listeners = self.names_in("listeners");
@@ -288,10 +290,10 @@ impl Settings {
         Ok(kafka)
     }
 
-    /// The static layer: what was given, and what follows from the node's own keys.
+    /// Builds the static config layer: the configs of `[kafka]`, plus those derived from the node's own keys.
     fn kafka(&self, config: &ServerConfig, given: ConfigMap) -> Result<ConfigMap, ServerConfigError> {
         let mut kafka = given;
-        // A node that began alone may have been joined by others, which its file does not list.
+        // Other nodes, which the node file does not list, may have joined a node that started alone.
         let may_have_grown = config.raft.is_some() && config.peers.len() <= 1;
         let nodes = i16::try_from(config.peers.len().max(1)).ok().filter(|_| !may_have_grown);
         let nodes = nodes.unwrap_or(i16::MAX);
@@ -324,7 +326,7 @@ impl Settings {
     }
 }
 
-/// A key as it is written.
+/// Returns a key as the user writes it, without the `kafka.` prefix.
 pub(super) fn shown(key: &str) -> &str {
     key.strip_prefix("kafka.").unwrap_or(key)
 }

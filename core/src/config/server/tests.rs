@@ -1,5 +1,4 @@
-//! Tests of the node's configuration: the manual's file, what wins over what, and the line that each mistake
-//! gets.
+//! Tests of the node configuration: the manual's example, precedence, and the error message for each mistake.
 
 use super::*;
 use crate::config::broker::BrokerConfig;
@@ -46,7 +45,7 @@ fn host(host: &str, port: u16) -> Endpoint {
 }
 
 #[test]
-fn nothing_at_all_is_one_node_on_loopback() {
+fn defaults_give_one_node_on_loopback() {
     let config = resolve(None, &BTreeMap::new(), &StartArgs::default()).unwrap();
     assert_eq!(config.node_id, NodeId(1));
     assert_eq!(config.data_dir, PathBuf::from("./chronik-data"));
@@ -60,7 +59,7 @@ fn nothing_at_all_is_one_node_on_loopback() {
 }
 
 #[test]
-fn the_designs_node_file_is_read() {
+fn parses_the_documented_node_file() {
     let config = from_file(NODE_FILE).unwrap();
     assert_eq!(config.peers.len(), 3);
     assert_eq!(config.peers[&NodeId(3)].raft, host("host3", 5001));
@@ -82,7 +81,7 @@ fn the_designs_node_file_is_read() {
 }
 
 #[test]
-fn flags_win_over_variables_and_those_over_the_file() {
+fn flags_override_variables_which_override_the_file() {
     let file = Some(("node.toml", "node_id = 1\nshards = 1\nrack = \"a\"\nkafka.\"num.partitions\" = 1\n"));
     let variables = [
         ("CHRONIK_SHARDS", "2"),
@@ -104,7 +103,7 @@ fn flags_win_over_variables_and_those_over_the_file() {
 }
 
 #[test]
-fn each_mistake_gets_one_line_that_says_where_what_and_how() {
+fn each_mistake_gets_one_line_with_location_problem_and_fix() {
     let lines = [
         ("nod_id = 1", "node.toml:1: unknown key nod_id; did you mean node_id?"),
         ("\n[bind]\nkafak = \"a:1\"", "node.toml:3: unknown key bind.kafak; did you mean bind.kafka?"),
@@ -116,11 +115,13 @@ fn each_mistake_gets_one_line_that_says_where_what_and_how() {
         ),
         (
             "bind.kafka = \"0.0.0.0:9092\"",
-            "node.toml:1: bind.kafka listens on every address, so clients must be told which to use: set advertise.kafka = HOST:PORT",
+            "node.toml:1: bind.kafka listens on all interfaces, so an advertised address is required: set \
+             advertise.kafka = HOST:PORT",
         ),
         (
             "advertise.kafka = \"0.0.0.0:1\"",
-            "node.toml:1: advertise.kafka = 0.0.0.0: nobody can connect to that; name a host",
+            "node.toml:1: advertise.kafka = 0.0.0.0: a wildcard address cannot be connected to; specify a \
+             host",
         ),
         (
             "memory = 512",
@@ -154,7 +155,7 @@ fn each_mistake_gets_one_line_that_says_where_what_and_how() {
         ("[kafka]\n\"node.id\" = 4", "node.toml:2: node.id is set by node_id in the node's configuration"),
         (
             "[kafka]\n\"ssl.provider\" = \"x\"",
-            "node.toml:2: ssl.provider=x is not supported by chronik: leave it out",
+            "node.toml:2: ssl.provider=x is not supported by chronik: remove this setting",
         ),
         ("[[peers]]\nkafka = \"h:1\"", "node.toml:1: this peer has no id: add id = N"),
         ("[[peers]]\nid = 1\nkafka = \"h:1\"", "node.toml:3: peer 1 needs both kafka and raft addresses"),
@@ -166,11 +167,11 @@ fn each_mistake_gets_one_line_that_says_where_what_and_how() {
         ("log_format = \"xml\"", "node.toml:1: log_format = xml: must be text or json"),
         (
             "listeners.PLAINTEXT.bind = \"h:1\"",
-            "node.toml:1: listener PLAINTEXT is the one that [bind] kafka makes: give this one another name",
+            "node.toml:1: listener name PLAINTEXT is already used by [bind] kafka: choose another name",
         ),
         (
             "listeners.X.bind = \"127.0.0.1:9092\"",
-            "node.toml:1: listener X binds an address that another one has",
+            "node.toml:1: listener X binds the same address as another listener",
         ),
         (
             "listeners.X.advertise = \"h:1\"",
@@ -195,27 +196,29 @@ fn addresses_that_contradict_one_another_are_refused_in_one_line() {
     let lines = [
         (
             "[advertise]\nraft = \"host1:5009\"",
-            "advertise.raft = host1:5009 contradicts peers.1.raft = host1:5001: the other nodes have the latter; make them the same",
+            "advertise.raft = host1:5009 contradicts peers.1.raft = host1:5001, which the other nodes use; \
+             set both to the same address",
         ),
         (
             "[advertise]\nkafka = \"host9:9092\"",
-            "advertise.kafka = host9:9092 contradicts peers.1.kafka = host1:9092: the other nodes have the latter; make them the same",
+            "advertise.kafka = host9:9092 contradicts peers.1.kafka = host1:9092, which the other nodes \
+             use; set both to the same address",
         ),
         (
             "[[peers]]\nid = 4\nkafka = \"host4:9092\"\nraft = \"host2:5001\"",
-            "raft of peer 4 is host2:5001, which is raft of peer 2 as well",
+            "raft of peer 4 is host2:5001, which is also raft of peer 2",
         ),
         (
             "[[peers]]\nid = 4\nkafka = \"host4:5001\"\nraft = \"host4:5001\"",
-            "raft of peer 4 is host4:5001, which is kafka of peer 4 as well",
+            "raft of peer 4 is host4:5001, which is also kafka of peer 4",
         ),
         (
             "[[peers]]\nid = 4\nkafka = \"host4:9092\"\nraft = \"0.0.0.0:5001\"",
-            "raft of peer 4 is 0.0.0.0:5001, where nobody can find it; name a host and a port",
+            "raft of peer 4 is 0.0.0.0:5001, which cannot be connected to; specify a concrete host and port",
         ),
         (
             "[[peers]]\nid = 4\nkafka = \"host4:0\"\nraft = \"host4:5001\"",
-            "kafka of peer 4 is host4:0, where nobody can find it; name a host and a port",
+            "kafka of peer 4 is host4:0, which cannot be connected to; specify a concrete host and port",
         ),
     ];
     let (head, advertised) = NODE_FILE.split_once("[advertise]").unwrap();
@@ -223,7 +226,7 @@ fn addresses_that_contradict_one_another_are_refused_in_one_line() {
         "{head}{}",
         advertised.split_once("[listeners").unwrap().1.replace(".INTERNAL]", "[listeners.INTERNAL]")
     );
-    assert!(from_file(&without).is_ok(), "what is not said follows from the list");
+    assert!(from_file(&without).is_ok(), "advertised addresses default to the peer list");
     for (more, problem) in lines {
         let error = from_file(&format!("{without}\n{more}")).unwrap_err().to_string();
         let (place, said) = error.split_once(": ").unwrap();
@@ -232,11 +235,11 @@ fn addresses_that_contradict_one_another_are_refused_in_one_line() {
     }
     for (port, other) in [("127.0.0.1:9644", "bind.admin"), ("127.0.0.1:9092", "a Kafka listener")] {
         let error = from_file(&format!("bind.raft = \"{port}\"")).unwrap_err().to_string();
-        assert!(error.contains(other) && error.contains("give it one of its own"), "{error}");
+        assert!(error.contains(other) && error.contains("choose a different port"), "{error}");
     }
     assert!(from_file("bind.raft = \"127.0.0.2:9644\"").is_ok());
     let grown = from_file("bind.raft = \"127.0.0.1:0\"").unwrap();
-    assert!(grown.raft.is_some() && grown.peers.is_empty(), "a node on its own that can grow");
+    assert!(grown.raft.is_some() && grown.peers.is_empty(), "a single node that others can join");
 }
 
 #[test]
@@ -257,7 +260,7 @@ fn the_heartbeat_interval_follows_the_election_timeout() {
 }
 
 #[test]
-fn a_node_that_may_have_grown_takes_the_policy_of_a_cluster() {
+fn node_that_others_may_have_joined_accepts_replication_factor_three() {
     let file = "replication_factor = 3\nmin_insync_replicas = 2\n[bind]\nraft = \"127.0.0.1:5001\"";
     assert_eq!(from_file(file).unwrap().kafka["default.replication.factor"], "3");
 }

@@ -1,5 +1,5 @@
-//! Which `CHRONIK_*` variables mean something. Any other is a typing error, and the node would start without
-//! that setting.
+//! Rejects unknown `CHRONIK_*` variables. An unknown variable is probably a typo, and the node would
+//! otherwise start without the intended setting.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ use crate::config::cli::{
 };
 use crate::config::suggest::nearest;
 
-/// What all of them begin with.
+/// Prefix of all variables.
 const PREFIX: &str = "CHRONIK_";
-/// Variables of the project's tests and tools: a server that one of these starts inherits them.
+/// Variables of the project's tests and tools, which a server started by them inherits.
 const OF_TESTS: &[&str] = &[
     "CHRONIK_CHAOS_SECONDS",
     "CHRONIK_CHAOS_SEED",
@@ -33,10 +33,10 @@ const OF_TESTS: &[&str] = &[
     "CHRONIK_STRESS_TOPICS",
     "CHRONIK_STRIDE",
 ];
-/// More of them, whatever follows.
+/// Prefix of further test variables.
 const OF_TESTS_PREFIX: &str = "CHRONIK_TEST_";
 
-/// Refuses variables that mean nothing, with the nearest that does.
+/// Rejects unknown variables, suggesting the most similar known variable.
 pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerConfigError> {
     let lists =
         [CONFIG_VARIABLE, COMMAND_CONFIG_VARIABLE, LISTENERS_VARIABLE, PEERS_VARIABLE, KAFKA_CONFIG_VARIABLE];
@@ -47,7 +47,7 @@ pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerCo
         if is_of_tests || is_service_link(rest, value) || known().any(|variable| variable == name) {
             continue;
         }
-        // Without the common beginning: it would make all of them alike.
+        // Compare without the common prefix, which would make all names look similar.
         let candidates = || known().filter_map(|variable| variable.strip_prefix(PREFIX));
         let longer = || candidates().filter(|known| rest.starts_with(known)).max_by_key(|known| known.len());
         let hint = match nearest(rest, candidates()).or_else(longer) {
@@ -60,8 +60,9 @@ pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerCo
     Ok(())
 }
 
-/// Kubernetes and Docker tell every container of the services beside it, one named `chronik` or `chronik-…`
-/// as well: `CHRONIK_SERVICE_HOST`, `CHRONIK_PORT=tcp://…`, `CHRONIK_PORT_9092_TCP_ADDR`.
+/// Whether this is a service discovery variable. Kubernetes and Docker set these in every container for
+/// neighbouring services, including one named `chronik` or `chronik-…`: `CHRONIK_SERVICE_HOST`,
+/// `CHRONIK_PORT=tcp://…`, `CHRONIK_PORT_9092_TCP_ADDR`.
 fn is_service_link(rest: &str, value: &str) -> bool {
     let has = |part: &str| rest.starts_with(part) || rest.contains(&format!("_{part}"));
     let is_port = |part: &str| {
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_of_the_finger_is_told_with_what_was_meant() {
+    fn misspelled_variable_gets_a_suggestion() {
         for (wrong, meant) in [
             ("CHRONIK_DATADIR", "did you mean CHRONIK_DATA_DIR?"),
             ("CHRONIK_KAFKA_ADDR", "did you mean CHRONIK_KAFKA?"),
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn services_beside_the_container_are_no_settings() {
+    fn service_discovery_variables_are_ignored() {
         for (name, value) in [
             ("CHRONIK_SERVICE_HOST", "10.0.0.1"),
             ("CHRONIK_SERVICE_PORT_KAFKA", "9092"),
@@ -123,8 +124,8 @@ mod tests {
         }
     }
 
-    /// Every variable that the project's sources, scripts and deployments name is known: a test that sets one
-    /// can start a server.
+    /// Every variable mentioned in the project's sources, scripts and deployments must be known, so that a
+    /// test that sets one can still start a server.
     #[test]
     fn every_variable_that_the_project_names_is_known() {
         let mut named = BTreeSet::new();
@@ -163,7 +164,7 @@ mod tests {
         for rest in text.split(PREFIX).skip(1) {
             let end = rest.find(|c: char| !(c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_'));
             let name = rest[..end.unwrap_or(rest.len())].trim_end_matches('_');
-            // `CHRONIK_*` in a comment names none, and neither does a beginning that is put together with the rest.
+            // Skip `CHRONIK_*` in a comment, and the test prefix, which code joins with a suffix.
             let is_beginning = OF_TESTS_PREFIX.strip_prefix(PREFIX) == Some(&format!("{name}_"));
             if !name.is_empty() && !is_beginning {
                 named.insert(format!("{PREFIX}{name}"));

@@ -1,4 +1,4 @@
-//! How a record is printed: its value, key and value, a text with fields, or JSON.
+//! Output formats of a record: value, key and value, a template with fields, or JSON.
 
 use std::io::{self, Write};
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::console::text::{bytes_to_json, unescape};
 
-/// What is printed of each record.
+/// The output format of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Format(Vec<Part>);
 
@@ -33,12 +33,12 @@ impl Format {
         Self(vec![Part::Json])
     }
 
-    /// Whether it ends with this text by itself.
+    /// Whether the format already ends with this text.
     pub(super) fn ends_with(&self, text: &[u8]) -> bool {
         matches!(self.0.last(), Some(Part::Text(last)) if last.ends_with(text))
     }
 
-    /// Writes a record of a topic's partition. Bytes go out as they are.
+    /// Writes one record. Keys and values are written unmodified.
     pub(super) fn write(
         &self,
         out: &mut dyn Write,
@@ -75,7 +75,7 @@ impl FromStr for Format {
             "json" => return Ok(Self::json()),
             _ if !text.contains('%') => {
                 return Err(
-                    "must be value, key-value, json or a text with fields such as %k and %s".to_owned()
+                    "must be value, key-value, json or a template with fields such as %k and %s".to_owned()
                 );
             }
             _ => {}
@@ -86,8 +86,8 @@ impl FromStr for Format {
         let mut plain = vec![unescape(first)?];
         while let Some(piece) = pieces.next() {
             let Some(field) = piece.chars().next() else {
-                // Two percent signs: what follows the second one is text.
-                let rest = pieces.next().ok_or("a single % ends it; %% is a percent sign")?;
+                // `%%`: the text after the second percent sign is literal.
+                let rest = pieces.next().ok_or("the format ends with a single %; write %% for a percent sign")?;
                 plain.extend(["%".into(), unescape(rest)?]);
                 continue;
             };
@@ -99,7 +99,7 @@ impl FromStr for Format {
                 'p' => Part::Partition,
                 'o' => Part::Offset,
                 'T' => Part::Timestamp,
-                other => return Err(format!("there is no field %{other}; they are %k %s %h %t %p %o %T")),
+                other => return Err(format!("there is no field %{other}; the fields are %k %s %h %t %p %o %T")),
             };
             parts.extend([Part::Text(plain.concat().into()), part]);
             plain = vec![unescape(&piece[field.len_utf8()..])?];
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_format_prints_what_it_says() {
+    fn formats_print_the_expected_fields() {
         assert_eq!(printed("value"), b"v\xff");
         assert_eq!(printed("key-value"), b"k\tv\xff");
         assert_eq!(printed(r"%t-%p@%o %T [%h]\t%k=%s 100%%k%%"), b"t-3@0 7 [a=1,b=]\tk=v\xff 100%k%");
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_format_says_what_is_right() {
+    fn invalid_format_error_explains_the_syntax() {
         for (wrong, why) in
             [("values", "must be value"), ("%x", "no field %x"), ("50%", "single %"), (r"%k\", "backslash")]
         {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_no_control_characters_and_means_the_same() {
+    fn json_escapes_control_characters_losslessly() {
         let text = "a\n\x1b[2J\x7f\u{9b}2J\u{202e}é";
         let bytes = Some(text.as_bytes());
         let mut builder = BatchBuilder::new();

@@ -1,7 +1,7 @@
-//! A member of a consumer group, as Kafka's classic protocol has it: joins, is given partitions, tells that
-//! it lives, commits, leaves.
+//! A consumer group member using Kafka's classic protocol: joins, receives an assignment, heartbeats, commits
+//! and leaves.
 //!
-//! The leader of the group assigns partitions by ranges, the one way that every consumer knows.
+//! As group leader it uses the range assignor, which every consumer supports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
@@ -28,15 +28,15 @@ use crate::cluster_command::change::{said, topic_name};
 use crate::console::brokers::{Brokers, PAUSE};
 use crate::console::coordinator::Coordinator;
 
-/// The kind of group that consumers make.
+/// The protocol type of consumer groups.
 const PROTOCOL_TYPE: &str = "consumer";
-/// The way in which partitions are given out.
+/// The name of the partition assignor.
 const RANGE: &str = "range";
-/// The group does without a member that has been silent for so long.
+/// The session timeout, in milliseconds.
 const SESSION_MS: i32 = 30_000;
-/// Members have so long to join again.
+/// The rebalance timeout, in milliseconds.
 const REBALANCE_MS: i32 = 30_000;
-/// How often a member tells that it lives.
+/// The heartbeat interval.
 const BEAT: Duration = Duration::from_secs(2);
 
 /// This program as a member of a group.
@@ -59,7 +59,7 @@ impl Member {
         }
     }
 
-    /// Joins, or joins again. Gives the partitions that are this member's from now on.
+    /// Joins or rejoins the group. Returns the partitions assigned to this member.
     pub(super) fn join(&mut self, brokers: &mut Brokers) -> Result<Vec<i32>, Failure> {
         loop {
             let subscription = ConsumerProtocolSubscription::default()
@@ -101,7 +101,7 @@ impl Member {
         }
     }
 
-    /// None when the group has changed meanwhile.
+    /// Sends SyncGroup. Returns `None` if another rebalance has started.
     fn sync(
         &mut self,
         brokers: &mut Brokers,
@@ -131,11 +131,11 @@ impl Member {
         Ok(Some(own.flat_map(|one| one.partitions).collect()))
     }
 
-    /// Gets ready to join again after this error, if that helps.
+    /// Prepares to rejoin after this error, or fails if rejoining would not help.
     fn start_anew(&mut self, error: ResponseError, what: &str) -> Result<(), Failure> {
         match error {
             ResponseError::RebalanceInProgress | ResponseError::IllegalGeneration => {}
-            // The group has gone on without this member.
+            // The group has evicted this member.
             ResponseError::UnknownMemberId => self.id = StrBytes::default(),
             error => {
                 let group = self.coordinator.group.as_str();
@@ -147,7 +147,7 @@ impl Member {
         Ok(())
     }
 
-    /// Tells that it lives, when it is time to. False when it has to join again.
+    /// Sends a heartbeat if one is due. Returns `false` if the member must rejoin.
     pub(super) fn beat(&mut self, brokers: &mut Brokers) -> Result<bool, Failure> {
         if self.last_beat.elapsed() < BEAT {
             return Ok(true);
@@ -165,7 +165,7 @@ impl Member {
         }
     }
 
-    /// Commits how far the partitions have been read. False when it has to join again.
+    /// Commits the positions. Returns `false` if the member must rejoin.
     pub(super) fn commit(&mut self, brokers: &mut Brokers, positions: &[Position]) -> Result<bool, Failure> {
         let offset = |position: &Position| ((self.topic.clone(), position.partition), position.next);
         let offsets: Vec<_> = positions.iter().map(offset).collect();
@@ -178,14 +178,14 @@ impl Member {
         }
     }
 
-    /// What the group has read of the topic, by partition.
+    /// Returns the group's committed offsets for the topic, by partition.
     pub(super) fn committed(&mut self, brokers: &mut Brokers) -> Result<BTreeMap<i32, i64>, Failure> {
         let all = self.coordinator.committed(brokers)?;
         let own = all.into_iter().filter(|((topic, _), _)| *topic == self.topic);
         Ok(own.map(|((_, index), offset)| (index, offset)).collect())
     }
 
-    /// Leaves, so that the other members need not wait for the end of its session. If that fails, they wait.
+    /// Leaves the group, so that the other members need not wait for the session timeout. Errors are ignored.
     pub(super) fn leave(mut self, brokers: &mut Brokers) {
         let member = MemberIdentity::default().with_member_id(self.id.clone());
         let request = LeaveGroupRequest::default()
@@ -197,10 +197,10 @@ impl Member {
 }
 
 fn odd(error: impl ToString) -> Failure {
-    Failure::Refused(format!("the group's messages cannot be read: {}", error.to_string()))
+    Failure::Refused(format!("cannot decode a consumer protocol message: {}", error.to_string()))
 }
 
-/// A message of the consumers among each other: its version, then itself.
+/// Encodes a consumer protocol message, prefixed with its version.
 fn versioned(message: &impl Encodable) -> Result<Bytes, Failure> {
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);
@@ -208,7 +208,7 @@ fn versioned(message: &impl Encodable) -> Result<Bytes, Failure> {
     Ok(bytes.freeze())
 }
 
-/// Gives the partitions of all topics to the members that want them.
+/// Assigns the partitions of all topics to the members that subscribe to them.
 fn give_out(
     brokers: &mut Brokers,
     members: &[JoinGroupResponseMember],
@@ -226,7 +226,7 @@ fn give_out(
     let mut shares: BTreeMap<&StrBytes, Vec<Assigned>> =
         members.iter().map(|member| (&member.member_id, Vec::new())).collect();
     for (topic, takers) in wanted {
-        // Others may wait for a topic that is not there yet.
+        // Other members may subscribe to a topic that does not exist yet.
         let count = match brokers.leaders(&topic) {
             Ok(leaders) => leaders.len(),
             Err(Failure::Refused(_)) => 0,
@@ -245,7 +245,7 @@ fn give_out(
     shares.into_iter().map(share).collect()
 }
 
-/// Cuts so many partitions into ranges for so many members, the first ones longer by one.
+/// Splits the partitions into one range per member. Any remainder goes to the first members, one each.
 fn ranges(partitions: usize, members: usize) -> Vec<Vec<i32>> {
     let mut all = (0..).take(partitions);
     let length = |at: usize| partitions / members + usize::from(at < partitions % members);

@@ -1,8 +1,8 @@
-//! `consume`: records to standard output, from any place to any other, alone or with a group.
+//! `consume`: prints a range of records to standard output, standalone or as a member of a group.
 //!
-//! What has been fetched is written out before anything is waited for, so that a pipe's reader has it at
-//! once; and once that reader is gone the command ends, also when no record comes. A group is told only of
-//! records that have been written out.
+//! Fetched records are flushed before any wait, so a pipe's reader gets them immediately. When that reader
+//! exits, so does the command, even if no records arrive. Offsets are committed only for records that have
+//! been written out.
 
 mod format;
 mod member;
@@ -28,11 +28,11 @@ use super::place::Place;
 use crate::cluster_command::{Failure, Outcome, tell, unless_closed};
 use crate::console::args::ConsumeArgs;
 
-/// How long nodes may wait for records: after this the command checks whether the output still has a reader.
+/// Maximum wait of a fetch. After each wait the command checks whether the output still has a reader.
 const WAIT: Duration = Duration::from_millis(200);
-/// How often a group is told how far its partitions have been read.
+/// Interval between offset commits.
 const COMMIT: Duration = Duration::from_secs(1);
-/// Output that is gathered before it is written.
+/// Size of the output buffer, in bytes.
 const OUTPUT_BYTES: usize = 64 << 10;
 
 /// Runs the command.
@@ -44,7 +44,7 @@ pub fn run(args: &ConsumeArgs) -> ExitCode {
     });
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        // Standard output is for records: also with --json, errors go elsewhere.
+        // Standard output is reserved for records, so errors go to standard error even with --json.
         Err(failure) => tell(false, Err::<Outcome, _>(failure)),
     }
 }
@@ -53,7 +53,7 @@ fn alone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
     let count = i32::try_from(brokers.leaders(&args.topic)?.len()).unwrap_or(i32::MAX);
     if let Some(wrong) = args.partition.iter().find(|partition| **partition >= count) {
         return Err(Failure::Refused(format!(
-            "there is no partition {}-{wrong}; they are 0 to {}",
+            "there is no partition {}-{wrong}; the partitions are 0 to {}",
             args.topic,
             count - 1
         )));
@@ -69,8 +69,8 @@ fn alone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads the partitions that the group gives this member, until enough is read or a signal comes; then
-/// commits how far it has read.
+/// Reads the partitions that the group assigns to this member, until the limit is reached or a signal
+/// arrives. Then commits the final offsets.
 fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<(), Failure> {
     brokers.leaders(&args.topic)?;
     let is_stopped = stop_flag()?;
@@ -97,14 +97,14 @@ fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<
         }
         written.clone_from(&reader.positions);
         if last_commit.elapsed() >= COMMIT {
-            // Commits go by name: this fails if the topic has been re-created.
+            // Commits identify the topic by name, so first check that it has not been re-created.
             brokers.leaders(&args.topic)?;
             is_member = member.commit(brokers, &written)?;
             last_commit = Instant::now();
         }
         is_member = is_member && member.beat(brokers)?;
     }
-    // The last round counts when all of it has been written.
+    // Commit the last round only if all of it has been written.
     if outcome.is_ok() && printer.is_flushed {
         written.clone_from(&reader.positions);
     }
@@ -116,7 +116,7 @@ fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<
     outcome.map(|_| ())
 }
 
-/// Set by the first signal that asks to end; the second one ends at once.
+/// Returns a flag that the first SIGINT or SIGTERM sets. A second signal exits immediately.
 fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
@@ -126,7 +126,8 @@ fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
     Ok(flag)
 }
 
-/// Where a group's member goes on: where it was itself, where the group was, or else at `--from`.
+/// Returns the positions at which a group member resumes: the later of its own previous position and the
+/// committed offset, or else `--from`.
 fn shared_positions(
     brokers: &mut Brokers,
     args: &ConsumeArgs,
@@ -149,7 +150,7 @@ fn shared_positions(
     Ok(positions)
 }
 
-/// Each partition at this place, up to its end if that is wanted.
+/// Resolves `place` in each partition. With `--until-end`, also records the end offset.
 fn positions(
     brokers: &mut Brokers,
     args: &ConsumeArgs,
@@ -167,7 +168,7 @@ fn positions(
     Ok(starts.iter().map(position).collect())
 }
 
-/// Whether the reader of the pipe that standard output is has gone.
+/// Whether standard output is a pipe whose reader has exited.
 fn is_closed() -> bool {
     let stdout = io::stdout();
     let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
@@ -182,7 +183,7 @@ struct Printer<'a> {
     format: Format,
     delimiter: &'a [u8],
     left: Option<u64>,
-    /// All that was taken from the reader has been written.
+    /// Whether every record taken from the reader has been written.
     is_flushed: bool,
 }
 
@@ -195,7 +196,7 @@ impl<'a> Printer<'a> {
         Self { out, topic: &args.topic, format, delimiter, left: args.count, is_flushed: true }
     }
 
-    /// Prints what there is, or waits a moment for it. False when that was enough.
+    /// Prints the available records, or waits briefly for some. Returns `false` when the command should stop.
     fn round(&mut self, brokers: &mut Brokers, reader: &mut Reader) -> Result<bool, Failure> {
         if self.left == Some(0) {
             return Ok(false);
@@ -217,7 +218,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    /// Breaks after the last record that is wanted.
+    /// Prints one record. Returns `Break` once `--count` is reached.
     fn print(&mut self, partition: i32, record: &Record<'_>) -> io::Result<ControlFlow<()>> {
         self.format.write(&mut self.out, self.topic, partition, record)?;
         self.out.write_all(self.delimiter)?;

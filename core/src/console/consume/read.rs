@@ -22,13 +22,13 @@ use crate::cluster_command::transport::is_denied;
 use crate::console::brokers::{Brokers, PAUSE};
 use crate::console::offsets::extents;
 
-/// What a node may answer at once; a single larger batch comes all the same.
+/// Maximum size of a fetch response, in bytes. A single larger batch is still returned.
 const ANSWER_BYTES: i32 = 16 << 20;
-/// What it may answer for one partition.
+/// Maximum bytes per partition in a fetch response.
 const PARTITION_BYTES: i32 = 1 << 20;
-/// A batch may hold whatever its producer has put in; only a bomb is beyond this.
+/// Generous decompression limits: only a decompression bomb exceeds them.
 const CAPS: DecompressCaps = DecompressCaps { bytes_max: 2 << 30, ratio_max: usize::MAX };
-/// With no leader that answers for so long, reading ends.
+/// Time after which reading fails if a partition has no reachable leader.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How far a partition has been read.
@@ -37,9 +37,9 @@ pub(super) struct Position {
     pub(super) partition: i32,
     /// The offset that is read next.
     pub(super) next: i64,
-    /// Records below are not wanted: the partition had not come so far.
+    /// Records below this offset are skipped. Used when `--from` is beyond the partition's current end.
     pub(super) least: i64,
-    /// Nothing is wanted from here on.
+    /// The offset at which reading stops (exclusive).
     pub(super) end: Option<i64>,
 }
 
@@ -49,7 +49,7 @@ impl Position {
     }
 }
 
-/// Takes a record of a partition; breaks when no more are wanted.
+/// Callback for each record of a partition. Returns `Break` to stop reading.
 pub(super) type Take<'t> = dyn FnMut(i32, &Record<'_>) -> io::Result<ControlFlow<()>> + 't;
 
 /// Reads a topic.
@@ -57,7 +57,7 @@ pub(super) struct Reader {
     topic: String,
     pub(super) positions: Vec<Position>,
     leaders: Vec<Option<i32>>,
-    /// Since when some partition cannot be read.
+    /// The time since which some partition has been unreadable.
     stuck: Option<Instant>,
     is_idle: bool,
 }
@@ -67,13 +67,12 @@ impl Reader {
         Self { topic: topic.to_owned(), positions, leaders: Vec::new(), stuck: None, is_idle: false }
     }
 
-    /// Whether all has been read that is wanted.
+    /// Whether all requested records have been read.
     pub(super) fn is_done(&self) -> bool {
         self.positions.iter().all(Position::is_done)
     }
 
-    /// Asks each leader once, and waits up to `wait` in all for records to come. Tells whether there were
-    /// any.
+    /// Fetches once from each leader, waiting up to `wait` in total. Returns whether any records arrived.
     pub(super) fn fetch(
         &mut self,
         brokers: &mut Brokers,
@@ -120,7 +119,7 @@ impl Reader {
             }
         }
         self.is_idle = !has_records;
-        // Each time another partition is read first.
+        // Rotate, so that a different partition is read first each time.
         if !self.positions.is_empty() {
             self.positions.rotate_left(1);
         }
@@ -148,7 +147,7 @@ impl Reader {
         brokers.ask(leader, ApiKey::Fetch, &request)
     }
 
-    /// Looks for the leaders anew when some partition could not be read.
+    /// Refreshes the leaders if some partition could not be read.
     fn mend(&mut self, brokers: &mut Brokers, trouble: Option<String>) -> Result<(), Failure> {
         let Some(why) = trouble else {
             self.stuck = None;
@@ -183,7 +182,8 @@ impl Reader {
                 let start = extent.map_or(0, |extent| extent.start);
                 if position.next >= start {
                     return Err(Failure::Refused(format!(
-                        "{}-{partition} has no offset {} any more: it was made anew, or has lost records",
+                        "{}-{partition} no longer has offset {}: the topic was re-created, or the partition \
+                         lost records",
                         self.topic, position.next
                     )));
                 }
@@ -208,7 +208,7 @@ impl Reader {
         take_records(position, row.records.as_deref().unwrap_or_default(), take).map_err(|error| match error {
             Broken::Output(error) => error.into(),
             Broken::Batch(why) => Failure::Refused(format!(
-                "{}-{partition} has a batch that cannot be read: {why}; go on behind it with --partition {partition} --from \
+                "{}-{partition} has an unreadable batch: {why}; skip it with --partition {partition} --from \
                  OFFSET",
                 self.topic
             )),
@@ -216,7 +216,7 @@ impl Reader {
     }
 }
 
-/// What a partition's part of an answer came to.
+/// The result of processing one partition of a fetch response.
 #[derive(Debug, PartialEq, Eq)]
 enum Taken {
     Records,
@@ -231,7 +231,7 @@ enum Broken {
     Batch(String),
 }
 
-/// Hands on the records of whole batches that are wanted, and moves the position behind each.
+/// Passes the requested records of all complete batches to `take`, advancing the position past each record.
 fn take_records(position: &mut Position, bytes: &[u8], take: &mut Take<'_>) -> Result<Taken, Broken> {
     let mut taken = Taken::Nothing;
     for batch in batches(bytes) {
@@ -246,7 +246,7 @@ fn take_records(position: &mut Position, bytes: &[u8], take: &mut Take<'_>) -> R
             for record in &records {
                 let record = record.map_err(|error| at(error.to_string()))?;
                 let offset = record.offset.0;
-                // A batch comes whole, also when the position is within it.
+                // The broker returns the whole batch, even if the position is inside it.
                 if offset < position.next || position.end.is_some_and(|end| offset >= end) {
                     continue;
                 }
@@ -301,18 +301,18 @@ mod tests {
     }
 
     #[test]
-    fn just_the_wanted_records_are_taken_whatever_their_codec() {
+    fn reads_exactly_the_requested_records_with_any_codec() {
         let at = |next, least, end| Position { partition: 0, next, least, end };
         let log = log();
         assert_eq!(read(at(0, 0, None), &log, 99), ((0..10).collect(), 10, Taken::Records));
         assert_eq!(read(at(3, 0, Some(6)), &log, 99).0, [3, 4, 5]);
         assert_eq!(read(at(3, 0, None), &log, 2), (vec![3, 4], 5, Taken::Enough));
         assert_eq!(read(at(4, 8, None), &log, 99).0, [8, 9]);
-        assert_eq!(read(at(0, 0, None), &log[..log.len() - 1], 99).1, 8, "a cut batch comes again");
+        assert_eq!(read(at(0, 0, None), &log[..log.len() - 1], 99).1, 8, "a truncated batch is fetched again");
     }
 
     #[test]
-    fn a_damaged_batch_is_named() {
+    fn error_names_the_offset_of_a_corrupt_batch() {
         let mut log = log();
         let last = log.len() - 1;
         log[last] ^= 1;

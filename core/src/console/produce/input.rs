@@ -1,8 +1,9 @@
-//! From bytes to records: cuts the input at its delimiter, in a thread of its own, and reads each piece as
-//! the flags say.
+//! Converts the input to records: a separate thread splits it at the delimiter, and each line is parsed
+//! according to the flags.
 //!
-//! Without `--delimiter` the input is text: lines end with LF, CRLF or CR as in Kafka's console producer, and a byte
-//! order mark is no part of the first record. With it, every byte between two delimiters is stored.
+//! Without `--delimiter` the input is text: lines end with LF, CRLF or CR as in Kafka's console producer, and
+//! a byte order mark is stripped from the first record. With `--delimiter`, every byte between two delimiters
+//! is stored.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -16,11 +17,11 @@ use chronik_text::file::{UTF8_MARK, Utf16};
 use super::json::from_json;
 use crate::console::args::ProduceArgs;
 
-/// A record beyond this is larger than any request.
+/// Maximum record size. A larger record would not fit in any request.
 const RECORD_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT;
-/// Lines go on together up to this size, so that a request carries many.
+/// Lines are passed on in chunks of up to this size, so that one request carries many.
 const PIECE_BYTES: usize = 512 << 10;
-/// Pieces that are read ahead.
+/// Maximum number of chunks read ahead.
 const PIECES_MAX: usize = 2;
 
 /// A piece of the input between two delimiters.
@@ -31,8 +32,7 @@ pub(super) struct Line {
     pub(super) bytes: Result<Bytes, String>,
 }
 
-/// Reads lines in a thread of its own. Those that are there go on together at once; none waits for one to
-/// come.
+/// Reads lines on a separate thread. All available lines are passed on immediately, without waiting for more.
 pub(super) fn read_ahead(
     input: Box<dyn Read + Send>,
     delimiter: Option<Bytes>,
@@ -44,7 +44,7 @@ pub(super) fn read_ahead(
             let piece = cutter.piece();
             let is_last = !piece.as_ref().is_ok_and(|piece| !piece.is_empty());
             let is_empty = piece.as_ref().is_ok_and(Vec::is_empty);
-            // Without a receiver the command has ended.
+            // If the receiver is gone, the command has finished.
             if is_empty || sender.send(piece).is_err() || is_last {
                 return;
             }
@@ -74,7 +74,7 @@ impl<R: Read> Cutter<R> {
         }
     }
 
-    /// The next line, and what else is there already; empty at the end.
+    /// Returns the next line and any further lines already buffered. Empty at the end of the input.
     fn piece(&mut self) -> io::Result<Vec<Line>> {
         let mut lines = Vec::new();
         let mut bytes = 0;
@@ -97,7 +97,7 @@ impl<R: Read> Cutter<R> {
         buffer.iter().position(|byte| *byte == last || (self.is_text && *byte == b'\r'))
     }
 
-    /// A line; one without its delimiter at the end counts as well.
+    /// Reads one line. The last line needs no delimiter.
     fn line(&mut self) -> io::Result<Option<Line>> {
         let mut line = Vec::new();
         let (mut is_too_long, mut is_ended) = (false, false);
@@ -128,15 +128,16 @@ impl<R: Read> Cutter<R> {
                 break;
             }
             if line.len() > RECORD_BYTES_MAX {
-                // Its end is still looked for; only the bytes that may begin the delimiter are needed for
-                // that.
+                // Keep scanning for the end of the line. That needs only the bytes that may begin the
+                // delimiter.
                 is_too_long = true;
                 line.drain(..line.len() - self.delimiter.len());
             }
         }
         if self.is_text && self.number == 0 {
             if Utf16::of(&line).is_some() {
-                let problem = "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8, or give --delimiter to store its bytes as they are";
+                let problem = "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8, or pass --delimiter to store \
+                     its bytes unchanged";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
             }
             if line.starts_with(UTF8_MARK) {
@@ -148,7 +149,7 @@ impl<R: Read> Cutter<R> {
         }
         self.number += 1;
         let bytes = match is_too_long || line.len() > RECORD_BYTES_MAX {
-            true => Err(format!("longer than {} MiB, the most that a request holds", RECORD_BYTES_MAX >> 20)),
+            true => Err(format!("longer than {} MiB, the maximum request size", RECORD_BYTES_MAX >> 20)),
             false => Ok(line.into()),
         };
         Ok(Some(Line { number: self.number, bytes }))
@@ -164,7 +165,7 @@ pub(super) struct Record {
     pub(super) headers: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// How a line is read.
+/// The settings for parsing a line into a record.
 pub(super) struct Layout {
     key_separator: Option<Bytes>,
     null: Option<Bytes>,
@@ -183,12 +184,12 @@ impl Layout {
         }
     }
 
-    /// Whether a line holds no record: an empty one among JSON lines.
+    /// Whether a line is to be skipped: a blank line in JSON input.
     pub(super) fn is_blank(&self, line: &[u8]) -> bool {
         self.from_json && line.trim_ascii().is_empty()
     }
 
-    /// The record of a line, written now unless it says otherwise.
+    /// Parses a line into a record. The timestamp is the current time unless the line specifies one.
     pub(super) fn record(&self, line: Bytes) -> Result<Record, String> {
         let mut record = match self.from_json {
             true => from_json(&line, now_ms())?,
@@ -233,12 +234,12 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_as_any_editor_saves_it() {
+    fn accepts_any_line_ending_and_a_byte_order_mark() {
         for mark in ["", "\u{feff}"] {
             for ending in ["\n", "\r\n", "\r"] {
                 let text = format!("{mark}k:v{ending}{ending}k:NULL{ending}");
                 assert_eq!(cut(text.as_bytes(), None), ["k:v", "", "k:NULL"], "{text:?}");
-                // As a pipe may deliver it: CR and LF, and the mark, in separate reads.
+                // A pipe may split CRLF and the byte order mark across reads.
                 let (first, second) = text.as_bytes().split_at(text.len() - 1);
                 let (start, first) = first.split_at(1);
                 assert_eq!(cut(start.chain(first).chain(second), None), ["k:v", "", "k:NULL"], "{text:?}");

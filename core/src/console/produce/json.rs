@@ -1,7 +1,7 @@
-//! One line of `produce --from-json` as a record. Pure.
+//! Parses one line of `produce --from-json` into a record. Pure.
 //!
-//! Invariant: what the line says is stored, or the line is rejected. Numbers, objects and arrays are stored with
-//! the very characters that were written; no field is dropped, except those that say where a record came from.
+//! Invariant: a line is either stored exactly or rejected. Numbers, objects and arrays are stored verbatim.
+//! No field is dropped, except those that describe the record's origin.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::input::Record;
 
-/// Fields that `consume --json` prints and that a new record does not take over.
+/// Fields that `consume --json` prints and that are ignored for a new record.
 const ORIGIN: [&str; 3] = ["topic", "partition", "offset"];
 
 /// The members of an object, in order and with their duplicates.
@@ -20,15 +20,15 @@ struct Members<'a>(Vec<(String, &'a RawValue)>);
 
 /// The record of a line; `now_ms` is its timestamp unless it has one.
 pub(super) fn from_json(line: &[u8], now_ms: i64) -> Result<Record, String> {
-    serde_json::from_slice::<IgnoredAny>(line).map_err(|error| format!("no JSON: {error}"))?;
-    let Members(fields) = serde_json::from_slice(line).map_err(|_| "no JSON object")?;
+    serde_json::from_slice::<IgnoredAny>(line).map_err(|error| format!("invalid JSON: {error}"))?;
+    let Members(fields) = serde_json::from_slice(line).map_err(|_| "not a JSON object")?;
     if !fields.iter().any(|(name, _)| name == "value") {
-        return Err("it has no \"value\"".to_owned());
+        return Err("the object has no \"value\"".to_owned());
     }
     let mut record = Record { timestamp: now_ms, ..Record::default() };
     for (place, (name, raw)) in fields.iter().enumerate() {
         if fields[..place].iter().any(|(earlier, _)| earlier == name) {
-            return Err(format!("it has {name:?} twice"));
+            return Err(format!("the object has {name:?} twice"));
         }
         match name.as_str() {
             "key" => record.key = bytes(raw)?,
@@ -46,13 +46,13 @@ pub(super) fn from_json(line: &[u8], now_ms: i64) -> Result<Record, String> {
     Ok(record)
 }
 
-/// A string's text, the bytes of `{"base64": …}`, none for null, and anything else as it is written.
+/// Returns the text of a string, the bytes of `{"base64": …}`, `None` for null, and any other value verbatim.
 fn bytes(raw: &RawValue) -> Result<Option<Bytes>, String> {
     let text = raw.get();
     if text.starts_with('"') {
         return serde_json::from_str::<String>(text)
             .map(|text| Some(text.into()))
-            .map_err(|error| format!("no text: {error}"));
+            .map_err(|error| format!("invalid string: {error}"));
     }
     if let Ok(Members(members)) = serde_json::from_str(text)
         && let [(name, encoded)] = &members[..]
@@ -84,7 +84,7 @@ fn timestamp(raw: &RawValue) -> Result<Option<i64>, String> {
     let number = text.trim_matches('"').parse().ok().filter(|ms| *ms >= -1);
     match number.is_some() || text == "null" {
         true => Ok(number),
-        false => Err(format!("timestamp {text} is no whole number of milliseconds since 1970")),
+        false => Err(format!("timestamp {text} is not a whole number of milliseconds since 1970")),
     }
 }
 
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn json_lines_are_read_with_all_that_they_say() {
+    fn json_lines_keep_all_their_fields() {
         let read = record(
             r#"{"topic":"t","key":null,"value":{"base64":"/w=="},"timestamp":5,"headers":[["a","b"],["c",null]]}"#,
         );
@@ -139,18 +139,18 @@ mod tests {
     #[test]
     fn a_line_is_rejected_rather_than_changed() {
         for (line, why) in [
-            ("{", "no JSON"),
-            ("5", "no JSON object"),
+            ("{", "invalid JSON"),
+            ("5", "not a JSON object"),
             ("{}", "no \"value\""),
             (r#"{"value":1,"value":2}"#, "twice"),
             (r#"{"value":1,"Key":"k"}"#, "unknown field \"Key\""),
             (r#"{"value":1,"headers":["a"]}"#, "headers must be"),
             (r#"{"value":1,"headers":"a=b"}"#, "headers must be"),
             (r#"{"value":1,"headers":[[null,"b"]]}"#, "must not be null"),
-            (r#"{"value":1,"timestamp":1.5}"#, "no whole number"),
-            (r#"{"value":1,"timestamp":"2024-01-01T00:00:00Z"}"#, "no whole number"),
+            (r#"{"value":1,"timestamp":1.5}"#, "not a whole number"),
+            (r#"{"value":1,"timestamp":"2024-01-01T00:00:00Z"}"#, "not a whole number"),
             (r#"{"value":{"base64":"?"}}"#, "base64"),
-            (r#"{"value":"\ud800"}"#, "no text"),
+            (r#"{"value":"\ud800"}"#, "invalid string"),
         ] {
             let error = from_json(line.as_bytes(), 0).unwrap_err();
             assert!(error.contains(why), "{line}: {error}");

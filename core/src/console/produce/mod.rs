@@ -22,7 +22,7 @@ use crate::cluster_command::change::progress;
 use crate::cluster_command::{Failure, Outcome, tell};
 use crate::console::args::{Codec, ProduceArgs};
 
-/// Lines told as JSON one by one; beyond, only their number is.
+/// Maximum number of failed line ranges listed in the JSON output. Further ones are only counted.
 const TOLD_MAX: usize = 1000;
 
 /// Runs the command.
@@ -37,7 +37,7 @@ fn carry_out(args: &ProduceArgs) -> Result<Outcome, Failure> {
     if let Some(partition) = args.partition.filter(|partition| *partition as usize >= partitions) {
         let last = partitions.saturating_sub(1);
         return Err(Failure::Refused(format!(
-            "there is no partition {}-{partition}; they are 0 to {last}",
+            "there is no partition {}-{partition}; the partitions are 0 to {last}",
             args.topic
         )));
     }
@@ -81,7 +81,7 @@ fn carry_out(args: &ProduceArgs) -> Result<Outcome, Failure> {
 fn open(args: &ProduceArgs) -> Result<Box<dyn Read + Send>, Failure> {
     let Some(path) = &args.file else {
         if io::stdin().is_terminal() {
-            progress("each line is a record; Ctrl-D ends");
+            progress("each line is a record; press Ctrl-D to finish");
         }
         return Ok(Box::new(io::stdin()));
     };
@@ -102,7 +102,7 @@ struct Tally {
 }
 
 impl Tally {
-    /// Names the lines that are not stored, those beside one another with the same reason together.
+    /// Reports the lines that were not stored, grouping consecutive lines with the same reason.
     fn tell(&mut self, mut unsent: Vec<Unsent>) {
         self.not_stored += unsent.len() as u64;
         unsent.sort_by_key(|one| one.line);
@@ -126,7 +126,7 @@ impl Tally {
             text.push_str(&format!(", {not_stored} not"));
         }
         if given_up.is_some() {
-            text.push_str("; what follows in the input was not sent");
+            text.push_str("; the rest of the input was not sent");
         }
         text.push('\n');
         let json = json!({

@@ -1,8 +1,8 @@
-//! Has records stored: in their order in each partition, each once, acknowledged by all replicas in sync.
+//! Sends records: in order within each partition, exactly once, and acknowledged by all in-sync replicas.
 //!
-//! An idempotent producer with one batch in flight a partition: what was sent before a leader went is sent
-//! again under the same sequence, and is not stored twice. A batch that is refused for one of its records is
-//! cut in halves until that one is alone.
+//! This is an idempotent producer with one batch in flight per partition. A batch sent before a leader change
+//! is resent with the same sequence number, so it is not stored twice. A batch that is rejected because of
+//! one record is bisected until that record is isolated.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::thread::sleep;
@@ -25,12 +25,12 @@ use crate::cluster_command::change::{said, topic_name};
 use crate::cluster_command::transport::is_denied;
 use crate::console::brokers::{Brokers, PAUSE};
 
-/// A batch takes records up to this size: half of what a topic takes by default.
+/// Maximum batch size, in bytes: half of a topic's default limit.
 const BATCH_BYTES: usize = 512 << 10;
-/// How long replicas may take over a request.
+/// Timeout of a produce request, in milliseconds.
 const ANSWER_MS: i32 = 30_000;
 
-/// A record and the line that it was.
+/// A record and its input line number.
 pub(super) struct Outgoing {
     pub(super) line: u64,
     pub(super) record: Record,
@@ -46,17 +46,17 @@ pub(super) struct Unsent {
 /// Batches of one partition, the next one first.
 type Queue = VecDeque<Vec<Outgoing>>;
 
-/// What an answer says of a batch.
+/// The classification of a batch's error code.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Stored,
-    /// Because of its contents: the same records are never taken.
+    /// Rejected because of its contents; retrying the same records cannot succeed.
     Refused,
-    /// It may be taken the next time, or by another node.
+    /// A retry, possibly on another node, may succeed.
     Again,
-    /// The cluster does not know this producer any more.
+    /// The cluster no longer knows this producer.
     Forgotten,
-    /// Nothing goes to this topic.
+    /// No write to this topic can succeed.
     Hopeless,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Sender<'a> {
     topic: String,
     leaders: Vec<Option<i32>>,
     only: Option<usize>,
-    /// Where records without a key go next.
+    /// The next partition for records without a key.
     next: usize,
     codec: Compression,
     patience: Duration,
@@ -88,7 +88,7 @@ impl<'a> Sender<'a> {
         Ok(Self {
             topic: topic.to_owned(),
             only: only.and_then(|partition| usize::try_from(partition).ok()),
-            // Not every run begins with the same partition.
+            // Vary the first partition between runs.
             next: usize::try_from(producer.0).unwrap_or(0),
             codec,
             patience,
@@ -100,7 +100,7 @@ impl<'a> Sender<'a> {
         })
     }
 
-    /// Stores these records. Gives those that are not stored, and why it is useless to go on, if it is.
+    /// Sends these records. Returns those that were not stored, and the reason if the command should stop.
     pub(super) fn store(&mut self, records: Vec<Outgoing>) -> (Vec<Unsent>, Option<String>) {
         let mut queues = self.distribute(records);
         let mut unsent = Vec::new();
@@ -132,7 +132,8 @@ impl<'a> Sender<'a> {
         (unsent, None)
     }
 
-    /// Sends the first batch of each partition to its leader. True when nothing more goes to this topic.
+    /// Sends the first batch of each partition to its leader. Returns `true` if no write to this topic can
+    /// succeed.
     fn round(
         &mut self,
         queues: &mut BTreeMap<usize, Queue>,
@@ -202,11 +203,11 @@ impl<'a> Sender<'a> {
         is_hopeless
     }
 
-    /// Gives each record its partition, and cuts batches.
+    /// Assigns each record to a partition and groups the records into batches.
     fn distribute(&mut self, records: Vec<Outgoing>) -> BTreeMap<usize, Queue> {
         let count = self.leaders.len().max(1);
-        // Records without a key stay together until the next time: few large batches are cheaper than many
-        // small ones.
+        // All records without a key in one call go to the same partition: a few large batches are cheaper
+        // than many small ones.
         let keyless = self.next % count;
         self.next = keyless + 1;
         let mut queues: BTreeMap<usize, (usize, Queue)> = BTreeMap::new();
@@ -262,14 +263,14 @@ fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Failure> {
             Some(error) if error.is_retriable() && begun.elapsed().as_millis() < 30_000 => sleep(PAUSE),
             Some(_) => {
                 let why = said(answer.error_code, None);
-                return Err(Failure::Refused(format!("no producer id is given: {why}")));
+                return Err(Failure::Refused(format!("cannot get a producer id: {why}")));
             }
         }
     }
 }
 
-/// Records that are still to be stored, and batches that they are in: both go down, or a batch is cut, when
-/// something moves.
+/// Returns a progress measure: the number of remaining records, then the reversed number of batches. It
+/// decreases whenever records are stored or dropped, or a batch is split.
 fn left(queues: &BTreeMap<usize, Queue>) -> (usize, std::cmp::Reverse<usize>) {
     let batches = queues.values().flatten();
     let records = batches.clone().map(Vec::len).sum();
@@ -295,8 +296,8 @@ fn judge(code: i16) -> Verdict {
     }
 }
 
-/// Takes the records out of the first batch that the answer names; without a name it cuts the batch in
-/// halves, and a single record is the one.
+/// Removes the records that the response names from the first batch. If it names none, splits the batch in
+/// half, or drops it if it has a single record.
 fn narrow(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Unsent> {
     let Some(mut batch) = queue.pop_front() else { return Vec::new() };
     let why = said(row.error_code, row.error_message.as_ref());
@@ -329,7 +330,7 @@ fn narrow(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Unsent> {
     unsent
 }
 
-/// About what a record takes in a batch.
+/// Returns the approximate size of a record in a batch.
 fn size(record: &Record) -> usize {
     let of = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let headers: usize = record.headers.iter().map(|(name, value)| name.len() + of(value) + 4).sum();
@@ -351,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_that_a_batch_is_refused_for_is_found() {
+    fn bisecting_finds_the_rejected_record() {
         let too_large =
             PartitionProduceResponse::default().with_error_code(ResponseError::MessageTooLarge.code());
         let mut queue = Queue::from([batch(1..=4), batch(5..=5)]);
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_the_answer_names_are_taken_out() {
+    fn records_named_in_the_response_are_removed() {
         let named = BatchIndexAndErrorMessage::default().with_batch_index(1);
         let row = PartitionProduceResponse::default()
             .with_error_code(ResponseError::InvalidRecord.code())
@@ -375,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_judged_by_what_helps() {
+    fn error_codes_are_classified() {
         for (error, verdict) in [
             (ResponseError::DuplicateSequenceNumber, Verdict::Stored),
             (ResponseError::InvalidTimestamp, Verdict::Refused),

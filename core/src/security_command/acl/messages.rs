@@ -1,4 +1,4 @@
-//! Bindings and filters as Kafka's messages have them: each word by its code.
+//! Converts bindings and filters to and from Kafka's messages, which use numeric codes.
 
 use chronik_security::acl::{Binding, Filter, Operation, PatternType, Permission, ResourceType};
 use kafka_protocol::messages::create_acls_request::AclCreation;
@@ -8,7 +8,7 @@ use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeA
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-/// In a filter: whatever it is.
+/// The filter code that matches any value.
 const ANY: i8 = 1;
 
 pub(super) fn creation(binding: &Binding) -> AclCreation {
@@ -44,7 +44,7 @@ pub(super) fn deletion(filter: &Filter) -> DeleteAclsFilter {
         .with_permission_type(filter.permission.map_or(ANY, Permission::code))
 }
 
-/// All bindings of an answer; none when one has a word that is not known here.
+/// Returns all bindings of a response, or `None` if one has an unknown code.
 pub(super) fn described(answer: &DescribeAclsResponse) -> Option<Vec<Binding>> {
     let rows =
         answer.resources.iter().flat_map(|resource| resource.acls.iter().map(move |acl| (resource, acl)));
@@ -62,7 +62,7 @@ pub(super) fn described(answer: &DescribeAclsResponse) -> Option<Vec<Binding>> {
     rows.map(binding).collect()
 }
 
-/// A binding that was deleted; none when it has a word that is not known here.
+/// Returns a deleted binding, or `None` if it has an unknown code.
 pub(super) fn deleted(row: &DeleteAclsMatchingAcl) -> Option<Binding> {
     Some(Binding {
         resource: ResourceType::from_code(row.resource_type)?,

@@ -1,4 +1,4 @@
-//! `acl`: who may do what, in the words of `kafka-acls.sh`.
+//! `acl`: adds, lists and deletes ACLs, with the flags of `kafka-acls.sh`.
 
 mod messages;
 mod rules;
@@ -37,7 +37,7 @@ pub(super) fn carry_out(args: &AclArgs) -> Result<Outcome, Failure> {
             let filters = rules::listing(principal, resources);
             let bindings = find(&mut Client::new(&Access::of(&args.client)?), &filters)?;
             if bindings.is_empty() {
-                progress("there is no such rule: only super users may do it");
+                progress("there is no matching ACL: only super users have access");
             }
             let text = if bindings.is_empty() { String::new() } else { shown(&bindings) };
             Ok(Outcome::done(text, json!({ "acls": bindings })))
@@ -69,7 +69,7 @@ fn add(client: &mut Client, bindings: &[Binding]) -> Result<Outcome, Failure> {
     Ok(Outcome { text, json: json!({ "added": added, "refused": refused }), is_well })
 }
 
-/// All that one of the filters finds, each once.
+/// Returns the bindings that match any of the filters, without duplicates.
 fn find(client: &mut Client, filters: &[Filter]) -> Result<Vec<Binding>, Failure> {
     let mut found = BTreeSet::new();
     for filter in filters {
@@ -77,14 +77,14 @@ fn find(client: &mut Client, filters: &[Filter]) -> Result<Vec<Binding>, Failure
             client.ask(ApiKey::DescribeAcls, &messages::description(filter))?;
         if answer.error_code != 0 {
             let why = why(answer.error_code, answer.error_message.as_ref());
-            return Err(Failure::Refused(format!("rules are not shown: {why}")));
+            return Err(Failure::Refused(format!("cannot list ACLs: {why}")));
         }
         found.extend(messages::described(&answer).ok_or_else(newer)?);
     }
     Ok(found.into_iter().collect())
 }
 
-/// How many rules name this principal; none where that cannot be told.
+/// Returns the number of ACLs for this principal, or 0 if they cannot be listed.
 pub(super) fn count_of(client: &mut Client, principal: &str) -> usize {
     let filter = Filter {
         resource: None,
@@ -116,9 +116,9 @@ fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
     }
     let deleted: Vec<Binding> = deleted.into_iter().collect();
     refused.dedup();
-    refused.iter().for_each(|why| progress(&format!("not all is deleted: {why}")));
+    refused.iter().for_each(|why| progress(&format!("some ACLs were not deleted: {why}")));
     if deleted.is_empty() && refused.is_empty() {
-        return Err(Failure::Refused("there is no such rule; chronik-server acl list shows them".to_owned()));
+        return Err(Failure::Refused("there is no matching ACL; chronik-server acl list shows all ACLs".to_owned()));
     }
     let text = if deleted.is_empty() { String::new() } else { format!("deleted:\n{}", shown(&deleted)) };
     let is_well = refused.is_empty();
@@ -126,17 +126,18 @@ fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
 }
 
 fn newer() -> Failure {
-    Failure::Refused("the cluster has rules of a kind that this version does not know".to_owned())
+    Failure::Refused("the cluster has ACLs of a kind that this version does not support".to_owned())
 }
 
-/// An error with its remedy, where there is one.
+/// Formats an error, with its fix if one is known.
 fn why(code: i16, message: Option<&StrBytes>) -> String {
     match ResponseError::try_from_code(code) {
         Some(ResponseError::SecurityDisabled) => {
-            "access control lists are off: they need [authorization] in the node files".to_owned()
+            "ACLs are disabled: add [authorization] to the node files".to_owned()
         }
         Some(ResponseError::ClusterAuthorizationFailed) => {
-            "this user may not: it needs Alter on the cluster to change rules, Describe to see them"
+            "this user is not authorized: changing ACLs requires Alter on the cluster, and listing them \
+             requires Describe"
                 .to_owned()
         }
         _ => said(code, message),

@@ -1,4 +1,4 @@
-//! From the words of a command line to bindings that are added, and filters that find them. Pure.
+//! Converts command-line flags to ACL bindings and filters. Pure.
 
 use chronik_security::acl::{
     Binding, CLUSTER_NAME, EVERY_NAME, Filter, Operation, PatternFilter, PatternType, Permission,
@@ -7,25 +7,25 @@ use chronik_security::acl::{
 
 use crate::security_command::args::{ResourceArgs, RuleArgs};
 
-/// What a producer needs on its topics; the last one only on topics.
+/// The operations that a producer needs on its topics. Transactional ids need only the first two.
 const PRODUCER: [Operation; 3] = [Operation::Write, Operation::Describe, Operation::Create];
-/// What a consumer needs on its topics; of its groups only the first.
+/// The operations that a consumer needs on its topics. Groups need only the first.
 const CONSUMER: [Operation; 2] = [Operation::Read, Operation::Describe];
 
 /// A resource by its type and name.
 type Resource<'a> = (ResourceType, &'a str);
 
-/// Who, from where, and whether it is allowed; none where that does not matter.
+/// Principal, host and permission; `None` matches any.
 type Who<'a> = (Option<&'a str>, Option<&'a str>, Option<Permission>);
 
-/// The bindings to add.
+/// Returns the bindings to add.
 ///
 /// # Errors
-/// The first that could never have an effect, or not the one that was meant.
+/// The first binding that could have no effect, or not the intended one.
 pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
     let resources = resources(&args.resources);
     if resources.is_empty() {
-        return Err("say on what, by --topic, --group, --transactional-id or --cluster".to_owned());
+        return Err("specify a resource with --topic, --group, --transactional-id or --cluster".to_owned());
     }
     let pattern = if args.resources.prefixed { PatternType::Prefixed } else { PatternType::Literal };
     let mut bindings = Vec::new();
@@ -33,13 +33,13 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
         check_star(resource, name)?;
         let operations = operations(args, resource);
         if operations.is_empty() {
-            return Err(format!("that role needs nothing on {resource} '{name}': leave it out"));
+            return Err(format!("the given role needs no permission on {resource} '{name}': remove this resource"));
         }
         for (principal, host, permission) in who(args) {
             for operation in operations.iter().copied() {
                 let binding = Binding {
                     resource,
-                    // The cluster has one name, and no beginnings of names.
+                    // The cluster resource has a single name, so prefixes do not apply.
                     pattern: if resource == ResourceType::Cluster { PatternType::Literal } else { pattern },
                     name: name.to_owned(),
                     principal: principal.unwrap_or_default().to_owned(),
@@ -55,16 +55,17 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
     Ok(bindings)
 }
 
-/// The filters for what [`bindings`] makes of the same words; fewer words find more.
+/// Returns the filters that match the result of [`bindings`] for the same flags. Fewer flags match more
+/// bindings.
 ///
 /// # Errors
-/// No word at all would find everything.
+/// If no flag is given, which would match every ACL.
 pub(super) fn filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filter>, String> {
     let mut who = who(args);
     who.extend(principals.iter().map(|principal| (Some(principal.as_str()), None, None)));
     let resources = resources(&args.resources);
     if who.is_empty() && resources.is_empty() && args.operation.is_empty() {
-        return Err("say which, by --principal, --topic or what acl add was given".to_owned());
+        return Err("specify which ACLs to delete with --principal, --topic or the flags given to acl add".to_owned());
     }
     if who.is_empty() {
         who.push((None, None, None));
@@ -91,7 +92,8 @@ pub(super) fn filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filt
     Ok(filters)
 }
 
-/// The filters for what applies to these resources, or was added with just these prefixes. None named means all.
+/// Returns the filters for the ACLs that apply to these resources or, with `--prefixed`, that have exactly
+/// these prefixes. Without resources, matches all ACLs.
 pub(super) fn listing(principals: &[String], args: &ResourceArgs) -> Vec<Filter> {
     let principals = principals.iter().map(|principal| (Some(principal.as_str()), None, None));
     let mut who: Vec<Who<'_>> = principals.collect();
@@ -178,11 +180,12 @@ fn operations(args: &RuleArgs, resource: ResourceType) -> Vec<Operation> {
     operations
 }
 
-/// A star at the end of a name is a letter like any other, and no topic has it.
+/// Rejects a name that ends with `*`. It would be a literal character, which no topic name contains.
 fn check_star(resource: ResourceType, name: &str) -> Result<(), String> {
     match name.strip_suffix('*') {
         Some(beginning) if !beginning.is_empty() => Err(format!(
-            "'{name}' is no pattern: for every {} that begins so, give '{beginning}' with --prefixed",
+            "'{name}' is not a pattern: to match every {} with this prefix, use '{beginning}' with \
+             --prefixed",
             resource.name().to_lowercase().replace('_', " ")
         )),
         _ => Ok(()),
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn words_become_bindings() {
+    fn flags_become_bindings() {
         assert_eq!(
             added("--allow-principal User:a --operation Read --topic t --prefixed").unwrap(),
             ["ALLOW READ on PREFIXED TOPIC 't' for User:a from *"]
@@ -256,13 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn what_would_have_no_effect_is_refused() {
+    fn ineffective_acls_are_rejected() {
         for (line, problem) in [
-            ("--allow-principal User:a --operation Read", "say on what"),
+            ("--allow-principal User:a --operation Read", "specify a resource"),
             ("--allow-principal a --operation Read --topic t", "Type:name"),
             ("--allow-principal User:a --operation Read --topic orders-*", "'orders-' with --prefixed"),
             ("--allow-principal User:a --operation Write --group g", "no operation WRITE"),
-            ("--allow-principal User:a --producer --topic t --group g", "needs nothing on GROUP 'g'"),
+            ("--allow-principal User:a --producer --topic t --group g", "needs no permission on GROUP 'g'"),
             ("--allow-principal User:a --allow-host h --operation Read --topic t", "host"),
         ] {
             let error = added(line).unwrap_err();
@@ -277,11 +280,11 @@ mod tests {
         ] {
             assert!(read(line).is_err(), "{line}");
         }
-        assert!(found("delete").unwrap_err().contains("say which"));
+        assert!(found("delete").unwrap_err().contains("specify which"));
     }
 
     #[test]
-    fn the_same_words_delete_what_they_have_added_and_nothing_else() {
+    fn same_flags_delete_exactly_what_they_added() {
         let lines = [
             "--allow-principal User:a --operation Read --topic t --prefixed",
             "--allow-principal User:a --operation Read --topic t",
@@ -309,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_has_what_applies_to_a_topic() {
+    fn listing_a_topic_returns_all_applicable_acls() {
         let mut all = Vec::new();
         for line in
             ["--topic orders", "--topic ord --prefixed", "--topic *", "--topic other", "--group orders"]

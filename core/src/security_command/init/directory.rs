@@ -1,4 +1,4 @@
-//! The directory of a cluster's certificates and node files: what an earlier run has left there.
+//! Reads the certificates and node files that an earlier run left in the output directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,30 +8,30 @@ use std::path::{Path, PathBuf};
 use super::nodes::{NodePlace, joined, listed, node_id};
 use crate::security_command::files::read;
 
-/// The authority's certificate.
+/// The CA certificate.
 pub(super) const CA: &str = "ca.pem";
-/// The authority's key.
+/// The CA's private key.
 pub(super) const CA_KEY: &str = "ca.key";
-/// What a node is started with.
+/// The node file.
 pub(super) const NODE_FILE: &str = "node.toml";
-/// Whom a new cluster knows.
+/// The initial users of a new cluster.
 pub(super) const USERS: &str = "users";
 
-/// What an earlier run has made. It has no `Debug`: the authority's key is in it.
+/// The output of an earlier run. Does not implement `Debug`, because it holds the CA's key.
 pub(super) struct Found {
     pub(super) ca: String,
     pub(super) ca_key: String,
-    /// All nodes that the files of nodes list.
+    /// All nodes listed in the node files.
     pub(super) nodes: Vec<NodePlace>,
     pub(super) users: Option<String>,
-    /// The nodes that have a file, and where it is.
+    /// The path of each existing node file, by node id.
     pub(super) made: BTreeMap<i32, PathBuf>,
 }
 
-/// Looks into a directory; none when it is empty or not there.
+/// Reads a directory. Returns `None` if it is empty or does not exist.
 ///
 /// # Errors
-/// It holds something else.
+/// If it contains something other than the output of an earlier run.
 pub(super) fn look(directory: &Path) -> Result<Option<Found>, String> {
     let failed = |error: io::Error| format!("cannot read {}: {error}", directory.display());
     let entries = match fs::read_dir(directory) {
@@ -45,7 +45,7 @@ pub(super) fn look(directory: &Path) -> Result<Option<Found>, String> {
     }
     if !directory.join(CA).exists() || !directory.join(CA_KEY).exists() {
         return Err(format!(
-            "{} is not empty, and has no {CA} and {CA_KEY} of an earlier run: name a new directory",
+            "{} is not empty, and has no {CA} and {CA_KEY} from an earlier run: specify a new directory",
             directory.display()
         ));
     }
@@ -73,7 +73,7 @@ pub(super) fn look(directory: &Path) -> Result<Option<Found>, String> {
     }
     if found.nodes.is_empty() {
         return Err(format!(
-            "{} has no file of a node any more, so that its cluster's nodes are not known: put one back",
+            "{} contains no node file, so the cluster's nodes are unknown: restore one of the node files",
             directory.display()
         ));
     }

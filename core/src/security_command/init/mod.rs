@@ -1,11 +1,11 @@
-//! `security init`: an authority, certificates, the first administrator, and a file for each node.
+//! `security init`: generates a CA, certificates, the first administrator, and a node file for each node.
 //!
 //! ```text
-//! DIR/ca.pem, ca.key         the authority; its key makes nodes
-//! DIR/admin.properties       the administrator's way in, for this program and Kafka's tools
-//! DIR/admin.pem, admin.key   the same by certificate, for what looks at the admin endpoint
-//! DIR/node.toml, node.pem …  a first node that is alone
-//! DIR/node-N/                all that node N needs, and nothing that others could misuse to be another node
+//! DIR/ca.pem, ca.key         the CA; its key signs node certificates
+//! DIR/admin.properties       the administrator's client properties, for this program and Kafka's tools
+//! DIR/admin.pem, admin.key   the administrator's client certificate, for the admin endpoint
+//! DIR/node.toml, node.pem …  the files of a single first node
+//! DIR/node-N/                the files that node N needs; none of them can impersonate another node
 //! ```
 
 mod directory;
@@ -38,7 +38,8 @@ use crate::cluster_command::{Failure, Outcome, tell};
 const ADMIN: &str = "admin";
 /// The common name of the administrator's certificate.
 const ADMIN_CERTIFICATE: &str = "admin";
-/// Whoever makes an authority of his own has nobody who renews certificates each year.
+/// Validity of certificates, in days. It is long because operators of a self-made CA rarely renew
+/// certificates every year.
 const DAYS: u32 = 3_650;
 
 /// Runs the command.
@@ -59,7 +60,8 @@ fn now_s() -> i64 {
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// What to write, by name within the directory, and what to say then. It has no `Debug`: keys are in it.
+/// The files to write, relative to the directory, and the message to print. Does not implement `Debug`,
+/// because it holds keys.
 struct Plan {
     files: Vec<(PathBuf, String)>,
     told: String,
@@ -70,7 +72,7 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
         ([], None) => vec![NodeName::Id(1)],
         ([], Some(_)) => {
             let directory = args.dir.display();
-            return Err(format!("{directory} has a cluster already: name a node to add by --node"));
+            return Err(format!("{directory} already contains a cluster: use --node to add a node"));
         }
         (named, _) => named.to_vec(),
     };
@@ -83,12 +85,13 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
     }
     let made = found.iter().flat_map(|found| &found.made);
     if let Some((id, file)) = made.into_iter().find(|(id, _)| new.iter().any(|node| node.id == **id)) {
-        return Err(format!("node {id} has its file, {}, which stays as it is", file.display()));
+        return Err(format!("node {id} already has a node file, {}, which is not overwritten", file.display()));
     }
     let mut files = Vec::new();
     let (authority, all, users) = match &found {
         None => {
-            // Authorities of the same name would be taken for one another, and errors would say less.
+            // Use a unique name: CAs with the same name would be confused, and errors would be less
+            // informative.
             let tag: String = random_text().chars().take(8).collect();
             let authority = Authority::new(&format!("chronik CA {tag}"), DAYS).map_err(text)?;
             let all = joined(&[], &new)?;
@@ -139,21 +142,22 @@ fn folder(node: &NodePlace) -> PathBuf {
     PathBuf::from(format!("node-{}", node.id))
 }
 
-/// Refuses an authority whose certificates nobody would take any more.
+/// Rejects an expired CA.
 fn check_end(path: &Path, pem: &str, now_s: i64) -> Result<(), String> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
     match certificate.as_ref().and_then(expires_at_s) {
         Some(end_s) if end_s <= now_s => Err(format!(
-            "{} has expired, and with it every certificate that it has signed: make a new cluster's in another directory, \
-             and give its files to the nodes",
+            "{} has expired, and so has every certificate that it signed: generate new files in another \
+             directory, and distribute them to the nodes",
             path.display()
         )),
-        // What is no certificate at all is told when it is loaded.
+        // An invalid certificate is reported when the CA is loaded.
         _ => Ok(()),
     }
 }
 
-/// The authority's own files and the administrator's. Gives the administrator as the nodes are told of him.
+/// Adds the files of the CA and the administrator. Returns the administrator's line for the nodes' `users`
+/// file.
 fn administrator(
     authority: &Authority,
     all: &[NodePlace],
@@ -182,7 +186,7 @@ fn administrator(
         ("admin.key", certificate.key_pem),
     ];
     files.extend(own.map(|(name, text)| (PathBuf::from(name), text)));
-    // The password itself stands in one place only.
+    // The plaintext password is stored only in `admin.properties`.
     let salted = salted_password(mechanism, password.as_bytes(), &salt, ITERATIONS);
     Ok(format!(
         "{mechanism}=[name={ADMIN},salt=\"{}\",saltedpassword=\"{}\",iterations={ITERATIONS}]\n",
@@ -193,7 +197,7 @@ fn administrator(
 
 fn certificate(args: &InitArgs, node: &NodePlace, authority: &Authority) -> Result<Issued, String> {
     let own = [&node.kafka.host, &node.raft.host].map(String::as_str);
-    // The last ones are for whoever works on the node's own machine.
+    // Local names, for clients on the node's own machine.
     let local = ["localhost", "127.0.0.1", "::1"];
     let mut hosts: Vec<String> = Vec::new();
     for host in own.into_iter().chain(args.host.iter().map(String::as_str)).chain(local) {
@@ -204,7 +208,8 @@ fn certificate(args: &InitArgs, node: &NodePlace, authority: &Authority) -> Resu
     authority.node(&hosts, DAYS).map_err(text)
 }
 
-/// Absolute, because a node is not always started from here. Nodes of one machine never share it.
+/// Returns a node's data directory. It is absolute, because the node may be started from anywhere. Nodes on
+/// the same machine never share one.
 fn data_dir(args: &InitArgs, node: &NodePlace, all: &[NodePlace], own: &Path) -> Result<PathBuf, String> {
     let is_alone = all.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
     let place = match &args.data_dir {
@@ -237,7 +242,7 @@ fn told(args: &InitArgs, new: &[NodePlace], is_added: bool, is_alone: bool) -> S
             "Then, as the administrator:\n  chronik-server cluster health --command-config {properties}\n"
         )),
         true => {
-            text.push_str("Then let each into the cluster:\n");
+            text.push_str("Then add each node to the cluster:\n");
             for node in new {
                 text.push_str(&format!(
                     "  chronik-server cluster add {} --command-config {properties}\n",

@@ -1,4 +1,4 @@
-//! The nodes of a cluster to be: where they are, and the file that each is started with. Pure.
+//! The nodes of a new cluster: their addresses and their node files. Pure.
 
 use std::fmt;
 use std::path::Path;
@@ -11,9 +11,9 @@ use crate::config::server::parse_endpoint;
 
 /// The admin port of the first node on a machine.
 const ADMIN_PORT: u16 = 9644;
-/// The raft port of a node is this and its id, when nothing else is said.
+/// The default Raft port of a node is this number plus the node id.
 const RAFT_PORTS_FROM: u16 = 5_000;
-/// From so many nodes on, each record is on three of them, and acknowledged when two have it.
+/// Number of nodes from which the replication factor is three and the minimum ISR is two.
 const NODES_FOR_MAJORITY: usize = 3;
 
 /// A node, as `--node` and `start --peer` name it.
@@ -32,15 +32,15 @@ pub struct NodePlace {
 pub enum NodeName {
     /// With its addresses.
     Placed(NodePlace),
-    /// By its id alone: other flags say where it is.
+    /// By id only; other flags give its addresses.
     Id(i32),
 }
 
 impl NodeName {
-    /// Reads `ID` or `ID=KAFKA,RAFT`.
+    /// Parses `ID` or `ID=KAFKA,RAFT`.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
         match text.trim().parse() {
             Ok(id) if id >= 0 => Ok(Self::Id(id)),
@@ -50,10 +50,10 @@ impl NodeName {
 }
 
 impl NodePlace {
-    /// Reads `ID=KAFKA,RAFT`.
+    /// Parses `ID=KAFKA,RAFT`.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
         let form = || "must be ID=KAFKA,RAFT, such as 1=node1.example:9093,node1.example:5001".to_owned();
         let (id, addresses) = text.split_once('=').ok_or_else(form)?;
@@ -64,17 +64,17 @@ impl NodePlace {
             let found = parse_endpoint(text).ok_or_else(form)?;
             let is_nowhere = found.port == 0 || matches!(found.host.as_str(), "0.0.0.0" | "::");
             match is_nowhere {
-                true => Err(format!("{text} is where nobody can find the node; name a host and a port")),
+                true => Err(format!("{text} cannot be connected to; specify a concrete host and port")),
                 false => Ok(found),
             }
         };
         Ok(Self { id, kafka: address(kafka)?, raft: address(raft)? })
     }
 
-    /// A node of which is said where it listens, and by which name it is reached.
+    /// Creates a node from its bind addresses and its advertised host name.
     ///
     /// # Errors
-    /// A port is missing.
+    /// If a port is missing, or if the bind address is a wildcard and there is no host name.
     pub(super) fn listening(
         id: i32,
         host: Option<&str>,
@@ -84,13 +84,13 @@ impl NodePlace {
         let is_wildcard = matches!(kafka.host.as_str(), "0.0.0.0" | "::");
         let host = match host {
             Some(host) => host,
-            None if is_wildcard => return Err("--kafka is every address: name the host by --host".to_owned()),
+            None if is_wildcard => return Err("--kafka is a wildcard address: specify the host with --host".to_owned()),
             None => kafka.host.as_str(),
         };
         let usual = u16::try_from(id).ok().and_then(|id| id.checked_add(RAFT_PORTS_FROM));
         let port = raft.map(|raft| raft.port).or(usual).unwrap_or(0);
         if kafka.port == 0 || port == 0 {
-            return Err("name the ports by --kafka and --raft: clients and nodes must know them".to_owned());
+            return Err("specify the ports with --kafka and --raft: clients and other nodes must know them".to_owned());
         }
         let reached = |port| Endpoint { host: host.to_owned(), port };
         Ok(Self { id, kafka: reached(kafka.port), raft: reached(port) })
@@ -133,10 +133,10 @@ pub(super) fn node_id(text: &str) -> Option<i32> {
     i32::try_from(table.get("node_id")?.as_integer()?).ok()
 }
 
-/// The list with these nodes in it, each in the place of the one that had its id.
+/// Merges `new` into `known`. A new node replaces a known node with the same id.
 ///
 /// # Errors
-/// Two of them would have the same address.
+/// If two nodes would have the same address.
 pub(super) fn joined(known: &[NodePlace], new: &[NodePlace]) -> Result<Vec<NodePlace>, String> {
     let mut all = known.to_vec();
     for node in new {
@@ -157,14 +157,14 @@ pub(super) fn joined(known: &[NodePlace], new: &[NodePlace]) -> Result<Vec<NodeP
     Ok(all)
 }
 
-/// Where a node listens, if that is said apart from where it is reached.
+/// A node's bind addresses, if they are given separately from its advertised addresses.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Listens<'a> {
     pub(super) kafka: Option<&'a Endpoint>,
     pub(super) raft: Option<&'a Endpoint>,
 }
 
-/// The file that a node is started with. Certificates and users lie beside it.
+/// Returns the text of a node file. The certificates and the users file are in the same directory.
 pub(super) fn file(
     node: &NodePlace,
     all: &[NodePlace],
@@ -172,8 +172,8 @@ pub(super) fn file(
     listens: &Listens<'_>,
 ) -> Result<String, String> {
     let NodePlace { id, kafka, raft } = node;
-    let data_dir = data_dir.to_str().ok_or_else(|| format!("{} is no UTF-8", data_dir.display()))?;
-    // What JSON makes of a text is a text of TOML as well.
+    let data_dir = data_dir.to_str().ok_or_else(|| format!("{} is not valid UTF-8", data_dir.display()))?;
+    // A JSON string is also a valid TOML string.
     let data_dir = serde_json::Value::from(data_dir);
     // Nodes on one machine need a port each.
     let before =
@@ -229,8 +229,8 @@ first = "users"
     ))
 }
 
-/// Where to listen, to be found at this address: on the loopback interface alone if that is where it is, else on
-/// all, since the address may be one that only routers and proxies know.
+/// Returns the bind address for an advertised address: loopback for a loopback address, otherwise all
+/// interfaces, since the advertised address may belong to a router or proxy.
 fn bind(address: &Endpoint) -> Endpoint {
     let host = address.host.as_str();
     let parsed = host.parse::<std::net::IpAddr>().ok();
@@ -252,15 +252,15 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_node_is_told_how_to_write_it() {
+    fn invalid_node_error_explains_the_syntax() {
         for (text, problem) in [
             ("1", "ID=KAFKA,RAFT"),
             ("1=a:1", "ID=KAFKA,RAFT"),
             ("1=a,b:2", "ID=KAFKA,RAFT"),
             ("one=a:1,a:2", "whole number"),
             ("-1=a:1,a:2", "whole number"),
-            ("1=0.0.0.0:1,a:2", "nobody can find"),
-            ("1=a:1,a:0", "nobody can find"),
+            ("1=0.0.0.0:1,a:2", "cannot be connected to"),
+            ("1=a:1,a:0", "cannot be connected to"),
         ] {
             let error = NodePlace::parse(text).unwrap_err();
             assert!(error.contains(problem), "{text}: {error}");
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_one_machine_do_not_get_in_each_others_way() {
+    fn nodes_on_one_machine_get_distinct_ports() {
         let all =
             nodes(&["1=localhost:9093,localhost:5001", "2=localhost:9094,localhost:5002", "3=b:9093,b:5001"]);
         let file = |index: usize| file(&all[index], &all, Path::new("/data"), &Listens::default()).unwrap();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_every_kind_can_be_listened_at() {
+    fn bind_address_is_derived_for_every_address_kind() {
         for (host, bound) in
             [("10.0.0.1", "0.0.0.0"), ("::1", "::1"), ("fd00::1", "::"), ("127.0.0.2", "127.0.0.2")]
         {

@@ -1,4 +1,4 @@
-//! What `security init` writes, read again by those who will read it.
+//! Checks the output of `security init` by loading it with the code that uses it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -53,7 +53,7 @@ fn a_new_cluster_has_all_that_it_needs() {
         let text = fs::read_to_string(&path).unwrap();
         let config = resolve(Some((&path, &text)), &BTreeMap::new(), &StartArgs::default());
         let config = config.unwrap_or_else(|error| panic!("{error}\n{text}"));
-        assert_eq!(config.listeners.keys().collect::<Vec<_>>(), ["CLIENTS"], "no other door");
+        assert_eq!(config.listeners.keys().collect::<Vec<_>>(), ["CLIENTS"], "no other listener");
         assert!(config.security.authorization.is_some_and(|authorization| authorization.enforce));
         assert_eq!(config.security.links.mode, LinksMode::Require);
         assert_eq!(config.security.first_users, Some(args.dir.join(node).join(USERS)));
@@ -73,14 +73,14 @@ fn a_new_cluster_has_all_that_it_needs() {
 }
 
 #[test]
-fn more_nodes_come_into_a_cluster_that_is_there() {
+fn adds_nodes_to_an_existing_cluster() {
     let place = tempfile::tempdir().unwrap();
     let first = args(place.path(), &[]);
     carry_out(&first).unwrap();
     let again = carry_out(&first).unwrap_err();
-    assert!(again.ends_with("has a cluster already: name a node to add by --node"), "{again}");
+    assert!(again.ends_with("already contains a cluster: use --node to add a node"), "{again}");
     let same = carry_out(&args(place.path(), &["1=localhost:9093,localhost:5001"])).unwrap_err();
-    assert!(same.contains("node 1 has its file") && same.ends_with("which stays as it is"), "{same}");
+    assert!(same.contains("node 1 already has a node file") && same.ends_with("which is not overwritten"), "{same}");
 
     let second = args(place.path(), &["2=localhost:9094,localhost:5002"]);
     let told = carry_out(&second).unwrap().text;
@@ -92,7 +92,7 @@ fn more_nodes_come_into_a_cluster_that_is_there() {
 }
 
 #[test]
-fn a_node_that_is_alone_has_its_file_beside_the_way_in() {
+fn single_node_file_is_next_to_admin_properties() {
     let place = tempfile::tempdir().unwrap();
     let args = args(place.path(), &[]);
     let told = carry_out(&args).unwrap().text;
@@ -113,7 +113,7 @@ fn a_node_that_is_alone_has_its_file_beside_the_way_in() {
 }
 
 #[test]
-fn what_cannot_be_used_is_told() {
+fn unusable_input_is_reported() {
     let place = tempfile::tempdir().unwrap();
     let twice = carry_out(&args(place.path(), &["1=a:1,a:2", "1=b:1,b:2"])).unwrap_err();
     assert_eq!(twice, "two nodes have the id 1");
@@ -124,7 +124,7 @@ fn what_cannot_be_used_is_told() {
     fs::create_dir(&full.dir).unwrap();
     fs::write(full.dir.join("thesis.txt"), "mine").unwrap();
     let error = carry_out(&full).unwrap_err();
-    assert!(error.contains("is not empty") && error.contains("name a new directory"), "{error}");
+    assert!(error.contains("is not empty") && error.contains("specify a new directory"), "{error}");
     fs::remove_file(full.dir.join("thesis.txt")).unwrap();
     carry_out(&full).unwrap();
 

@@ -1,4 +1,5 @@
-//! `[oauth]`: whose tokens count, and for whom. One answer for all listeners of a node.
+//! `[oauth]`: the accepted issuer, audiences and signing keys of OAuth bearer tokens. The settings apply to
+//! all listeners of a node.
 
 use chronik_security::sasl::bearer;
 
@@ -8,7 +9,8 @@ use crate::config::server::settings::{Settings, shown};
 
 /// Kafka's default.
 const SKEW_S: u64 = 30;
-/// Clocks that differ by more are wrong, and a token would outlive its end by as much.
+/// Maximum clock skew, in seconds. A larger skew means a wrong clock, and would extend every token's lifetime
+/// by as much.
 const SKEW_S_MAX: u64 = 3600;
 
 /// Keys of `[oauth]` and Kafka's names for them.
@@ -19,7 +21,8 @@ const SUBJECT_CLAIM: [&str; 2] = ["oauth.subject_claim", "sasl.oauthbearer.sub.c
 const CLOCK_SKEW_S: [&str; 2] = ["oauth.clock_skew_s", "sasl.oauthbearer.clock.skew.seconds"];
 
 impl Settings {
-    /// How tokens are checked, for this listener, which takes them.
+    /// Returns the token verification settings. `listener` is a listener that enables OAUTHBEARER, named in
+    /// errors.
     pub(super) fn bearer(&self, listener: &str) -> Result<bearer::Settings, ServerConfigError> {
         let text =
             |key: &str| Ok(self.text(key).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty()));
@@ -33,7 +36,7 @@ impl Settings {
             let asked = [&format!("listeners.{listener}.sasl_mechanisms"), "kafka.sasl.enabled.mechanisms"];
             let asked = asked.into_iter().find(|key| self.text(key).is_some()).unwrap_or_default();
             let problem = format!(
-                "listener {listener} takes OAUTHBEARER, and nothing says which tokens are good: add {}",
+                "listener {listener} enables OAUTHBEARER, but token verification is not configured: add {}",
                 missing.join(", ")
             );
             return Err(self.error(there.map_or(asked, String::as_str), problem));
@@ -47,7 +50,7 @@ impl Settings {
         })
     }
 
-    /// The one value of the key here, and of Kafka's wherever it stands.
+    /// Returns the value on which the `[oauth]` key and every occurrence of its Kafka config must agree.
     fn one<T: PartialEq>(
         &self,
         [own, config]: [&str; 2],
@@ -58,8 +61,8 @@ impl Settings {
         Ok(self.agreed(&keys, read)?.map(|(_, value)| value))
     }
 
-    /// Where the keys for the tokens are: an https URL or a file. Whoever stands between the node and another
-    /// address could put in keys of its own.
+    /// Returns the JWKS location, which must be an https URL or a file. With any other scheme, an attacker on
+    /// the network could inject keys.
     fn jwks(&self, key: &str) -> Result<Option<String>, ServerConfigError> {
         let Some(path) = self.path(key) else { return Ok(None) };
         let text = self.text(key).unwrap_or_default().trim();
@@ -73,7 +76,7 @@ impl Settings {
         if scheme.eq_ignore_ascii_case("https") && !host.contains('@') {
             return Ok(Some(text.to_owned()));
         }
-        // Without the value: it may have a password in it.
+        // Omit the value from the error: it may contain a password.
         Err(self.error(key, format!("{}: must be an https URL without a password, or a file", shown(key))))
     }
 }

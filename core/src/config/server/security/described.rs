@@ -1,5 +1,5 @@
-//! What DescribeConfigs tells of a node's security, by Kafka's names. Kafka has one row for all listeners; where
-//! they differ, it has its default.
+//! The security configs that DescribeConfigs reports for a node, under Kafka's names. Kafka has one entry for
+//! all listeners; if the listeners differ, the entry shows its default.
 
 use chronik_security::client::Protocol;
 use chronik_security::tls::{ClientAuth, TlsSettings};
@@ -7,7 +7,7 @@ use chronik_security::tls::{ClientAuth, TlsSettings};
 use super::{LinksMode, ListenerSecurity, SecurityConfig};
 use crate::config::broker::STANDARD_AUTHORIZER;
 
-/// The rows that follow from the node's own keys.
+/// Returns the entries derived from the node's own keys.
 pub(in crate::config::server) fn rows(config: &SecurityConfig) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     let mut row = |name, value: Option<String>| rows.extend(value.map(|value| (name, value)));
@@ -43,7 +43,7 @@ pub(in crate::config::server) fn rows(config: &SecurityConfig) -> Vec<(&'static 
     rows
 }
 
-/// The value of all listeners that have one, if it is the same.
+/// Returns the value if it is the same on all listeners that have one.
 fn common(config: &SecurityConfig, value: impl Fn(&ListenerSecurity) -> Option<String>) -> Option<String> {
     let mut values = config.listeners.values().filter_map(value);
     let first = values.next()?;

@@ -1,5 +1,5 @@
-//! Where certificates, keys and authorities lie: `[tls]`, a listener's own instead, or the key stores of
-//! Kafka's names.
+//! Resolves the paths of certificates, keys and CAs from `[tls]`, from a listener's overrides, or from
+//! Kafka's key store configs.
 
 use std::path::{Path, PathBuf};
 
@@ -9,18 +9,18 @@ use super::words::{SWITCH, VERSIONS};
 use crate::config::server::ServerConfigError;
 use crate::config::server::settings::{Settings, shown};
 
-/// Endings of files that are PEM without a word about it.
+/// File extensions that imply PEM when no store type is set.
 const PEM_ENDINGS: [&str; 3] = ["pem", "crt", "cer"];
 
-/// Where files can be named: for the node, or for one listener.
+/// A scope in which files can be configured: the node, or one listener.
 pub(super) struct Level {
     /// The table of the node file.
     pub table: String,
-    /// What stands before Kafka's names.
+    /// The prefix of Kafka's config names in this scope.
     pub kafka: String,
 }
 
-/// The files that were named.
+/// The configured files.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Named {
     /// Certificate and key.
@@ -50,7 +50,7 @@ impl Level {
 }
 
 impl Named {
-    /// What TLS is set up with; none without a certificate.
+    /// Returns the files for TLS, or `None` if there is no certificate.
     pub(super) fn files(&self) -> Option<Files> {
         let Self { identity, trusted, revoked, by_name } = self.clone();
         identity.map(|(certificate, key)| Files { certificate, key, trusted, revoked, by_name })
@@ -58,7 +58,8 @@ impl Named {
 }
 
 impl Settings {
-    /// The files by these levels, the narrowest first: the first that names one counts.
+    /// Resolves the files from `levels`, most specific first. For each file, the first level that sets it
+    /// wins.
     pub(super) fn named_files(&self, levels: &[Level]) -> Result<Named, ServerConfigError> {
         let mut named = Named { by_name: self.paths("tls.by_name"), ..Named::default() };
         for (at, level) in levels.iter().enumerate() {
@@ -79,14 +80,14 @@ impl Settings {
             let keys: Vec<String> = levels.iter().map(|level| level.own("revoked")).collect();
             let key = keys.iter().find(|key| self.path(key).is_some()).map_or("tls.revoked", String::as_str);
             let problem = format!(
-                "{key} takes back certificates, but nobody is trusted to sign any: add tls.trusted = FILE"
+                "{key} lists revoked certificates, but no CA is trusted: add tls.trusted = FILE"
             );
             return Err(self.error(key, problem));
         }
         Ok(named)
     }
 
-    /// What only Kafka's names set, by these levels.
+    /// Resolves from `levels` the TLS settings that exist only under Kafka's names.
     pub(super) fn tls_choices(&self, levels: &[Level]) -> Result<TlsSettings, ServerConfigError> {
         let key = |config: &str| {
             let keys = levels.iter().map(|level| level.kafka(config));
@@ -118,7 +119,7 @@ impl Settings {
                     None => [&names[1], &names[0]],
                 };
                 let problem =
-                    format!("{there} is of no use alone: add {missing} = FILE, which may be the same file");
+                    format!("{there} cannot be used alone: add {missing} = FILE, which may be the same file");
                 return Err(self.error(there, problem));
             }
         };
@@ -127,14 +128,15 @@ impl Settings {
         match (pair, store) {
             (Some(pair), Some(store)) if pair != store => {
                 let problem =
-                    format!("{} contradicts {}: leave one of them out", shown(&store_key), names[0]);
+                    format!("{} contradicts {}: remove one of them", shown(&store_key), names[0]);
                 Err(self.error(&store_key, problem))
             }
             (pair, store) => Ok(pair.or(store)),
         }
     }
 
-    /// The file of a key store, which has to be PEM. One without a type is Java's own, unless its name tells.
+    /// Returns the path of a key store, which must be PEM. Without a type it is taken to be a Java key store,
+    /// unless its extension indicates PEM.
     fn store(
         &self,
         key: &str,
@@ -158,8 +160,8 @@ impl Settings {
             }
         };
         let problem = format!(
-            "{} = {}: a Java key store, and only PEM is read here; \
-             convert it with {convert}, and set {type_config} = PEM",
+            "{} = {}: this is a Java key store, but only PEM is supported; convert it with {convert}, and \
+             set {type_config} = PEM",
             shown(key),
             path.display()
         );

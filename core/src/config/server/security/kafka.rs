@@ -1,7 +1,7 @@
-//! Kafka's own names for what the node file says in its own words.
+//! Kafka's config names as alternatives to the security keys of the node file.
 //!
-//! `listener.name.NAME.CONFIG`, with the listener in lower case, counts for that listener alone; some configs
-//! may have a mechanism before them as well. The narrower one wins.
+//! `listener.name.NAME.CONFIG`, with the listener name in lower case, applies only to that listener. Some
+//! configs may also be prefixed with a mechanism. The most specific setting wins.
 
 use crate::config::broker::check_static;
 use crate::config::definition::Support;
@@ -10,10 +10,10 @@ use crate::config::tables::broker_config;
 
 pub(super) const SUPER_USERS: &str = "super.users";
 pub(super) const OPEN_WITHOUT_ACL: &str = "allow.everyone.if.no.acl.found";
-/// Of Kafka's authorizer, and so in no table of its broker configs.
+/// Configs of Kafka's authorizer, which are not in its table of broker configs.
 const OF_AUTHORIZER: [&str; 2] = [SUPER_USERS, OPEN_WITHOUT_ACL];
 
-/// What one listener may have otherwise than the others.
+/// Configs that can be set per listener.
 const OF_LISTENER: [&str; 13] = [
     "max.connection.creation.rate",
     "max.connections",
@@ -29,7 +29,7 @@ const OF_LISTENER: [&str; 13] = [
     "ssl.truststore.location",
     "ssl.truststore.type",
 ];
-/// The same, and one mechanism of it as well.
+/// Configs that can be set per listener and per mechanism.
 const OF_MECHANISM: [&str; 6] = [
     "connections.max.reauth.ms",
     "sasl.oauthbearer.clock.skew.seconds",
@@ -38,14 +38,15 @@ const OF_MECHANISM: [&str; 6] = [
     "sasl.oauthbearer.jwks.endpoint.url",
     "sasl.oauthbearer.sub.claim.name",
 ];
-/// As they stand in names, Kerberos included: what follows it gets its own answer.
+/// Mechanisms as spelled in config names. Kerberos is included so that its configs get a specific error
+/// message.
 const MECHANISMS: [&str; 5] = ["gssapi", "oauthbearer", "plain", "scram-sha-256", "scram-sha-512"];
 
-/// Checks one config of `[kafka]` and brings it into the form it is kept in. None for one that only the node's
-/// own settings are made of: Kafka has no row for it either.
+/// Validates one config of `[kafka]` and returns it in normalized form. Returns `None` for a config that only
+/// feeds the node's own settings; Kafka has no DescribeConfigs entry for those either.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A description of the problem.
 pub(in crate::config::server) fn check(
     name: &str,
     value: &str,
@@ -70,20 +71,20 @@ pub(in crate::config::server) fn check(
         Some((mechanism, config)) if MECHANISMS.contains(&mechanism) => (Some(mechanism), config),
         _ => (None, config),
     };
-    // An unknown config, a value that does not fit, and what is not there at all.
+    // Rejects unknown configs, invalid values and unsupported features.
     check_static(config, value).map_err(|error| format!("{name}: {error}"))?;
     let is_unsupported = broker_config(config).is_ok_and(|known| known.support == Support::Unsupported);
     match mechanism {
         _ if is_unsupported || OF_MECHANISM.contains(&config) => Ok(None),
         None if OF_LISTENER.contains(&config) => Ok(None),
         Some(mechanism) if OF_LISTENER.contains(&config) => {
-            Err(format!("{name}: leave out '{mechanism}.': it is the same for all mechanisms"))
+            Err(format!("{name}: remove '{mechanism}.': this config cannot be set per mechanism"))
         }
-        _ => Err(format!("{name}: it is the same for all listeners here: write {config}")),
+        _ => Err(format!("{name}: this config cannot be set per listener: write {config}")),
     }
 }
 
-/// All keys that set a config which the node has only once, wherever they stand.
+/// Returns all keys, with any listener or mechanism prefix, that set a node-wide config.
 pub(super) fn keys_anywhere<'a>(keys: impl Iterator<Item = &'a String>, config: &str) -> Vec<String> {
     let (whole, end) = (format!("kafka.{config}"), format!(".{config}"));
     let is_one =

@@ -1,5 +1,5 @@
-//! What one listener asks of its clients. What does not fit together is refused: a listener that asks for less
-//! than its table says would be an open door.
+//! The security settings of one listener. Inconsistent settings are rejected, because a listener that
+//! enforces less than its configuration suggests would be a security hole.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +15,17 @@ use crate::config::server::settings::{Settings, shown};
 use crate::config::server::{DEFAULT_LISTENER, ServerConfigError};
 use crate::config::suggest::nearest;
 
-/// Kafka's name for what all listeners speak.
+/// Kafka's config for the security protocols of all listeners.
 const PROTOCOL_MAP: &str = "kafka.listener.security.protocol.map";
 
-/// Keys of a listener's table that mean something only where clients have TLS.
+/// Listener keys that apply only with TLS.
 const OF_TLS: [&str; 6] =
     ["ssl_client_auth", "ssl_principal_mapping_rules", "certificate", "key", "trusted", "revoked"];
-/// The same where they log in.
+/// Listener keys that apply only with SASL.
 const OF_SASL: [&str; 2] = ["sasl_mechanisms", "allow_plain_without_tls"];
 
 impl Settings {
-    /// What each of `[listeners]` speaks.
+    /// Returns the security protocol of each listener in `[listeners]`.
     pub(in crate::config::server) fn protocols(
         &self,
     ) -> Result<BTreeMap<String, Protocol>, ServerConfigError> {
@@ -42,7 +42,7 @@ impl Settings {
                 None if map.is_empty() => Ok((name, Protocol::Plaintext)),
                 None => {
                     let problem = format!(
-                        "{} does not say what listener {name} speaks: add {name}:SASL_SSL, or another protocol",
+                        "{} has no entry for listener {name}: add {name}:SASL_SSL, or another protocol",
                         shown(PROTOCOL_MAP)
                     );
                     Err(self.error(PROTOCOL_MAP, problem))
@@ -52,8 +52,9 @@ impl Settings {
         names.into_iter().map(of).collect()
     }
 
-    /// Kafka's map. A name in it that is no listener's would leave the one that was meant open, unless it asks
-    /// for nothing: Kafka's own map names the controllers.
+    /// Parses `listener.security.protocol.map`. An unknown listener name is rejected, because a typo would
+    /// leave the intended listener unsecured. Entries that require no security are exempt, because Kafka's
+    /// maps also list the controller listeners.
     fn protocol_map(&self, names: &[String]) -> Result<Vec<(String, Protocol)>, ServerConfigError> {
         let mut map = Vec::new();
         for item in split_list(self.text(PROTOCOL_MAP).unwrap_or_default()) {
@@ -68,9 +69,9 @@ impl Settings {
                 let hint = match nearest(name, names.iter().map(String::as_str)) {
                     Some(meant) => format!("did you mean {meant}?"),
                     None if name == DEFAULT_LISTENER => {
-                        "the one that [bind] kafka makes is plain; add another to [listeners]".to_owned()
+                        "the listener of [bind] kafka is always plaintext; add another one to [listeners]".to_owned()
                     }
-                    None => format!("add [listeners.{name}], or leave it out"),
+                    None => format!("add [listeners.{name}], or remove the entry"),
                 };
                 return Err(wrong(format!("there is no listener {name}; {hint}")));
             }
@@ -79,7 +80,7 @@ impl Settings {
         Ok(map)
     }
 
-    /// What a listener that speaks this asks of its clients.
+    /// Returns the security settings of a listener with this protocol.
     pub(in crate::config::server) fn listener_security(
         &self,
         name: &str,
@@ -114,8 +115,8 @@ impl OfListener<'_> {
         format!("kafka.listener.name.{}.{config}", self.name.to_ascii_lowercase())
     }
 
-    /// The value for this listener, else that for all, and the key that gives it. `own` is the key in the
-    /// listener's table, empty where there is none.
+    /// Returns the per-listener value, or else the node-wide value, with the key that sets it. `own` is the
+    /// key in the listener's table, or empty if there is none.
     fn find<T: PartialEq>(
         &self,
         own: &str,
@@ -124,13 +125,13 @@ impl OfListener<'_> {
     ) -> Result<Option<(String, T)>, ServerConfigError> {
         match self.settings.agreed(&[self.own(own), self.kafka(config)], &read)? {
             Some(found) => Ok(Some(found)),
-            // As in Kafka: what is asked of all certificates does not concern clients that log in.
+            // As in Kafka, the node-wide `ssl.client.auth` does not apply to SASL listeners.
             None if config == "ssl.client.auth" && self.protocol.has_sasl() => Ok(None),
             None => self.settings.agreed(&[format!("kafka.{config}")], &read),
         }
     }
 
-    /// Refuses settings that this protocol has no use for.
+    /// Rejects settings that do not apply to this protocol.
     fn check_fit(&self) -> Result<(), ServerConfigError> {
         let (name, protocol) = (self.name, self.protocol);
         let kinds: [(bool, &[&str], &str, &str); 2] = [
@@ -144,8 +145,8 @@ impl OfListener<'_> {
                 own.or_else(|| self.settings.values.keys().find(|key| key.starts_with(&prefix)).cloned());
             if let Some(key) = found {
                 let problem = format!(
-                    "{} has no effect, as listener {name} speaks {}: \
-                     set its security_protocol to {fitting}, or leave it out",
+                    "{} has no effect, because listener {name} uses {}: set its security_protocol to \
+                     {fitting}, or remove the setting",
                     shown(&key),
                     protocol.name()
                 );
@@ -155,12 +156,12 @@ impl OfListener<'_> {
         Ok(())
     }
 
-    /// An error about the protocol, where that is set.
+    /// Creates an error located at the key that sets the protocol.
     fn unfit(&self, problem: &str) -> ServerConfigError {
         let own = self.own("security_protocol");
         let key = if self.settings.text(&own).is_some() { &own } else { PROTOCOL_MAP };
         let (name, protocol) = (self.name, self.protocol.name());
-        self.settings.error(key, format!("listener {name} speaks {protocol}, {problem}"))
+        self.settings.error(key, format!("listener {name} uses {protocol}, {problem}"))
     }
 
     fn mechanisms(&self) -> Result<Vec<Mechanism>, ServerConfigError> {
@@ -168,14 +169,14 @@ impl OfListener<'_> {
         let found = self.find("sasl_mechanisms", config, |key| self.settings.words(key, MECHANISMS))?;
         let Some((key, mechanisms)) = found.filter(|(_, mechanisms)| !mechanisms.is_empty()) else {
             return Err(
-                self.unfit("but nothing says how clients log in: add sasl_mechanisms = [\"SCRAM-SHA-512\"]")
+                self.unfit("but has no SASL mechanism: add sasl_mechanisms = [\"SCRAM-SHA-512\"]")
             );
         };
         let allowed = self.settings.word(&self.own("allow_plain_without_tls"), SWITCH)?.unwrap_or(false);
         if mechanisms.contains(&Mechanism::Plain) && !self.protocol.has_tls() && !allowed {
             let problem = format!(
-                "{}: PLAIN sends passwords as they are, and listener {} has no TLS: \
-                 set its security_protocol to SASL_SSL, or allow_plain_without_tls = true",
+                "{}: PLAIN sends passwords unencrypted, and listener {} has no TLS: set its \
+                 security_protocol to SASL_SSL, or allow_plain_without_tls = true",
                 shown(&key),
                 self.name
             );
@@ -197,8 +198,8 @@ impl OfListener<'_> {
             && files.trusted.is_none()
         {
             let problem = format!(
-                "{} asks clients of listener {} for certificates, but nobody is trusted to sign them: \
-                 add tls.trusted = FILE",
+                "{} requests client certificates on listener {}, but no CA is trusted: add tls.trusted = \
+                 FILE",
                 shown(key),
                 self.name
             );
@@ -217,7 +218,8 @@ impl OfListener<'_> {
         }
     }
 
-    /// Kafka sets this for each mechanism as well; here a listener has one time for all of its own.
+    /// Returns `connections.max.reauth.ms`. Kafka also allows one value per mechanism; in chronik all
+    /// mechanisms of a listener must agree.
     fn reauthenticate_ms(&self, mechanisms: &[Mechanism]) -> Result<u64, ServerConfigError> {
         let config = "connections.max.reauth.ms";
         let read = |key: &str| self.settings.number(key, i64::MIN, i64::MAX);
@@ -231,7 +233,8 @@ impl OfListener<'_> {
         if times.iter().any(|time| *time != times[0]) {
             let set = keys.iter().find(|key| self.settings.text(key).is_some()).unwrap_or(&keys[0]);
             let problem = format!(
-                "the mechanisms of a listener have one {config} here: write {}, or give them listeners of their own",
+                "all mechanisms of a listener must have the same {config}: write {}, or use a separate \
+                 listener per mechanism",
                 shown(&self.kafka(config))
             );
             return Err(self.settings.error(set, problem));
@@ -240,7 +243,7 @@ impl OfListener<'_> {
     }
 }
 
-/// What was found, without its key; nothing means what is usual.
+/// Returns the found value without its key, or the default.
 fn value<T: Default>(found: Option<(String, T)>) -> T {
     found.map(|(_, value)| value).unwrap_or_default()
 }

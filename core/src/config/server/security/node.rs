@@ -1,4 +1,4 @@
-//! What concerns the node as a whole: links, the admin endpoint, access control lists, first users.
+//! Node-wide security settings: peer connections, the admin endpoint, ACLs and initial users.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +15,19 @@ use crate::config::server::DEFAULT_LISTENER;
 use crate::config::server::ServerConfigError;
 use crate::config::server::settings::{Settings, shown};
 
-/// What the name of every principal begins with.
+/// Prefix of every principal.
 const USER: &str = "User:";
 
 impl Settings {
-    /// How the node is secured; `protocols` is what its listeners speak. Without the warnings.
+    /// Builds the node's security configuration, without the warnings. `protocols` has each listener's
+    /// security protocol.
     pub(in crate::config::server) fn security(
         &self,
         protocols: &BTreeMap<String, Protocol>,
     ) -> Result<SecurityConfig, ServerConfigError> {
         let mut listeners = BTreeMap::new();
         for (name, protocol) in protocols {
-            // Plain ones are looked at as well: their tables may say that they were meant otherwise.
+            // Check plaintext listeners too: their settings may show that they were meant to be secured.
             listeners.insert(name.clone(), self.listener_security(name, *protocol)?);
         }
         listeners.retain(|_, listener| listener.protocol != Protocol::Plaintext);
@@ -53,7 +54,8 @@ impl Settings {
         })
     }
 
-    /// What is no number is refused with the other configs of Kafka's.
+    /// Returns a listener's own connection limits. Non-numeric values are rejected when the `[kafka]` configs
+    /// are validated.
     fn limits(&self, listener: &str) -> Option<(String, ListenerLimits)> {
         let prefix = Level::of_listener(listener).kafka;
         let number = |config: &str| self.text(&format!("{prefix}{config}"))?.trim().parse().ok();
@@ -69,7 +71,7 @@ impl Settings {
         let files = named.files();
         let missing = match (&files, &named.trusted) {
             (None, _) => "a certificate: add tls.certificate and tls.key",
-            (_, None) => "to know who signs those of other nodes: add tls.trusted",
+            (_, None) => "the CA that signs the other nodes' certificates: add tls.trusted",
             _ => "",
         };
         if mode != LinksMode::Plain && !missing.is_empty() {
@@ -79,7 +81,8 @@ impl Settings {
         Ok(LinksConfig { mode, files, joining: self.list("tls.joining").unwrap_or_default() })
     }
 
-    /// Clients of the admin endpoint may show a certificate, where anybody is trusted to sign one.
+    /// Returns the TLS settings of the admin endpoint. Client certificates are optional, and requested only
+    /// if a CA is trusted.
     fn admin_tls(&self, named: &Named) -> Result<Option<TlsSettings>, ServerConfigError> {
         if self.word("tls.admin", SWITCH)? != Some(true) {
             return Ok(None);
@@ -92,7 +95,7 @@ impl Settings {
         Ok(Some(TlsSettings { files, client_auth, ..self.tls_choices(&[Level::of_node()])? }))
     }
 
-    /// Whoever writes a word about access control lists wants them.
+    /// Returns the ACL settings. Any key of `[authorization]`, or the authorizer class, enables ACLs.
     fn authorization(&self) -> Result<Option<AuthorizationConfig>, ServerConfigError> {
         let class_key = "kafka.authorizer.class.name";
         let (super_users, open) = (format!("kafka.{SUPER_USERS}"), format!("kafka.{OPEN_WITHOUT_ACL}"));
@@ -109,7 +112,7 @@ impl Settings {
                     None => Ok(None),
                     Some(key) => {
                         let problem = format!(
-                            "{} has no effect as no access control lists are used: add [authorization]",
+                            "{} has no effect because ACLs are not enabled: add [authorization]",
                             shown(key)
                         );
                         Err(self.error(key, problem))
@@ -130,15 +133,15 @@ impl Settings {
         Ok(Some(AuthorizationConfig { rules, enforce }))
     }
 
-    /// Users apart by semicolons: the names of certificates have commas.
+    /// Parses the super users. They are separated by semicolons, because certificate subjects contain commas.
     fn super_users(&self, key: &str) -> Result<Option<Vec<String>>, ServerConfigError> {
         let Some(text) = self.text(key) else { return Ok(None) };
         let users = split_at_semicolons(text);
         for user in &users {
             let problem = match user.strip_prefix(USER) {
-                Some(name) if name.trim().is_empty() => "there is no name behind User:".to_owned(),
+                Some(name) if name.trim().is_empty() => "the name after User: is missing".to_owned(),
                 Some(name) if name.contains(",User:") => {
-                    "put ';' between users: the names of certificates have commas".to_owned()
+                    "separate users with ';', because certificate subjects contain commas".to_owned()
                 }
                 Some(_) => continue,
                 None => {
@@ -152,7 +155,8 @@ impl Settings {
     }
 }
 
-/// The parts between semicolons, trimmed, without empty ones. Certificates' names have `\;` for one of their own.
+/// Splits at semicolons, trims the parts and drops empty ones. `\;` is a literal semicolon in a certificate
+/// subject.
 fn split_at_semicolons(text: &str) -> Vec<String> {
     let mut is_escaped = false;
     let parts = text.split(|c: char| {

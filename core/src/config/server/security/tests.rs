@@ -1,5 +1,5 @@
-//! Tests of a node's security settings: the manual's file, the same by Kafka's names, and the line that each
-//! mistake gets.
+//! Tests of a node's security settings: the manual's example, the same settings under Kafka's names, and the
+//! error message for each mistake.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ mod kafka;
 mod listeners;
 mod mistakes;
 
-/// One of three nodes, as the manual has it.
+/// The manual's node file for a secured node.
 pub(super) const SECURED: &str = r#"
 node_id = 1
 data_dir = "/var/lib/chronik"
@@ -117,14 +117,14 @@ fn the_manuals_secured_node_is_read() {
     assert_eq!(
         config.listeners.keys().collect::<Vec<_>>(),
         ["CLIENTS", "MACHINES"],
-        "no plain one beside them"
+        "no plaintext listener is added"
     );
     let told = Endpoint { host: "broker1.example".into(), port: 9093 };
-    assert_eq!(config.listeners["CLIENTS"].advertise, told, "as the list of peers has it");
+    assert_eq!(config.listeners["CLIENTS"].advertise, told, "taken from the peer list");
 }
 
 #[test]
-fn a_word_about_access_control_lists_turns_them_on() {
+fn any_authorization_setting_enables_acls() {
     let authorization = |text: &str| security(text).authorization;
     assert_eq!(authorization(""), None);
     let empty = authorization("[authorization]").unwrap();
@@ -139,7 +139,7 @@ fn a_word_about_access_control_lists_turns_them_on() {
 }
 
 #[test]
-fn files_are_beside_the_node_file_or_where_the_node_is_started() {
+fn paths_are_relative_to_the_node_file_or_the_working_directory() {
     let moved = resolve(Some(("conf/node.toml", SECURED)), &BTreeMap::new(), &StartArgs::default()).unwrap();
     let files = moved.security.links.files.unwrap();
     assert_eq!(files.certificate, PathBuf::from("conf/tls/node.pem"));
@@ -163,7 +163,7 @@ fn files_are_beside_the_node_file_or_where_the_node_is_started() {
 }
 
 #[test]
-fn what_may_not_be_as_meant_is_told_in_one_line_each() {
+fn questionable_settings_get_one_warning_each() {
     let open = "[bind]\nkafka = \"0.0.0.0:9092\"\n[advertise]\nkafka = \"h:9092\"\n";
     let certificate = "[tls]\ncertificate = \"c\"\nkey = \"k\"\ntrusted = \"t\"\n";
     let node = "[bind]\nraft = \"127.0.0.1:5001\"\n[authorization]\nsuper_users = \"User:a\"\n";
@@ -172,24 +172,24 @@ fn what_may_not_be_as_meant_is_told_in_one_line_each() {
     let login = "[listeners.L]\nbind = \"127.0.0.1:1\"\nsecurity_protocol = \"SASL_SSL\"\nsasl_mechanisms = \"PLAIN\"\n\
                  [kafka]\n\"ssl.client.auth\" = \"required\"\n";
     for (text, said) in [
-        (open.to_owned(), "may do everything, without saying who it is: PLAINTEXT (0.0.0.0:9092)"),
-        (format!("{open}[authorization]\nsuper_users = \"User:a\""), "has the rights of User:ANONYMOUS"),
+        (open.to_owned(), "unauthenticated clients have full access on these listeners: PLAINTEXT (0.0.0.0:9092)"),
+        (format!("{open}[authorization]\nsuper_users = \"User:a\""), "have the permissions of User:ANONYMOUS"),
         (certificate.to_owned(), "the certificate of [tls] is not used"),
         (
             format!("{certificate}{login}"),
-            "set ssl_client_auth of listener L to ask them for certificates as well",
+            "set ssl_client_auth of listener L to request certificates from them too",
         ),
-        (node.to_owned(), "do not hold for whoever reaches the port for other nodes"),
+        (node.to_owned(), "anyone who can reach it can bypass ACLs"),
         (
             format!("{node}{certificate}links = \"dial\""),
-            "do not hold for whoever reaches the port for other nodes",
+            "anyone who can reach it can bypass ACLs",
         ),
         ("[authorization]".to_owned(), "there are no super users"),
-        ("[authorization]\nenforce = false".to_owned(), "refuse nothing"),
-        (tokens.to_owned(), "listener T takes tokens without TLS"),
+        ("[authorization]\nenforce = false".to_owned(), "ACLs are not enforced"),
+        (tokens.to_owned(), "listener T accepts bearer tokens without TLS"),
         (
             "[listeners.SSL]\nbind = \"127.0.0.1:1\"".to_owned(),
-            "listener SSL speaks PLAINTEXT: its name says nothing",
+            "listener SSL uses PLAINTEXT, because its name does not select the protocol",
         ),
     ] {
         let warnings = security(&text).warnings;

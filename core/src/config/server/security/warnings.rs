@@ -1,4 +1,4 @@
-//! What works, but perhaps not as it is meant. Logged at each start.
+//! Warnings about security settings that are valid but probably unintended. Logged at every start.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use super::{LinksMode, ListenerSecurity, SecurityConfig};
 use crate::config::endpoint::Endpoint;
 use crate::config::server::ServerConfig;
 
-/// All that there is to say about this configuration, one line each.
+/// Returns all warnings for this configuration, one line each.
 pub(in crate::config::server) fn warnings(config: &ServerConfig) -> Vec<String> {
     let all = [
         open_listeners(config),
@@ -25,7 +25,7 @@ pub(in crate::config::server) fn warnings(config: &ServerConfig) -> Vec<String> 
     all.into_iter().flatten().collect()
 }
 
-/// Whoever reaches these may come in.
+/// Warns about non-loopback listeners that do not require authentication.
 fn open_listeners(config: &ServerConfig) -> Option<String> {
     let knows_clients = |security: &ListenerSecurity| {
         let asks = security.tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required);
@@ -39,19 +39,20 @@ fn open_listeners(config: &ServerConfig) -> Option<String> {
         .map(|(name, listener)| format!("{name} ({}:{})", listener.bind.host, listener.bind.port))
         .collect();
     let rights = match &config.security.authorization {
-        Some(authorization) if authorization.enforce => "has the rights of User:ANONYMOUS",
-        _ => "may do everything",
+        Some(authorization) if authorization.enforce => "have the permissions of User:ANONYMOUS",
+        _ => "have full access",
     };
     (!open.is_empty()).then(|| {
         format!(
-            "whoever reaches these listeners {rights}, without saying who it is: {}; \
-             give them a security_protocol with SASL, or keep strangers off their network",
+            "unauthenticated clients {rights} on these listeners: {}; set a security_protocol with SASL, or \
+             restrict network access to them",
             open.join(", ")
         )
     })
 }
 
-/// In Kafka the name of a listener can say what it speaks.
+/// Warns about a plaintext listener named after a secure protocol. In Kafka, such a name would select the
+/// protocol.
 fn misnamed(config: &ServerConfig) -> Option<String> {
     let is_misnamed = |name: &&String| {
         let protocol = Protocol::from_name(name).unwrap_or_default();
@@ -59,7 +60,8 @@ fn misnamed(config: &ServerConfig) -> Option<String> {
     };
     let name = config.listeners.keys().find(is_misnamed)?;
     Some(format!(
-        "listener {name} speaks PLAINTEXT: its name says nothing; set its security_protocol to {name}"
+        "listener {name} uses PLAINTEXT, because its name does not select the protocol; set its \
+         security_protocol to {name}"
     ))
 }
 
@@ -69,20 +71,20 @@ fn open_tokens(config: &ServerConfig) -> Option<String> {
     };
     let (name, _) = config.security.listeners.iter().find(is_open)?;
     Some(format!(
-        "listener {name} takes tokens without TLS: whoever reads one on the way may use it; \
-         set its security_protocol to SASL_SSL"
+        "listener {name} accepts bearer tokens without TLS, so an intercepted token can be reused; set its \
+         security_protocol to SASL_SSL"
     ))
 }
 
 fn any_audience(config: &ServerConfig) -> Option<String> {
     config.security.bearer.as_ref().filter(|bearer| bearer.audience.is_empty())?;
     Some(
-        "oauth.audience is not set: a token that the issuer made for any other service is accepted too"
+        "oauth.audience is not set: tokens that the issuer created for any other service are accepted too"
             .to_owned(),
     )
 }
 
-/// As in Kafka, which says so as well.
+/// Warns that `ssl.client.auth` does not apply to SASL_SSL listeners. Kafka behaves and warns the same way.
 fn unasked(config: &ServerConfig) -> Option<String> {
     let is_asked = config.kafka.get("ssl.client.auth").is_some_and(|asked| asked != "none");
     let is_spared = |security: &ListenerSecurity| {
@@ -91,18 +93,19 @@ fn unasked(config: &ServerConfig) -> Option<String> {
     };
     let (name, _) = config.security.listeners.iter().find(|(_, security)| is_asked && is_spared(security))?;
     Some(format!(
-        "ssl.client.auth does not hold for clients that log in: set ssl_client_auth of listener {name} to ask them \
-         for certificates as well"
+        "ssl.client.auth does not apply to SASL clients: set ssl_client_auth of listener {name} to request \
+         certificates from them too"
     ))
 }
 
-/// What nodes send each other is not asked for any rights.
+/// Warns about plaintext peer connections when ACLs are on. Requests between nodes are not checked against
+/// ACLs.
 fn links(config: &ServerConfig) -> Option<String> {
     let SecurityConfig { authorization, links, .. } = &config.security;
     let is_open = authorization.is_some() && config.raft.is_some() && links.mode != LinksMode::Require;
     is_open.then(|| {
-        "access control lists do not hold for whoever reaches the port for other nodes, which takes plain text: \
-         set tls.links to require once all nodes speak TLS"
+        "the peer port accepts plaintext, so anyone who can reach it can bypass ACLs: set tls.links to \
+         require once all nodes use TLS"
             .to_owned()
     })
 }
@@ -111,25 +114,26 @@ fn lists(config: &ServerConfig) -> Option<String> {
     let authorization = config.security.authorization.as_ref()?;
     if !authorization.enforce {
         let said =
-            "access control lists refuse nothing, as authorization.enforce is false: it is only logged";
+            "ACLs are not enforced, because authorization.enforce is false: denied operations are only \
+             logged";
         return Some(said.to_owned());
     }
     authorization.rules.super_users.is_empty().then(|| {
-        "there are no super users: only those to whom access control lists give ALTER on the cluster can change them; \
-         set authorization.super_users"
+        "there are no super users: only users with ALTER permission on the cluster can change ACLs; set \
+         authorization.super_users"
             .to_owned()
     })
 }
 
-/// Certificates alone secure nothing.
+/// Warns about a certificate that nothing uses.
 fn unused(config: &ServerConfig) -> Option<String> {
     let SecurityConfig { listeners, links, admin, .. } = &config.security;
     let is_used = listeners.values().any(|listener| listener.protocol.has_tls())
         || links.mode != LinksMode::Plain
         || admin.is_some();
     (links.files.is_some() && !is_used).then(|| {
-        "the certificate of [tls] is not used: no listener has a security_protocol with SSL, tls.links is plain, \
-         and tls.admin false"
+        "the certificate of [tls] is not used: no listener has a security_protocol with SSL, tls.links is \
+         plain, and tls.admin is false"
             .to_owned()
     })
 }

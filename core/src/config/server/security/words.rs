@@ -1,5 +1,5 @@
-//! Single values of the settings as what they mean: words, switches, lists, paths. A word that is wrong is told
-//! with the nearest right one.
+//! Parses single setting values: keywords, booleans, lists and paths. An invalid keyword is reported with the
+//! most similar valid one.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::config::server::settings::{Settings, shown};
 use crate::config::server::{Origin, ServerConfigError};
 use crate::config::suggest::nearest;
 
-/// Words and what they mean.
+/// A table of keywords and their values.
 pub(super) type Words<T> = [(&'static str, T)];
 
 pub(super) const SWITCH: &Words<bool> = &[("true", true), ("false", false)];
@@ -41,10 +41,10 @@ pub(super) const MECHANISMS: &Words<Mechanism> = &[
 pub(super) const VERSIONS: &Words<TlsVersion> =
     &[("TLSv1.2", TlsVersion::Tls12), ("TLSv1.3", TlsVersion::Tls13)];
 
-/// What a word means, in any case.
+/// Looks up a keyword, ignoring case.
 ///
 /// # Errors
-/// Which word was meant, or which there are.
+/// A message with the most similar keyword, or else with all valid ones.
 pub(super) fn meaning<T: Copy>(word: &str, words: &Words<T>) -> Result<T, String> {
     let names = || words.iter().map(|(name, _)| *name);
     if let Some((_, meant)) = words.iter().find(|(name, _)| name.eq_ignore_ascii_case(word.trim())) {
@@ -59,13 +59,13 @@ pub(super) fn meaning<T: Copy>(word: &str, words: &Words<T>) -> Result<T, String
 }
 
 impl Settings {
-    /// A word of these.
+    /// Parses a setting as one of `words`.
     pub(super) fn word<T: Copy>(&self, key: &str, words: &Words<T>) -> Result<Option<T>, ServerConfigError> {
         let read = |text| meaning(text, words).map_err(|problem| self.wrong(key, &problem));
         self.text(key).map(read).transpose()
     }
 
-    /// A list of these words, each once.
+    /// Parses a setting as a list of `words`, without duplicates.
     pub(super) fn words<T: Copy + PartialEq>(
         &self,
         key: &str,
@@ -82,18 +82,19 @@ impl Settings {
         Ok(Some(meant))
     }
 
-    /// A list of texts.
+    /// Parses a setting as a list of strings.
     pub(super) fn list(&self, key: &str) -> Option<Vec<String>> {
         self.text(key).map(|text| split_list(text).into_iter().map(str::to_owned).collect())
     }
 
-    /// A file. In the node file it may be relative to that, so that a directory with all of them can be moved;
-    /// elsewhere to where the node is started. Nothing where it is left empty.
+    /// Parses a setting as a path; `None` if it is empty. A relative path in the node file is relative to
+    /// that file, so that a directory with all the files can be moved. Any other relative path is relative to
+    /// the working directory.
     pub(super) fn path(&self, key: &str) -> Option<PathBuf> {
         self.path_in(key, self.text(key)?.trim())
     }
 
-    /// A list of such files.
+    /// Parses a setting as a list of paths, resolved like a single path.
     pub(super) fn paths(&self, key: &str) -> Vec<PathBuf> {
         self.list(key).iter().flatten().filter_map(|text| self.path_in(key, text)).collect()
     }
@@ -107,10 +108,10 @@ impl Settings {
         (!text.is_empty()).then(|| beside.unwrap_or(Path::new("")).join(expand_home(text)))
     }
 
-    /// The one value that several keys give, and the first of them that does.
+    /// Returns the value on which several equivalent keys agree, and the first key that sets it.
     ///
     /// # Errors
-    /// When two contradict each other: whichever won, somebody would rely on the other.
+    /// If two keys contradict each other. Neither takes precedence, because the operator may rely on either.
     pub(super) fn agreed<T: PartialEq>(
         &self,
         keys: &[String],
@@ -122,7 +123,7 @@ impl Settings {
             match &found {
                 Some((other, known)) if *known != value => {
                     let problem =
-                        format!("{} contradicts {}: leave one of them out", shown(key), shown(other));
+                        format!("{} contradicts {}: remove one of them", shown(key), shown(other));
                     return Err(self.error(key, problem));
                 }
                 Some(_) => {}

@@ -1,4 +1,5 @@
-//! Kafka's own names: they mean the same, the narrower one wins, and none is silently without effect.
+//! Tests of Kafka's config names: they are equivalent to the node file's keys, the most specific one wins,
+//! and none is silently ignored.
 
 use super::*;
 
@@ -35,16 +36,16 @@ advertise = "broker1.example:9094"
 "#;
 
 #[test]
-fn kafkas_names_say_the_same() {
+fn kafka_names_are_equivalent_to_node_file_keys() {
     let config = from_file(BY_KAFKAS_NAMES).unwrap();
     let security = &config.security;
     let clients = &security.listeners["CLIENTS"];
-    assert_eq!(clients.mechanisms, [Mechanism::ScramSha512, Mechanism::OauthBearer], "the narrower wins");
+    assert_eq!(clients.mechanisms, [Mechanism::ScramSha512, Mechanism::OauthBearer], "the most specific setting wins");
     assert_eq!(clients.reauthenticate_ms, 3_600_000);
     let tls = clients.tls.as_ref().unwrap();
     let both = PathBuf::from("/etc/chronik/tls/both.pem");
     assert_eq!((&tls.files.certificate, &tls.files.key), (&both, &both));
-    assert_eq!(tls.client_auth, ClientAuth::None, "what is asked of all does not concern SASL");
+    assert_eq!(tls.client_auth, ClientAuth::None, "the node-wide setting does not apply to SASL listeners");
     assert_eq!((tls.versions.as_slice(), tls.allow_dn_changes), (&[TlsVersion::Tls13][..], false));
     let machines = security.listeners["MACHINES"].tls.as_ref().unwrap();
     assert_eq!((machines.client_auth, machines.allow_dn_changes), (ClientAuth::Required, true));
@@ -56,7 +57,7 @@ fn kafkas_names_say_the_same() {
 }
 
 #[test]
-fn the_time_to_log_in_again_may_be_set_for_a_listener_or_its_mechanism() {
+fn reauthentication_time_can_be_set_per_listener_or_mechanism() {
     let time = |more: &str| {
         let text =
             format!("{BY_KAFKAS_NAMES}{more}").replace("\"SCRAM-SHA-512,OAUTHBEARER\"", "\"SCRAM-SHA-512\"");
@@ -67,7 +68,7 @@ fn the_time_to_log_in_again_may_be_set_for_a_listener_or_its_mechanism() {
     let more = "\"listener.name.clients.oauthbearer.connections.max.reauth.ms\" = 3";
     let error = from_file(&format!("{BY_KAFKAS_NAMES}{more}")).unwrap_err().to_string();
     assert!(
-        error.contains("the mechanisms of a listener have one connections.max.reauth.ms here"),
+        error.contains("all mechanisms of a listener must have the same connections.max.reauth.ms"),
         "{error}"
     );
 }
@@ -96,7 +97,7 @@ fn describe_configs_has_kafkas_names_for_the_nodes_own_keys() {
 }
 
 #[test]
-fn nothing_that_secures_a_node_changes_over_the_wire() {
+fn security_configs_cannot_be_changed_dynamically() {
     use crate::config::broker::check_dynamic;
     use crate::config::definition::Support;
     use crate::config::tables::broker_configs;

@@ -1,11 +1,11 @@
-//! Which listeners a node has, and which one the list of peers means.
+//! Tests of which listeners a node creates, and which of them the peer list refers to.
 
 use super::*;
 
 const PEERS: &str = "[[peers]]\nid = 1\nkafka = \"host1:9093\"\nraft = \"host1:5001\"\n";
 const TLS: &str = "[tls]\ncertificate = \"c.pem\"\nkey = \"c.key\"\n";
 
-/// The listeners and where clients are sent.
+/// Returns each listener with its advertised address.
 fn advertised(text: &str) -> Vec<String> {
     let config = from_file(text).unwrap_or_else(|error| panic!("{error}\n{text}"));
     let each = config.listeners.iter();
@@ -14,7 +14,7 @@ fn advertised(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn beside_secured_listeners_a_plain_one_is_opened_only_when_it_is_written() {
+fn plaintext_listener_must_be_explicit_when_secured_listeners_exist() {
     let plain = "[listeners.X]\nbind = \"127.0.0.1:9093\"\n";
     let secured = format!("{TLS}{plain}security_protocol = \"SSL\"\n");
     assert_eq!(advertised(plain), ["PLAINTEXT 127.0.0.1:9092", "X 127.0.0.1:9093"]);
@@ -33,7 +33,7 @@ fn beside_secured_listeners_a_plain_one_is_opened_only_when_it_is_written() {
         read(&[("CHRONIK_KAFKA", "127.0.0.1:9092")], StartArgs { kafka: Some("".into()), ..flags }),
         ["X"]
     );
-    // As a container's image has them.
+    // The variables as a container image sets them.
     let of_image = [("CHRONIK_KAFKA", ""), ("CHRONIK_ADVERTISE", "localhost:9092")];
     assert_eq!(read(&of_image, StartArgs::default()), ["X"]);
     assert_eq!(advertised("[bind]\nkafka = \"\"\n[listeners.X]\nbind = \"h:1\""), ["X h:1"]);
@@ -46,15 +46,16 @@ fn the_address_in_the_list_of_peers_is_that_of_a_listener() {
         |name: &str, more: &str| format!("[listeners.{name}]\n{more}\nsecurity_protocol = \"SSL\"\n");
     let node = |listeners: &[String]| format!("{raft}{TLS}{}{PEERS}", listeners.concat());
     for (listeners, told) in [
-        // It says nothing, so it learns the address from the list, also behind another port.
+        // The listener has no advertised address, so it takes the one from the peer list, even with a
+        // different port.
         (vec![listener("X", "bind = \"0.0.0.0:9093\"")], vec!["X host1:9093"]),
         (vec![listener("X", "bind = \"0.0.0.0:19093\"")], vec!["X host1:9093"]),
-        // One of two has the port.
+        // One of the two listeners binds the listed port.
         (
             vec![listener("X", "bind = \"10.0.0.1:9094\""), listener("Y", "bind = \"0.0.0.0:9093\"")],
             vec!["X 10.0.0.1:9094", "Y host1:9093"],
         ),
-        // One says that it is the one.
+        // One listener advertises the listed address.
         (
             vec![
                 listener("X", "bind = \"10.0.0.1:9093\""),
@@ -62,12 +63,12 @@ fn the_address_in_the_list_of_peers_is_that_of_a_listener() {
             ],
             vec!["X 10.0.0.1:9093", "Y host1:9093"],
         ),
-        // A plain one is still there, and the list means the other already.
+        // A plaintext listener still exists, but the peer list already refers to the secured one.
         (
             vec!["[bind]\nkafka = \"127.0.0.1:9092\"\n".to_owned(), listener("X", "bind = \"0.0.0.0:9093\"")],
             vec!["PLAINTEXT 127.0.0.1:9092", "X host1:9093"],
         ),
-        // The list means the plain one still, behind another port.
+        // The peer list still refers to the plaintext listener, with a different port.
         (
             vec![
                 "[bind]\nkafka = \"0.0.0.0:9092\"\n".to_owned(),
@@ -84,7 +85,8 @@ fn the_address_in_the_list_of_peers_is_that_of_a_listener() {
     let wrong = node(&[listener("X", "bind = \"0.0.0.0:9094\"\nadvertise = \"host1:9094\"")]);
     let error = from_file(&wrong).unwrap_err().to_string();
     assert!(
-        error.ends_with("peers.1.kafka = host1:9093 is none of this node's listeners (X at host1:9094): make them the same"),
+        error.ends_with("peers.1.kafka = host1:9093 matches none of this node's listeners (X at host1:9094): use the \
+             address of one of them"),
         "{error}"
     );
 }

@@ -1,4 +1,4 @@
-//! The line that each mistake gets: where, what, and how to mend it.
+//! Tests of the error message for each mistake: location, problem and fix.
 
 use super::*;
 
@@ -8,64 +8,73 @@ const PLAIN: &str = "[listeners.X]\nbind = \"127.0.0.1:1\"\n";
 
 fn refused(text: &str) -> String {
     match from_file(text) {
-        Ok(_) => panic!("is taken:\n{text}"),
+        Ok(_) => panic!("unexpectedly accepted:\n{text}"),
         Err(error) => error.to_string().replace("/etc/chronik/", ""),
     }
 }
 
 #[test]
-fn settings_that_do_not_fit_together_are_refused() {
+fn inconsistent_settings_are_rejected() {
     let sasl = "security_protocol = \"SASL_SSL\"\n";
     for (head, more, line) in [
         (
             PLAIN,
             "security_protocol = \"SSL\"",
-            "node.toml:3: listener X speaks SSL, but there is no certificate: add certificate and key to [tls]",
+            "node.toml:3: listener X uses SSL, but there is no certificate: add certificate and key to [tls]",
         ),
         (
             TLS,
             sasl,
-            "node.toml:6: listener X speaks SASL_SSL, but nothing says how clients log in: add sasl_mechanisms = [\"SCRAM-SHA-512\"]",
+            "node.toml:6: listener X uses SASL_SSL, but has no SASL mechanism: add sasl_mechanisms = \
+             [\"SCRAM-SHA-512\"]",
         ),
         (
             TLS,
             "security_protocol = \"SASL_SSL\"\nsasl_mechanisms = []",
-            "node.toml:6: listener X speaks SASL_SSL, but nothing says how clients log in: add sasl_mechanisms = [\"SCRAM-SHA-512\"]",
+            "node.toml:6: listener X uses SASL_SSL, but has no SASL mechanism: add sasl_mechanisms = \
+             [\"SCRAM-SHA-512\"]",
         ),
         (
             PLAIN,
             "security_protocol = \"SASL_PLAINTEXT\"\nsasl_mechanisms = \"PLAIN\"",
-            "node.toml:4: listeners.X.sasl_mechanisms: PLAIN sends passwords as they are, and listener X has no TLS: set its security_protocol to SASL_SSL, or allow_plain_without_tls = true",
+            "node.toml:4: listeners.X.sasl_mechanisms: PLAIN sends passwords unencrypted, and listener X \
+             has no TLS: set its security_protocol to SASL_SSL, or allow_plain_without_tls = true",
         ),
         (
             TLS,
             "security_protocol = \"SASL_SSL\"\nsasl_mechanisms = \"OAUTHBEARER\"",
-            "node.toml:7: listener X takes OAUTHBEARER, and nothing says which tokens are good: add oauth.jwks, oauth.issuer",
+            "node.toml:7: listener X enables OAUTHBEARER, but token verification is not configured: add \
+             oauth.jwks, oauth.issuer",
         ),
         (
             TLS,
             "security_protocol = \"SASL_SSL\"\nsasl_mechanisms = \"OAUTHBEARER\"\n[oauth]\nissuer = \"i\"",
-            "node.toml:9: listener X takes OAUTHBEARER, and nothing says which tokens are good: add oauth.jwks",
+            "node.toml:9: listener X enables OAUTHBEARER, but token verification is not configured: add \
+             oauth.jwks",
         ),
         (
             PLAIN,
             "sasl_mechanisms = \"PLAIN\"",
-            "node.toml:3: listeners.X.sasl_mechanisms has no effect, as listener X speaks PLAINTEXT: set its security_protocol to SASL_SSL, or leave it out",
+            "node.toml:3: listeners.X.sasl_mechanisms has no effect, because listener X uses PLAINTEXT: set \
+             its security_protocol to SASL_SSL, or remove the setting",
         ),
         (
             PLAIN,
             "ssl_client_auth = \"required\"",
-            "node.toml:3: listeners.X.ssl_client_auth has no effect, as listener X speaks PLAINTEXT: set its security_protocol to SSL or SASL_SSL, or leave it out",
+            "node.toml:3: listeners.X.ssl_client_auth has no effect, because listener X uses PLAINTEXT: set \
+             its security_protocol to SSL or SASL_SSL, or remove the setting",
         ),
         (
             TLS,
             "security_protocol = \"SSL\"\nssl_client_auth = \"required\"",
-            "node.toml:7: listeners.X.ssl_client_auth asks clients of listener X for certificates, but nobody is trusted to sign them: add tls.trusted = FILE",
+            "node.toml:7: listeners.X.ssl_client_auth requests client certificates on listener X, but no CA \
+             is trusted: add tls.trusted = FILE",
         ),
         (
             TLS,
             "security_protocol = \"SSL\"\ncertificate = \"d.pem\"",
-            "node.toml:7: listeners.X.certificate is of no use alone: add listeners.X.key = FILE, which may be the same file",
+            "node.toml:7: listeners.X.certificate cannot be used alone: add listeners.X.key = FILE, which \
+             may be the same file",
         ),
         (
             "",
@@ -75,7 +84,8 @@ fn settings_that_do_not_fit_together_are_refused() {
         (
             "[tls]\ncertificate = \"c\"\nkey = \"k\"\n",
             "links = \"require\"",
-            "node.toml:4: tls.links = require needs to know who signs those of other nodes: add tls.trusted",
+            "node.toml:4: tls.links = require needs the CA that signs the other nodes' certificates: add \
+             tls.trusted",
         ),
         (
             "",
@@ -85,17 +95,20 @@ fn settings_that_do_not_fit_together_are_refused() {
         (
             "",
             "tls.revoked = \"r.pem\"",
-            "node.toml:1: tls.revoked takes back certificates, but nobody is trusted to sign any: add tls.trusted = FILE",
+            "node.toml:1: tls.revoked lists revoked certificates, but no CA is trusted: add tls.trusted = \
+             FILE",
         ),
         (
             TLS,
             "security_protocol = \"SSL\"\n[advertise]\nkafka = \"h:1\"",
-            "node.toml:8: advertise.kafka is for the plain listener that bind.kafka makes, and beside secured ones there is none unless it is written: set listeners.NAME.advertise instead, or bind.kafka",
+            "node.toml:8: advertise.kafka applies to the plaintext listener of bind.kafka, which is not \
+             created by default when secured listeners exist: set listeners.NAME.advertise instead, or set \
+             bind.kafka",
         ),
         (
             "",
             "bind.kafka = \"\"",
-            "node.toml:1: bind.kafka is empty and there is no other listener: name an address",
+            "node.toml:1: bind.kafka is empty and there is no other listener: specify an address",
         ),
     ] {
         assert_eq!(refused(&format!("{head}{more}")), line);
@@ -106,7 +119,7 @@ fn settings_that_do_not_fit_together_are_refused() {
 }
 
 #[test]
-fn a_wrong_word_is_told_with_the_nearest_right_one() {
+fn misspelled_keys_and_values_get_a_suggestion() {
     for (text, line) in [
         ("tls.links = \"requird\"", "node.toml:1: tls.links = requird: did you mean require?"),
         ("tls.links = \"on\"", "node.toml:1: tls.links = on: must be one of plain, accept, dial, require"),
@@ -114,7 +127,8 @@ fn a_wrong_word_is_told_with_the_nearest_right_one() {
         ("tls.certifcate = \"c\"", "node.toml:1: unknown key tls.certifcate; did you mean tls.certificate?"),
         (
             "tls.ca = \"c\"",
-            "node.toml:1: unknown key tls.ca; [tls] has certificate, key, trusted, revoked, by_name, links, joining, admin",
+            "node.toml:1: unknown key tls.ca; valid keys of [tls] are certificate, key, trusted, revoked, \
+             by_name, links, joining, admin",
         ),
         (
             "authorization = true",
@@ -130,7 +144,8 @@ fn a_wrong_word_is_told_with_the_nearest_right_one() {
         ),
         (
             "authorization.super_users = \"User:a,User:b\"",
-            "node.toml:1: authorization.super_users = User:a,User:b: put ';' between users: the names of certificates have commas",
+            "node.toml:1: authorization.super_users = User:a,User:b: separate users with ';', because \
+             certificate subjects contain commas",
         ),
     ] {
         assert_eq!(refused(text), line);
@@ -166,12 +181,13 @@ fn a_wrong_word_is_told_with_the_nearest_right_one() {
 }
 
 #[test]
-fn what_kafka_has_and_chronik_not_is_refused_with_what_to_do_instead() {
+fn unsupported_kafka_configs_are_rejected_with_an_alternative() {
     for (name, value, said) in [
         (
             "ssl.keystore.location",
             "a.jks",
-            "ssl.keystore.location = /etc/chronik/a.jks: a Java key store, and only PEM is read here; convert it with keytool -importkeystore",
+            "ssl.keystore.location = /etc/chronik/a.jks: this is a Java key store, but only PEM is \
+             supported; convert it with keytool -importkeystore",
         ),
         (
             "ssl.truststore.location",
@@ -181,12 +197,12 @@ fn what_kafka_has_and_chronik_not_is_refused_with_what_to_do_instead() {
         (
             "ssl.keystore.password",
             "hunter2",
-            "ssl.keystore.password=[hidden] is not supported by chronik: take the password off",
+            "ssl.keystore.password=[hidden] is not supported by chronik: decrypt the key",
         ),
-        ("ssl.keystore.key", "hunter2", "write it to a file and name that in [tls] key"),
-        ("sasl.jaas.config", "hunter2", "users are kept by the cluster; make them with kafka-configs.sh"),
-        ("listener.name.x.plain.sasl.jaas.config", "hunter2", "users are kept by the cluster"),
-        ("sasl.kerberos.service.name", "kafka", "there is no Kerberos"),
+        ("ssl.keystore.key", "hunter2", "write the key to a file and set [tls] key to its path"),
+        ("sasl.jaas.config", "hunter2", "users are stored in the cluster; create them with kafka-configs.sh"),
+        ("listener.name.x.plain.sasl.jaas.config", "hunter2", "users are stored in the cluster"),
+        ("sasl.kerberos.service.name", "kafka", "Kerberos is not available"),
         (
             "authorizer.class.name",
             "a.b.C",
@@ -197,11 +213,11 @@ fn what_kafka_has_and_chronik_not_is_refused_with_what_to_do_instead() {
             "a.b.C",
             "Java classes are not loaded",
         ),
-        ("security.inter.broker.protocol", "SSL", "links between nodes are set by [tls] links"),
+        ("security.inter.broker.protocol", "SSL", "connections between nodes are configured with [tls] links"),
         (
             "super.users",
             "User:a",
-            "super.users has no effect as no access control lists are used: add [authorization]",
+            "super.users has no effect because ACLs are not enabled: add [authorization]",
         ),
         (
             "listener.name.y.ssl.client.auth",
@@ -212,20 +228,20 @@ fn what_kafka_has_and_chronik_not_is_refused_with_what_to_do_instead() {
         (
             "listener.name.x.num.partitions",
             "1",
-            "it is the same for all listeners here: write num.partitions",
+            "this config cannot be set per listener: write num.partitions",
         ),
-        ("listener.name.x.plain.ssl.client.auth", "none", "leave out 'plain.'"),
+        ("listener.name.x.plain.ssl.client.auth", "none", "remove 'plain.'"),
         (
             "listener.security.protocol.map",
             "x:PLAINTEXT,CLIENT:SSL",
-            "there is no listener CLIENT; add [listeners.CLIENT], or leave it out",
+            "there is no listener CLIENT; add [listeners.CLIENT], or remove the entry",
         ),
         (
             "listener.security.protocol.map",
             "Y:PLAINTEXT",
-            "does not say what listener X speaks: add X:SASL_SSL, or another protocol",
+            "has no entry for listener X: add X:SASL_SSL, or another protocol",
         ),
-        ("listener.security.protocol.map", "PLAINTEXT:SSL", "the one that [bind] kafka makes is plain"),
+        ("listener.security.protocol.map", "PLAINTEXT:SSL", "the listener of [bind] kafka is always plaintext"),
     ] {
         let error = refused(&format!("{PLAIN}[kafka]\n\"{name}\" = \"{value}\""))
             .replace("= a.jks", "= /etc/chronik/a.jks");
