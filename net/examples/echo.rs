@@ -1,5 +1,5 @@
-//! What a connection costs: round trip and CPU a request, through acceptor, connection and an echoing
-//! service, on one shard.
+//! Measures the cost of a connection: round-trip time and CPU time per request, through the acceptor, the
+//! connection and an echo service on one shard.
 //!
 //! ```text
 //! cargo run --release -p chronik-net --example echo
@@ -21,7 +21,7 @@ use chronik_net::rt::executor::{ShardsConfig, run_shards};
 use chronik_net::rt::mailbox::mailbox;
 use futures_lite::future::or;
 
-/// Answers each request with its length and its first bytes.
+/// Responds to each request with its first bytes, preceded by their length.
 struct Echo;
 
 impl Service for Echo {
@@ -44,7 +44,7 @@ impl Service for Echo {
     fn closed(&self, (): (), _: &CloseReason) {}
 }
 
-/// One measurement: `requests` of `bytes` each, `window` under way.
+/// Runs one measurement: `requests` requests of `bytes` bytes each, with `window` requests in flight.
 fn measure(client: &mut TcpStream, cpu_ns: &dyn Fn() -> u64, requests: usize, bytes: usize, window: usize) {
     let mut request = (bytes as u32).to_be_bytes().to_vec();
     request.resize(4 + bytes, 1);
@@ -62,7 +62,8 @@ fn measure(client: &mut TcpStream, cpu_ns: &dyn Fn() -> u64, requests: usize, by
     let cpu_us = (cpu_ns() - before_ns) as f64 / 1e3;
     burst.clear();
     println!(
-        "{bytes:>8} bytes, {window:>4} at a time: {:>8.2} us a round, {:>8.3} us of shard CPU a request, {:>8.1} MB/s, {:.3} s of CPU a GB",
+        "{bytes:>8} bytes, {window:>4} in flight: {:>8.2} us per round, {:>8.3} us of shard CPU per \
+         request, {:>8.1} MB/s, {:.3} s of CPU per GB",
         took.as_secs_f64() * 1e6 / rounds as f64,
         cpu_us / done,
         done * bytes as f64 / took.as_secs_f64() / 1e6,

@@ -1,42 +1,46 @@
-//! Cuts a byte stream into frames: a 4-byte big-endian length, then that many bytes.
+//! Splits a byte stream into frames: a 4-byte big-endian length, followed by that many bytes.
 //!
-//! Pure: fed with bytes, it hands out frames without their prefix. Owned by the reading side of one
-//! connection. Invariants: a length is checked before anything is allocated for it; a frame's buffer has
-//! exactly its length once it is complete, so that nothing else is pinned by its slices; a client that sends
-//! only a prefix gets at most [`FIRST_STEP_BYTES`] of (untouched) memory, which then doubles only as bytes
-//! arrive.
+//! Pure: takes bytes and returns frames without their length prefix. Owned by the read side of one
+//! connection.
+//!
+//! Invariants:
+//! - A length is validated before any memory is allocated for it.
+//! - The buffer of a complete frame is exactly as large as the frame, so slices of the frame keep no other
+//!   memory alive.
+//! - A client that sends only a length prefix causes an allocation of at most [`FIRST_STEP_BYTES`], which is
+//!   not touched. The buffer doubles only as bytes arrive.
 
 use std::mem::MaybeUninit;
 
 use bytes::{Bytes, BytesMut};
 
-/// `socket.request.max.bytes` by default.
+/// Default value of `socket.request.max.bytes`.
 pub const FRAME_BYTES_MAX: usize = 104_857_600;
-/// What is allocated for a frame before more of it has come.
+/// Maximum initial allocation for a frame, before its body has arrived.
 pub const FIRST_STEP_BYTES: usize = 1 << 20;
-/// When this much of a frame is missing it is worth receiving straight into the frame; below, one read for
-/// several frames costs less than the copy.
+/// Minimum number of missing bytes for receiving directly into the frame's buffer. Below this, reading
+/// several frames with one system call saves more than the copy costs.
 pub const DIRECT_BYTES_MIN: usize = 16 << 10;
 const PREFIX_BYTES: usize = 4;
 
-/// A length that no client of this protocol sends.
+/// A frame length outside the allowed range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame of {length} bytes: between 1 and {max_bytes} are allowed (socket.request.max.bytes)")]
+#[error("invalid frame length of {length} bytes: must be between 1 and {max_bytes} (socket.request.max.bytes)")]
 pub struct FrameError {
-    /// The length as read, signed as the protocol has it.
+    /// The length that was read. It is signed in the protocol.
     pub length: i32,
-    /// The limit.
+    /// Maximum allowed length in bytes.
     pub max_bytes: usize,
 }
 
 #[derive(Debug)]
 struct Partial {
-    /// A vector, because unlike `BytesMut` it grows by exactly what is asked for.
+    /// A `Vec`, because unlike `BytesMut` it can grow by exactly the requested amount.
     buffer: Vec<u8>,
     length: usize,
 }
 
-/// The frame that is being received.
+/// Reassembles frames from a byte stream, holding the partially received frame.
 #[derive(Debug)]
 pub struct FrameReader {
     max_bytes: usize,
@@ -46,21 +50,21 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// A reader that refuses frames over `max_bytes`.
+    /// Creates a reader that rejects frames larger than `max_bytes`.
     #[must_use]
     pub fn new(max_bytes: usize) -> Self {
         Self { max_bytes, prefix: [0; PREFIX_BYTES], prefix_bytes: 0, partial: None }
     }
 
-    /// Refuses frames over `max_bytes` from the next one on.
+    /// Sets the maximum frame size, starting with the next frame.
     pub fn set_limit(&mut self, max_bytes: usize) {
         self.max_bytes = max_bytes;
     }
 
-    /// Takes bytes from the front of `input` until a frame is complete or the input is used up.
+    /// Consumes bytes from the front of `input` until a frame is complete or the input is exhausted.
     ///
     /// # Errors
-    /// When a length is not positive or over the limit; the stream cannot be read on.
+    /// If a length is not positive or exceeds the limit. The rest of the stream is then unreadable.
     pub fn feed(&mut self, input: &mut &[u8]) -> Result<Option<BytesMut>, FrameError> {
         if self.partial.is_none() && !self.feed_prefix(input)? {
             return Ok(None);
@@ -74,7 +78,7 @@ impl FrameReader {
         Ok(self.take_complete())
     }
 
-    /// Reads the length; true once the frame has begun.
+    /// Reads the length prefix. Returns true once the prefix is complete.
     fn feed_prefix(&mut self, input: &mut &[u8]) -> Result<bool, FrameError> {
         let take = input.len().min(PREFIX_BYTES - self.prefix_bytes);
         self.prefix[self.prefix_bytes..self.prefix_bytes + take].copy_from_slice(&input[..take]);
@@ -95,8 +99,8 @@ impl FrameReader {
         }
     }
 
-    /// Where the rest of a large frame can be received directly; none when little or nothing of a frame is
-    /// missing.
+    /// Returns the buffer into which the rest of a large frame can be received directly, or `None` if few or
+    /// no bytes of a frame are missing.
     pub fn direct_space(&mut self) -> Option<&mut [MaybeUninit<u8>]> {
         let partial = self.partial.as_mut()?;
         let missing = partial.length - partial.buffer.len();
@@ -109,10 +113,11 @@ impl FrameReader {
         Some(&mut space[..length])
     }
 
-    /// Counts bytes that were received into [`Self::direct_space`]; the frame, when it is now complete.
+    /// Records that `count` bytes were received into [`Self::direct_space`]. Returns the frame if it is
+    /// complete.
     ///
     /// # Safety
-    /// The first `count` bytes of that space must have been written.
+    /// The first `count` bytes of that buffer must have been written.
     pub unsafe fn direct_received(&mut self, count: usize) -> Option<BytesMut> {
         let partial = self.partial.as_mut()?;
         let length = partial.buffer.len() + count;
@@ -125,7 +130,7 @@ impl FrameReader {
         self.take_complete()
     }
 
-    /// Whether a frame has begun and is not complete.
+    /// Whether a frame is partially received.
     #[must_use]
     pub fn is_within_frame(&self) -> bool {
         self.partial.is_some() || self.prefix_bytes > 0
@@ -145,7 +150,7 @@ impl FrameReader {
 }
 
 impl Partial {
-    /// Makes sure that `more` bytes fit, doubling the buffer within the frame's length.
+    /// Ensures that `more` additional bytes fit, doubling the buffer up to the frame's length.
     fn make_room(&mut self, more: usize) {
         let held = self.buffer.len();
         if self.buffer.capacity() - held >= more {
@@ -208,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_alone_takes_little_memory_and_the_buffer_grows_with_what_comes() {
+    fn prefix_alone_allocates_little_and_buffer_grows_as_bytes_arrive() {
         let mut reader = FrameReader::new(FRAME_BYTES_MAX);
         reader.feed(&mut &i32::try_from(FRAME_BYTES_MAX).unwrap().to_be_bytes()[..]).unwrap();
         assert!(reader.held_bytes() <= FIRST_STEP_BYTES);
@@ -252,7 +257,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn any_frames_in_any_pieces(
+        fn reassembles_any_frames_from_any_chunks(
             frames in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..200), 0..20),
             pieces in prop::collection::vec(1usize..150, 1..50),
         ) {

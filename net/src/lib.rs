@@ -1,21 +1,23 @@
-//! chronik's wire: Kafka's codecs, connections, listeners, and the runtime that shards run on.
+//! chronik's network layer: Kafka protocol codecs, connections, listeners, and the runtime that shards run
+//! on.
 //!
-//! Knows neither Raft nor partitions. `codec` is pure, and so is most of `peer`; `rt`, `acceptor`,
-//! `connection` and the links of `peer` are the edge: sockets, clocks, threads and runtimes appear here.
+//! This crate does not depend on Raft or partitions. `codec` and most of `peer` are pure. Sockets, clocks,
+//! threads and runtimes are used in `rt`, `acceptor`, `connection` and the peer connections of `peer`.
 //!
 //! # Files, in reading order
-//! 1. [`rt`]: executors, mailboxes between shards, events on one shard, helper threads, clocks, start-up
+//! 1. [`rt`]: executors, mailboxes between shards, events within a shard, helper threads, clocks, start-up
 //!    checks.
-//! 2. [`acceptor`]: ports, and sockets handed to the shards in turn. [`frame_reader`], [`connection`]: from a
-//!    socket to frames, from frames to a [`connection::Service`], and the answers back in order.
-//! 3. [`peer`]: links between nodes: frames from shard to shard, greetings, reconnecting, liveness.
-//! 4. [`codec`]: from a frame to a request, from a response to the slices of a frame.
+//! 2. [`acceptor`]: binds ports and distributes accepted sockets to the shards round-robin. [`frame_reader`],
+//!    [`connection`]: read frames from a socket, pass them to a [`connection::Service`], and send the
+//!    responses in order.
+//! 3. [`peer`]: connections between nodes: shard-to-shard frames, handshakes, reconnection, liveness.
+//! 4. [`codec`]: decodes a frame into a request, and encodes a response into the slices of a frame.
 //!
 //! # Invariants
-//! - Responses leave a connection in the order of its requests.
-//! - No length from the wire is trusted; memory for requests is bounded per connection and per shard.
-//! - Record bytes are not copied between the socket's buffer and the WAL, nor on the way out.
-//! - A message between shards is never lost and wakes its receiver; senders never block.
+//! - A connection sends responses in the order of its requests.
+//! - No length read from the network is trusted. Memory for requests is bounded per connection and per shard.
+//! - Record bytes are not copied between the socket buffer and the WAL, or when they are sent.
+//! - A cross-shard message is never lost and wakes its receiver. Senders never block.
 
 pub mod acceptor;
 pub mod codec;

@@ -1,6 +1,6 @@
-//! The wake-up guarantee: cross-shard round trips by the million between two executors.
+//! Tests the wake-up guarantee with millions of cross-shard round trips between two executors.
 //!
-//! In the suite: nothing is lost, nothing hangs, and the worst round trip is reported. With
+//! By default, the tests check that nothing is lost or hangs, and report the worst round trip. With
 //! `CHRONIK_SOAK_STRICT=1`, on an idle machine, no round trip may take longer than 20 ms:
 //!
 //! ```text
@@ -23,7 +23,7 @@ const LATE_NS: u64 = 20_000_000;
 /// Without progress for this long the run has hung.
 const HANG: Duration = Duration::from_secs(20);
 
-/// The instant at which the ping left, handed back by the other shard.
+/// The time at which the ping was sent, echoed by the other shard.
 type Ping = u64;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,7 +33,8 @@ struct Report {
     total_ns: u64,
     late: u64,
     rescues: u64,
-    /// The longest that a shard was kept from its loop: what the machine, not the mailbox, is to blame for.
+    /// The longest time that a shard's loop was blocked. This delay is caused by the machine, not the
+    /// mailbox.
     worst_tick_late_ns: u64,
 }
 
@@ -45,7 +46,7 @@ struct Seat {
 /// Only one test at a time may have the two cores.
 static MACHINE: Mutex<()> = Mutex::new(());
 
-/// Sends `trips` pings, at most `window` of them under way, and measures each.
+/// Sends `trips` pings, with at most `window` in flight, and measures each.
 async fn ping(
     mut inbox: Receiver<Ping>,
     peer: Sender<Ping>,
@@ -87,7 +88,7 @@ async fn pong(mut inbox: Receiver<Ping>, peer: Sender<Ping>, trips: u64) {
     }
 }
 
-/// Runs one soak and watches that it moves.
+/// Runs one soak test and checks that it keeps making progress.
 fn soak(runtime: Runtime, trips: u64, window: u64) -> Report {
     let (to_zero, inbox_zero) = mailbox(1_024).unwrap();
     let (to_one, inbox_one) = mailbox(1_024).unwrap();
@@ -161,7 +162,7 @@ fn two_million_round_trips_none_lost() {
     let strict = std::env::var_os("CHRONIK_SOAK_STRICT").is_some();
     let (one_by_one, together) = if strict { (500_000, 2_000_000) } else { (60_000, 1_940_000) };
     for runtime in Runtime::ALL {
-        // The whole length for the one that shards run on by default.
+        // Run the full length only on the default runtime.
         let share = if strict || runtime == Runtime::default() { 1 } else { 20 };
         let single = soak(runtime, one_by_one / share, 1);
         tell(runtime, "one at a time", single);

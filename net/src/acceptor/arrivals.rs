@@ -1,7 +1,8 @@
-//! How fast connections may come: which listeners rest for a while, and which clients are held and then closed.
+//! Connection rate limiting: pauses listeners, and holds throttled connections for a delay before closing
+//! them.
 //!
-//! The rates themselves are the caller's ([`Arrivals`]). Nothing here waits: a listener that rests leaves its
-//! connections in the backlog of its port, and the others are served meanwhile.
+//! The caller supplies the rates ([`Arrivals`]). Nothing here blocks: a paused listener leaves its
+//! connections in the listen backlog while the other listeners are served.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,31 +10,32 @@ use std::os::fd::OwnedFd;
 
 use super::ConnectionLimits;
 
-/// Clients held at a time. Of more, the one that would be closed next is closed at once.
+/// Maximum number of throttled connections held at a time. Beyond this, the one with the earliest deadline is
+/// closed immediately.
 const HELD_MAX: usize = 100;
 
-/// Says how fast connections may come. Asked on the acceptor's thread, for each connection.
+/// Supplies the connection rate limits. Called on the acceptor thread for each connection.
 pub trait Arrivals: Send {
-    /// For how many milliseconds this listener is to accept nothing.
+    /// Returns how many milliseconds this listener must pause before it accepts a connection.
     fn rest_ms(&mut self, listener: &str, now_ms: u64) -> u64;
 
-    /// A connection has come from this address. It is let in at once, or closed after so many milliseconds: a
-    /// client that heard of it sooner would only come again sooner.
+    /// Records a new connection from this address. Returns zero to accept it, or the number of milliseconds
+    /// to hold it before closing it. Closing it sooner would only make the client reconnect sooner.
     fn hold_ms(&mut self, listener: &str, from: IpAddr, now_ms: u64) -> u64;
 
-    /// How many connections this listener may have at a time.
+    /// Returns the maximum number of open connections for this listener.
     fn connections_max(&self, listener: &str) -> usize {
         let _ = listener;
         usize::MAX
     }
 
-    /// The limits of all listeners together as they are now, given those of the start.
+    /// Returns the current limits across all listeners, given the limits configured at start-up.
     fn limits(&self, at_start: ConnectionLimits) -> ConnectionLimits {
         at_start
     }
 }
 
-/// As fast as they like.
+/// No connection rate limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Unlimited;
 
@@ -47,7 +49,7 @@ impl Arrivals for Unlimited {
     }
 }
 
-/// The clients that are held, by the time of their end.
+/// Throttled connections, ordered by the time at which they are closed.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     sockets: BTreeMap<(u64, u64), OwnedFd>,
@@ -63,13 +65,13 @@ impl Held {
         self.sockets.insert((until_ms, self.next), socket);
     }
 
-    /// Closes those whose time is up; when the next one's is.
+    /// Closes the connections whose deadline has passed. Returns the next deadline.
     pub(super) fn close_due(&mut self, now_ms: u64) -> Option<u64> {
         self.sockets = self.sockets.split_off(&(now_ms + 1, 0));
         self.sockets.first_key_value().map(|((until_ms, _), _)| *until_ms)
     }
 
-    /// Closes all: their descriptors are needed.
+    /// Closes all held connections to free their file descriptors.
     pub(super) fn close_all(&mut self) {
         self.sockets.clear();
     }
@@ -84,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_closed_in_time_and_few_at_a_time() {
+    fn held_connections_close_on_time_and_their_number_is_bounded() {
         let mut held = Held::default();
         assert_eq!(held.close_due(0), None);
         for until_ms in [30, 10, 20, 20] {
@@ -97,6 +99,6 @@ mod tests {
             held.hold(socket(), until_ms);
         }
         assert_eq!(held.sockets.len(), HELD_MAX);
-        assert_eq!(held.close_due(0), Some(100), "the next one to go went early");
+        assert_eq!(held.close_due(0), Some(100), "the connection with the earliest deadline was closed early");
     }
 }

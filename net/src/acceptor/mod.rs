@@ -1,9 +1,14 @@
-//! Listeners: accepts on the ports (`port.rs` takes and opens them) and hands sockets to the shards in turn.
+//! Accepts connections on the listeners' ports and distributes the sockets to the shards round-robin.
+//! `port.rs` binds and opens the ports.
 //!
-//! One plain thread named `acceptor` serves all listeners, so that a storm of connections never delays a
-//! shard. A socket travels as a plain descriptor through the shard's mailbox and becomes a glommio stream
-//! there. How fast connections may come is in `arrivals.rs`. Invariants: every socket that is let in holds a
-//! [`Permit`], whose drop gives its place back, wherever that happens; no listener waits for another's rate.
+//! One OS thread named `acceptor` serves all listeners, so that a connection storm never delays a shard. A
+//! socket is sent as a plain file descriptor through the shard's mailbox, and the shard turns it into a
+//! glommio stream. Connection rate limits are in `arrivals.rs`.
+//!
+//! Invariants:
+//! - Every accepted socket holds a [`Permit`]. Dropping the permit, on any thread, releases its connection
+//!   slot.
+//! - The rate limit of one listener never delays another listener.
 
 use std::collections::HashMap;
 use std::io;
@@ -28,24 +33,24 @@ mod port;
 pub use arrivals::{Arrivals, Unlimited};
 pub use port::{BindError, BoundListener, ListenerConfig, ReservedPort, bind, reserve};
 
-/// Pause when the process has no descriptor left, or every shard's mailbox is full.
+/// Pause when the process is out of file descriptors, or every shard's mailbox is full.
 const BACK_OFF: Duration = Duration::from_millis(50);
-/// Accepted in a row from each listener before the thread looks whether it is to end.
+/// Maximum number of connections accepted from each listener before the thread checks whether it should stop.
 const ACCEPTS_PER_ROUND: usize = 64;
-/// How long the thread waits at least and at most while something is held back.
+/// Minimum and maximum poll timeout while a listener or a connection is throttled.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A client silent for this long is asked whether it is still there.
+/// Idle time after which TCP keepalive probes are sent to a client.
 const KEEPALIVE: Duration = Duration::from_secs(120);
 
-/// How many connections are let in.
+/// Limits on the number of open connections.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
     /// `max.connections`.
     pub total: usize,
     /// `max.connections.per.ip`.
     pub per_ip: usize,
-    /// What the limit of open files leaves for connections.
+    /// Number of connections that the open file limit allows.
     pub by_open_files: usize,
     /// Number of connections that the node's memory budget allows.
     pub by_memory: usize,
@@ -66,7 +71,7 @@ struct Gate {
 }
 
 impl Gate {
-    /// A place for one more connection, or which limit is in the way.
+    /// Returns a permit for one more connection, or the limit that has been reached.
     fn enter(
         self: &Arc<Self>,
         ip: IpAddr,
@@ -97,24 +102,25 @@ impl Gate {
     }
 }
 
-/// Why a connection is refused.
+/// The limit that caused a connection to be refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum Limit {
-    #[error("as many are open as max.connections allows: raise it")]
+    #[error("the node has reached max.connections: raise the setting")]
     Total,
-    #[error("its address has as many open as max.connections.per.ip allows: raise it")]
+    #[error("the client's address has reached max.connections.per.ip: raise the setting")]
     PerIp,
-    #[error("its listener has as many open as listener.name.NAME.max.connections allows: raise it")]
+    #[error("the listener has reached listener.name.NAME.max.connections: raise the setting")]
     Listener,
     #[error(
-        "as many are open as the limit of open files allows: raise `ulimit -n`, or LimitNOFILE= in the unit file, and restart"
+        "the open file limit allows no more connections: raise `ulimit -n`, or LimitNOFILE= in the unit \
+         file, and restart"
     )]
     OpenFiles,
-    #[error("as many are open as the memory budget allows: raise the memory setting, and restart")]
+    #[error("the memory budget allows no more connections: raise the memory setting and restart")]
     Memory,
 }
 
-/// The right of one connection to be open.
+/// One connection's slot under the connection limits, released on drop.
 #[derive(Debug)]
 pub struct Permit {
     gate: Arc<Gate>,
@@ -135,24 +141,24 @@ impl Drop for Permit {
     }
 }
 
-/// A socket on its way to a shard.
+/// An accepted socket that is being passed to a shard.
 #[derive(Debug)]
 pub struct Accepted {
-    /// Number of the connection, unique in this process, from 1.
+    /// Connection id, unique in this process and starting at 1.
     pub id: u64,
     /// The connected socket, with TCP_NODELAY set.
     pub socket: OwnedFd,
     /// The client's address.
     pub peer: SocketAddr,
-    /// Our side of it.
+    /// The local address of the socket.
     pub local: SocketAddr,
-    /// Name of the listener it came by.
+    /// Name of the listener that accepted the connection.
     pub listener: Arc<str>,
-    /// Its place under the limits.
+    /// The connection's slot under the connection limits.
     pub permit: Permit,
 }
 
-/// Figures of the acceptor; any thread may read them.
+/// Acceptor counters, readable from any thread.
 #[derive(Debug, Default)]
 pub struct AcceptorStats {
     /// Connections handed to a shard.
@@ -177,13 +183,13 @@ struct Stop {
 }
 
 impl Acceptor {
-    /// Starts to accept; sockets go to `shards` in turn.
+    /// Starts accepting connections and distributes the sockets to `shards` round-robin.
     ///
     /// # Errors
-    /// When the thread or its eventfd cannot be had.
+    /// If the thread or its eventfd cannot be created.
     ///
     /// # Panics
-    /// When there is no shard.
+    /// If `shards` is empty.
     pub fn start(
         listeners: Vec<BoundListener>,
         shards: Vec<Sender<Accepted>>,
@@ -192,13 +198,14 @@ impl Acceptor {
         Self::start_limited(listeners, shards, limits, Box::new(Unlimited), Arc::default())
     }
 
-    /// As [`Self::start`], as fast as `arrivals` says, with counters that the caller has already shared.
+    /// Like [`Self::start`], but applies the rate limits of `arrivals` and updates the caller's shared
+    /// counters.
     ///
     /// # Errors
-    /// As [`Self::start`].
+    /// See [`Self::start`].
     ///
     /// # Panics
-    /// As [`Self::start`].
+    /// See [`Self::start`].
     pub fn start_limited(
         listeners: Vec<BoundListener>,
         shards: Vec<Sender<Accepted>>,
@@ -229,22 +236,22 @@ impl Acceptor {
         Ok(Self { stop, thread: Some(thread), gate, stats })
     }
 
-    /// Connections that are open now.
+    /// Returns the number of open connections.
     #[must_use]
     pub fn open_connections(&self) -> usize {
         self.gate.open.load(Ordering::Relaxed)
     }
 
-    /// Counters.
+    /// Returns the acceptor's counters.
     #[must_use]
     pub fn stats(&self) -> &AcceptorStats {
         &self.stats
     }
 
-    /// Stops accepting and closes the ports; returns when that is done.
+    /// Stops accepting and closes the ports. Blocks until they are closed.
     pub fn stop(&mut self) {
         self.stop.asked.store(true, Ordering::Release);
-        // The counter of an eventfd is never near its limit here.
+        // The write cannot fail, because the eventfd counter is never near its maximum here.
         let _ = rustix::io::write(&self.stop.bell, &1u64.to_ne_bytes());
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -259,17 +266,18 @@ impl Drop for Acceptor {
 }
 
 struct AcceptLoop {
-    /// How many connections each listener may have. Each of its permits holds a reference, and so they are counted.
+    /// Connection limit of each listener. Every permit holds a clone of the `Arc`, so the reference count
+    /// tracks the listener's open connections.
     places: Vec<Arc<usize>>,
     listeners: Vec<BoundListener>,
     shards: Vec<Sender<Accepted>>,
     arrivals: Box<dyn Arrivals>,
     held: Held,
-    /// Whose turn it is where only few may come in.
+    /// The listener to serve first, so that listeners share a limited connection rate fairly.
     next_listener: usize,
     next_shard: usize,
     next_id: u64,
-    /// For warnings of refused connections, and of those that get no descriptor.
+    /// Rate limits for the warnings about refused connections and about running out of file descriptors.
     refusal: Seldom,
     shortage: Seldom,
     stop: Arc<Stop>,
@@ -296,8 +304,8 @@ impl AcceptLoop {
         self.arrivals.rest_ms(&self.listeners[index].name, clock::monotonic_ms())
     }
 
-    /// Waits until a listener has a connection or the end is asked for; the listeners that are ready, first the
-    /// one after that which has accepted last.
+    /// Waits until a listener has a pending connection or a stop is requested. Returns the ready listeners,
+    /// starting with the one after the listener that accepted last.
     fn wait(&mut self) -> Vec<usize> {
         let now_ms = clock::monotonic_ms();
         let mut wake_ms = self.held.close_due(now_ms);
@@ -312,7 +320,7 @@ impl AcceptLoop {
         let mut polled: Vec<PollFd<'_>> = Vec::with_capacity(open.len() + 1);
         polled.push(PollFd::new(&self.stop.bell, PollFlags::IN));
         polled.extend(open.iter().map(|index| PollFd::new(&self.listeners[*index].socket, PollFlags::IN)));
-        // The limits may change meanwhile: it looks again now and then.
+        // The limits may change during the wait, so the timeout is capped to check them again periodically.
         let pause =
             wake_ms.map(|wake_ms| Duration::from_millis(wake_ms - now_ms).clamp(PAUSE_MIN, PAUSE_MAX));
         let pause = pause.and_then(|pause| Timespec::try_from(pause).ok());
@@ -326,7 +334,7 @@ impl AcceptLoop {
         ready.map(|(place, _)| open[place]).collect()
     }
 
-    /// Takes one connection; whether there may be more.
+    /// Accepts one connection. Returns whether more may be pending.
     fn accept_from(&mut self, index: usize) -> bool {
         match self.listeners[index].socket.accept() {
             Ok((socket, peer)) => {
@@ -340,12 +348,12 @@ impl AcceptLoop {
             Err(error) if is_shortage(&error) => {
                 self.held.close_all();
                 if self.shortage.is_due() {
-                    tracing::warn!(%error, "cannot accept connections: raise `ulimit -n`; trying again until it works");
+                    tracing::warn!(%error, "cannot accept connections: raise `ulimit -n`; retrying");
                 }
                 thread::sleep(BACK_OFF);
                 false
             }
-            // The client gave up while it waited in the backlog: there is no client left to answer.
+            // The client disconnected while it was in the backlog, so there is nothing to do.
             Err(_) => true,
         }
     }
@@ -356,7 +364,7 @@ impl AcceptLoop {
         if hold_ms > 0 {
             self.stats.refused.fetch_add(1, Ordering::Relaxed);
             if self.refusal.is_due() {
-                tracing::warn!(%peer, "connection refused: its address opens more than its connection_creation_rate");
+                tracing::warn!(%peer, "connection refused: the client's address exceeds its connection_creation_rate");
             }
             return self.held.hold(OwnedFd::from(socket), now_ms.saturating_add(hold_ms));
         }
@@ -372,7 +380,7 @@ impl AcceptLoop {
             }
         };
         let reference = SockRef::from(&socket);
-        // A socket that its client has already reset refuses options; its first read will tell.
+        // Setting options fails if the client has already reset the connection. The first read reports that.
         let _ = reference.set_tcp_nodelay(true);
         let _ = reference.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
         let listener = &self.listeners[index];
@@ -389,8 +397,8 @@ impl AcceptLoop {
         self.hand_over(accepted);
     }
 
-    /// Gives the socket to the next shard whose mailbox has room. While none has, accepting waits: the
-    /// backlog fills and clients feel it.
+    /// Sends the socket to the next shard whose mailbox is not full. While all mailboxes are full, accepting
+    /// pauses, so the backlog fills and applies backpressure to clients.
     fn hand_over(&mut self, mut accepted: Accepted) {
         loop {
             for _ in 0..self.shards.len() {

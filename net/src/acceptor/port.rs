@@ -1,10 +1,11 @@
-//! Ports: taken at the start of a process, open when it is ready for clients.
+//! Ports are reserved when the process starts, and opened when it is ready for clients.
 //!
 //! ```text
-//! reserve ─▶ [`ReservedPort`]: the port is taken, connections are refused ─▶ listen ─▶ [`BoundListener`]
+//! reserve ─▶ [`ReservedPort`]: the port is bound, connections are refused ─▶ listen ─▶ [`BoundListener`]
 //! ```
-//! So a port that another process listens on is reported at once, however long the start takes. Ports are
-//! bound here and not by glommio, which sets SO_REUSEPORT: two servers would silently share one.
+//! A port that another process listens on is therefore reported immediately, however long start-up takes.
+//! Ports are bound here rather than by glommio, which sets SO_REUSEPORT and would let two servers silently
+//! share a port.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,28 +14,29 @@ use std::sync::Arc;
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// Connections that the kernel completes before we accept them (`socket.listen.backlog.size` is 50 in Kafka,
-/// which is too few for a thousand clients that come back at once).
+/// Size of the listen backlog. Kafka's `socket.listen.backlog.size` is 50, which is too small when a thousand
+/// clients reconnect at once.
 const BACKLOG: i32 = 1_024;
 
 /// A listener to bind.
 #[derive(Clone, Debug)]
 pub struct ListenerConfig {
-    /// Its name in Kafka's sense, such as `PLAINTEXT`.
+    /// The Kafka listener name, such as `PLAINTEXT`.
     pub name: String,
-    /// Where it listens; port 0 takes any free port.
+    /// The address to listen on. Port 0 selects any free port.
     pub address: SocketAddr,
 }
 
-/// Why a listener cannot be opened; one line that says what to do.
+/// An error opening a listener. Each message is one line and includes the fix.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum BindError {
     #[error(
-        "listener {name}: {address} is in use by another process: stop it, or give another port (`ss -ltnp` shows it)"
+        "listener {name}: {address} is in use by another process: stop that process (`ss -ltnp` shows it), \
+         or use another port"
     )]
     InUse { name: String, address: SocketAddr },
-    #[error("listener {name}: {address} is not an address of this machine: use one of its own, or 0.0.0.0")]
+    #[error("listener {name}: {address} is not an address of this machine: use a local address, or 0.0.0.0")]
     NotHere { name: String, address: SocketAddr },
     #[error(
         "listener {name}: not allowed to bind {address}: use a port above 1023, or grant CAP_NET_BIND_SERVICE"
@@ -65,25 +67,26 @@ pub struct ReservedPort {
 }
 
 impl ReservedPort {
-    /// Its name.
+    /// Returns the listener name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its address, with the port that the system chose.
+    /// Returns the bound address, including the port that the system chose.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Opens the port: connections wait in its backlog until they are accepted.
+    /// Starts listening. Connections wait in the backlog until they are accepted.
     ///
     /// # Errors
-    /// [`BindError`], should another process listen on it by now all the same.
+    /// [`BindError`] if another process has started listening on the port despite the reservation.
     pub fn listen(self) -> Result<BoundListener, BindError> {
         let Self { name, address, socket } = self;
-        // Connections inherit it: with it, what is left of them does not keep a restart from the port.
+        // Accepted sockets inherit SO_REUSEADDR, so their lingering state does not stop a restarted process
+        // from binding the port.
         let listening = socket.set_reuse_address(true).and_then(|()| socket.listen(BACKLOG));
         match listening.and_then(|()| socket.set_nonblocking(true)) {
             Ok(()) => Ok(BoundListener { name, address, socket }),
@@ -101,13 +104,13 @@ pub struct BoundListener {
 }
 
 impl BoundListener {
-    /// Its name.
+    /// Returns the listener name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The address it really listens on, with the port that the system chose.
+    /// Returns the bound address, including the port that the system chose.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -120,22 +123,22 @@ impl AsFd for BoundListener {
     }
 }
 
-/// Takes a port without opening it. A restart gets it at once; one that another process listens on, or has
-/// reserved, is refused.
+/// Binds a port without listening on it. A restarted process gets its port immediately. A port that another
+/// process listens on or has reserved is refused.
 ///
 /// # Errors
-/// [`BindError`], with the remedy.
+/// [`BindError`], which includes the fix.
 pub fn reserve(config: &ListenerConfig) -> Result<ReservedPort, BindError> {
     let address = config.address;
     let reserved = match bind_socket(address, false) {
-        // Remains of the last run's connections block only a bind without address reuse.
+        // Lingering sockets from the previous run only block a bind without SO_REUSEADDR.
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => bind_socket(address, true),
         bound => bound,
     };
     reserved
         .and_then(|socket| {
-            // Until the socket listens, only this keeps other processes that reuse addresses from taking the
-            // port.
+            // Until the socket listens, only clearing SO_REUSEADDR stops other processes that set the option
+            // from binding the port.
             socket.set_reuse_address(false)?;
             let bound = socket.local_addr()?.as_socket().unwrap_or(address);
             Ok(ReservedPort { name: config.name.as_str().into(), address: bound, socket })
@@ -143,10 +146,10 @@ pub fn reserve(config: &ListenerConfig) -> Result<ReservedPort, BindError> {
         .map_err(|source| BindError::new(&config.name, address, source))
 }
 
-/// Takes a port and opens it.
+/// Binds a port and listens on it.
 ///
 /// # Errors
-/// [`BindError`], with the remedy.
+/// [`BindError`], which includes the fix.
 pub fn bind(config: &ListenerConfig) -> Result<BoundListener, BindError> {
     reserve(config)?.listen()
 }
@@ -155,7 +158,7 @@ fn bind_socket(address: SocketAddr, shares: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(shares)?;
     if address.is_ipv6() {
-        // `[::]` takes IPv4 clients as well, as Java's servers do.
+        // `[::]` also accepts IPv4 clients, as in Java servers.
         socket.set_only_v6(false)?;
     }
     socket.bind(&address.into())?;

@@ -1,4 +1,5 @@
-//! Ports, limits, turns, and a shortage of descriptors (in a child process, whose limit it lowers).
+//! Tests of ports, connection limits, round-robin distribution, and running out of file descriptors (in a
+//! child process with a lowered limit).
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -15,16 +16,16 @@ fn local(port: u16) -> ListenerConfig {
     ListenerConfig { name: "PLAINTEXT".to_owned(), address: SocketAddr::from(([127, 0, 0, 1], port)) }
 }
 
-/// A free port below those that Linux gives to outgoing connections and to listeners that name none: while it
-/// is free between two steps of a test, no other test takes it.
+/// Returns a free port below Linux's ephemeral port range, so that no other test takes it while it is unbound
+/// between two steps of a test.
 fn port_to_take_again() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(30_000);
     let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed)).take(2_000);
     ports.find(|port| bind(&local(*port)).is_ok()).expect("a free port")
 }
 
-/// Takes a port that was just given back. A process that another test starts has a copy of all sockets until
-/// it runs its own program, so the port may be in use for a moment more.
+/// Binds a port that was just released, retrying while it is in use. A child process that another test spawns
+/// holds a copy of all sockets until it calls exec, so the port may stay in use briefly.
 fn again<T>(take: impl Fn() -> Result<T, BindError>) -> T {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
@@ -58,7 +59,7 @@ fn is_closed(mut client: TcpStream) -> bool {
 }
 
 #[test]
-fn sockets_go_to_the_shards_in_turn_with_their_listener() {
+fn distributes_sockets_round_robin_with_their_listener_name() {
     let first = bind(&local(port_to_take_again())).unwrap();
     let second = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..local(0) }).unwrap();
     let (addresses, (senders, shards)) = ([first.address(), second.address()], mailboxes(2));
@@ -80,7 +81,7 @@ fn sockets_go_to_the_shards_in_turn_with_their_listener() {
 }
 
 #[test]
-fn limits_close_what_is_too_much_and_give_places_back() {
+fn limits_close_excess_connections_and_release_slots() {
     for limits in [
         ConnectionLimits { total: 2, ..ConnectionLimits::default() },
         ConnectionLimits { per_ip: 2, ..ConnectionLimits::default() },
@@ -101,7 +102,7 @@ fn limits_close_what_is_too_much_and_give_places_back() {
     }
 }
 
-/// `PLAINTEXT` rests, and the first client of every other listener is sent away.
+/// Pauses the `PLAINTEXT` listener, and throttles the first client that reaches another listener.
 struct Slowly {
     has_come: bool,
 }
@@ -117,7 +118,7 @@ impl Arrivals for Slowly {
 }
 
 #[test]
-fn a_listener_that_rests_and_a_client_that_is_held_are_in_nobodys_way() {
+fn paused_listener_and_throttled_client_do_not_block_others() {
     let resting = bind(&local(0)).unwrap();
     let open = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..local(0) }).unwrap();
     let (addresses, (senders, shards)) = ([resting.address(), open.address()], mailboxes(1));
@@ -144,8 +145,8 @@ fn a_port_in_use_is_refused_in_one_line() {
     assert!(message.contains(&held.address().to_string()) && !message.contains('\n'), "{message}");
 }
 
-/// Clients of a server that is not ready are refused, and no other process gets its port: neither when it was
-/// free nor when connections of the last run have left their traces on it.
+/// While the server is not ready, clients are refused and no other process can bind its port. This holds both
+/// for an unused port and for one with lingering sockets from the previous run.
 #[test]
 fn a_reserved_port_refuses_clients_and_is_held_until_it_opens() {
     let port = port_to_take_again();
@@ -156,11 +157,11 @@ fn a_reserved_port_refuses_clients_and_is_held_until_it_opens() {
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
         assert!(matches!(reserve(&local(port)), Err(BindError::InUse { .. })));
         assert!(matches!(bind(&local(port)), Err(BindError::InUse { .. })));
-        assert!(std::net::TcpListener::bind(address).is_err(), "it does not share either");
+        assert!(std::net::TcpListener::bind(address).is_err(), "the port cannot be bound with SO_REUSEADDR either");
         let listener = reserved.listen().unwrap();
         let client = TcpStream::connect(address).unwrap();
         assert!(matches!(reserve(&local(port)), Err(BindError::InUse { .. })));
-        // The side that closes first keeps the trace.
+        // The side that closes first keeps the lingering socket.
         drop(listener.socket.accept().unwrap());
         assert!(is_closed(client));
     }
@@ -190,7 +191,7 @@ fn ipv6_listens_for_both_families() {
 
 const CHILD: &str = "CHRONIK_TEST_ACCEPTOR_CHILD";
 
-/// Runs in a child, because the limit of descriptors is the process's.
+/// Runs in a child process, because the file descriptor limit is per process.
 #[test]
 fn a_shortage_of_descriptors_passes() {
     if std::env::var_os(CHILD).is_none() {
@@ -209,7 +210,8 @@ fn a_shortage_of_descriptors_passes() {
     let open = take(&shards[0]);
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let before = getrlimit(Resource::Nofile);
-    // The client's own socket is made first; then nothing is left for the accepted one.
+    // Create the client's socket first, then lower the limit so that no descriptor is left for the accepted
+    // socket.
     let waiting = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     let next = rustix::io::dup(&waiting).unwrap();
     let lowest_free = std::os::fd::AsRawFd::as_raw_fd(&next) as u64;

@@ -1,19 +1,19 @@
-//! The APIs that chronik serves: keys, names, version ranges, and the header versions that follow from them.
+//! The APIs that chronik serves: keys, names, version ranges, and the header versions derived from them.
 //!
-//! The only table of versions: what ApiVersions advertises, what is served, and where the flexible encoding
-//! begins. Every range ends where that of Kafka 4.3.1 does (`tests/versions.rs`), since some clients infer
-//! the broker's release from the set. Two minima differ from what Kafka serves: Produce is advertised from 0
-//! because librdkafka before 2.11.1 takes compression for unsupported otherwise (KAFKA-18659), and
-//! CreateTopics is advertised and served from 0.
+//! This is the only version table. It defines the versions that ApiVersions advertises, the versions that are
+//! served, and the first flexible version. Every maximum version equals that of Kafka 4.3.1
+//! (`tests/versions.rs`), because some clients infer the broker's release from the set. Two minimum versions
+//! differ from what Kafka serves. Produce is advertised from 0, because librdkafka before 2.11.1 otherwise
+//! assumes that compression is unsupported (KAFKA-18659). CreateTopics is advertised and served from 0.
 
 /// The versions of one API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ApiVersionRange {
     /// The API.
     pub api: ApiKey,
-    /// Lowest version that ApiVersions names.
+    /// Lowest version that ApiVersions advertises.
     pub advertised_min: i16,
-    /// Lowest version that is answered; between it and `advertised_min` the connection is closed.
+    /// Lowest version that is served. A request with a lower advertised version closes the connection.
     pub served_min: i16,
     /// Highest version, advertised and served.
     pub max: i16,
@@ -36,7 +36,7 @@ macro_rules! apis {
             )*
         }
 
-        /// Every API that is served, in the order of keys: the list that ApiVersions answers.
+        /// Every supported API, ordered by key. ApiVersions returns this list.
         pub const SUPPORTED: &[ApiVersionRange] = &[$(
             ApiVersionRange {
                 api: ApiKey::$name,
@@ -48,7 +48,7 @@ macro_rules! apis {
         )*];
 
         impl ApiKey {
-            /// The API of a key on the wire; none for one that is not served.
+            /// Returns the API with this key, or `None` if it is not supported.
             #[must_use]
             pub fn from_key(key: i16) -> Option<Self> {
                 match key {
@@ -156,13 +156,13 @@ apis! {
 }
 
 impl ApiKey {
-    /// The number on the wire.
+    /// Returns the numeric API key.
     #[must_use]
     pub fn key(self) -> i16 {
         self as i16
     }
 
-    /// Whether a request of this version is answered.
+    /// Whether this version is supported.
     #[must_use]
     pub fn serves(self, version: i16) -> bool {
         let versions = self.versions();
@@ -181,8 +181,8 @@ impl ApiKey {
         if self.flexible(version) { 2 } else { 1 }
     }
 
-    /// Version of the header that precedes a response. ApiVersions stays at 0, so that a client which does
-    /// not know the broker yet can read it whatever version it asked for (KIP-511).
+    /// Returns the response header version. ApiVersions always uses 0, so that a client that does not yet
+    /// know the broker's versions can read the response, whichever version it requested (KIP-511).
     #[must_use]
     pub fn response_header_version(self, version: i16) -> i16 {
         i16::from(self.flexible(version) && self != ApiKey::ApiVersions)
@@ -194,8 +194,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn header_versions_agree_with_the_second_codec() {
-        // It knows no streams groups.
+    fn header_versions_match_the_kafka_protocol_crate() {
+        // `kafka_protocol` does not support the streams group APIs.
         for range in SUPPORTED.iter().filter(|range| !range.api.name().starts_with("Streams")) {
             let oracle = kafka_protocol::messages::ApiKey::try_from(range.api.key()).unwrap();
             for version in range.advertised_min..=range.max {

@@ -1,9 +1,9 @@
 //! ApiVersions, versions 0 to 4: the first request of every connection.
 //!
-//! Its response header is always version 0. A request of a version that is not served is answered in version
-//! 0 with UNSUPPORTED_VERSION and the one range that the client needs to ask again (KIP-511). Features whose
-//! minimum is 0 are left out below version 4, because older clients cannot read them (KAFKA-17011). Which
-//! features are finalised is the caller's to say (core/docs/safety.md, rule 26).
+//! The response header is always version 0. A request with an unsupported version gets a version 0 response
+//! with UNSUPPORTED_VERSION and only the version range of ApiVersions, which the client needs in order to
+//! retry (KIP-511). Features whose minimum is 0 are omitted below version 4, because older clients cannot
+//! read them (KAFKA-17011). The caller decides which features are finalised (core/docs/safety.md, rule 26).
 
 use super::api::{ApiKey, ApiVersionRange, SUPPORTED};
 use super::error::ErrorCode;
@@ -18,7 +18,7 @@ const ZERO_FEATURES_FROM: i16 = 4;
 const TAG_SUPPORTED_FEATURES: u32 = 0;
 const TAG_FINALIZED_EPOCH: u32 = 1;
 const TAG_FINALIZED_FEATURES: u32 = 2;
-/// The least bytes of a feature: an empty name, two levels and no tagged field.
+/// Minimum encoded size of a feature: an empty name, two levels and no tagged fields.
 const FEATURE_BYTES_MIN: usize = 1 + 2 + 2 + 1;
 
 /// An ApiVersions request.
@@ -47,8 +47,8 @@ impl ApiVersionsRequest {
         Self::decode(&mut FrameReader::new(bytes.into(), ApiKey::ApiVersions.flexible(version)), version)
     }
 
-    /// Whether name and version are well formed; if not, the answer is INVALID_REQUEST in the version asked
-    /// for.
+    /// Whether the software name and version are well formed. If not, the response is INVALID_REQUEST in the
+    /// requested version.
     #[must_use]
     pub fn is_valid(&self, version: i16) -> bool {
         version < FLEXIBLE_FROM
@@ -69,7 +69,7 @@ impl ApiVersionsRequest {
     }
 }
 
-/// `[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?`, as Kafka has it.
+/// Whether `word` matches Kafka's pattern, `[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?`.
 fn is_software_word(word: &str) -> bool {
     let bytes = word.as_bytes();
     let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else { return false };
@@ -82,19 +82,19 @@ fn is_software_word(word: &str) -> bool {
 pub struct ApiVersionsResponse {
     /// The error, or none.
     pub error: ErrorCode,
-    /// Keys and versions, in the order to list them.
+    /// API keys and version ranges, in response order.
     pub apis: Vec<AdvertisedRange>,
     /// How long the client should wait before its next request, in milliseconds; from version 1.
     pub throttle_time_ms: i32,
-    /// Feature levels that this node could run at; from version 3.
+    /// Feature levels that this node supports; from version 3.
     pub supported_features: Vec<SupportedFeature>,
-    /// Feature levels that the cluster runs at; from version 3.
+    /// The cluster's finalized feature levels; from version 3.
     pub finalized_features: Vec<FinalizedFeature>,
-    /// Grows with each change of these. Clients believe the answer with the highest one.
+    /// Increases whenever the finalized features change. Clients use the response with the highest epoch.
     pub finalized_epoch: Option<i64>,
 }
 
-/// One key and its versions, as they stand on the wire (the key may be one that chronik does not know).
+/// An API key and its version range, as encoded in the response. The key may be unknown to chronik.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AdvertisedRange {
     /// Key of the API.
@@ -105,10 +105,10 @@ pub struct AdvertisedRange {
     pub max_version: i16,
 }
 
-/// A feature and the levels of it that this node could run at.
+/// A feature and the range of levels that this node supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SupportedFeature {
-    /// Kafka's name of the feature, `group.version`.
+    /// Kafka's name of the feature, such as `group.version`.
     pub name: StrBytes,
     /// Lowest level.
     pub min_version: i16,
@@ -116,12 +116,12 @@ pub struct SupportedFeature {
     pub max_version: i16,
 }
 
-/// A feature and the level of it that the cluster runs at.
+/// A feature and its finalized level in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinalizedFeature {
     /// Kafka's name of the feature.
     pub name: StrBytes,
-    /// Its level.
+    /// The finalized level.
     pub level: i16,
 }
 
@@ -132,14 +132,14 @@ impl From<&ApiVersionRange> for AdvertisedRange {
 }
 
 impl ApiVersionsResponse {
-    /// Everything that chronik serves.
+    /// Creates a response that lists every supported API.
     #[must_use]
     pub fn supported(supported_features: Vec<SupportedFeature>) -> Self {
         let apis = SUPPORTED.iter().map(AdvertisedRange::from).collect();
         Self { apis, supported_features, ..Self::refused(ErrorCode::None) }
     }
 
-    /// A refusal, with an empty list.
+    /// Creates an error response with an empty API list.
     #[must_use]
     pub fn refused(error: ErrorCode) -> Self {
         Self {
@@ -152,7 +152,8 @@ impl ApiVersionsResponse {
         }
     }
 
-    /// The frame for a request whose version is not served: version 0, and the range of ApiVersions alone.
+    /// Encodes the response to a request with an unsupported version. It uses version 0 and lists only the
+    /// range of ApiVersions.
     pub fn unsupported_version(correlation_id: i32) -> Result<ResponseFrame, EncodeError> {
         let versions = ApiKey::ApiVersions.versions();
         let response = Self {
@@ -164,7 +165,7 @@ impl ApiVersionsResponse {
         response.encode(&header)
     }
 
-    /// Writes the whole frame that answers the request of `header`.
+    /// Encodes the complete response frame for the request with `header`.
     pub fn encode(&self, header: &RequestHeader) -> Result<ResponseFrame, EncodeError> {
         let version = header.api_version;
         let mut writer = header.response_writer(32 + self.apis.len() * 7);
@@ -210,7 +211,7 @@ impl ApiVersionsResponse {
                 field.length(finalized);
                 for feature in &self.finalized_features {
                     field.string(&feature.name);
-                    // The highest and the lowest level that the nodes run at.
+                    // The maximum and minimum finalized level.
                     field.i16(feature.level);
                     field.i16(feature.level);
                     field.end_struct();
@@ -219,8 +220,8 @@ impl ApiVersionsResponse {
         }
     }
 
-    /// Reads the body of a response of `version`, as a client does. An answer to a version that the broker
-    /// does not serve comes in version 0 whatever was asked: the caller must then read it as such.
+    /// Reads the body of a response of `version`, as a client does. If the broker does not support the
+    /// requested version, it responds in version 0, and the caller must decode the response as version 0.
     pub fn decode(frame: &mut FrameReader, version: i16) -> Result<Self, WireError> {
         frame.read(|reader| {
             let mut response = Self::refused(ErrorCode::from_wire(reader.i16()?));

@@ -1,8 +1,8 @@
-//! CreateTopics, versions 0 and 1, which the general codec lacks and older clients (kafka-python, field
-//! report 004) send.
+//! CreateTopics, versions 0 and 1, which `kafka_protocol` lacks and older clients send (kafka-python, field
+//! report 004).
 //!
-//! A request of version 1 is laid out as one of version 2; version 0 has no "validate only" at its end. A
-//! response of version 0 lists names and error codes; version 1 adds error messages; only version 2 has a
+//! A version 1 request has the same layout as version 2. Version 0 lacks the trailing "validate only" flag. A
+//! version 0 response lists names and error codes, version 1 adds error messages, and version 2 adds the
 //! throttle time.
 
 use super::header::RequestHeader;
@@ -11,10 +11,10 @@ use bytes::{BufMut, BytesMut};
 use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use kafka_protocol::protocol::Decodable;
 
-/// First version that the general codec knows.
+/// First version that `kafka_protocol` supports.
 pub(super) const GENERAL_FROM: i16 = 2;
 
-/// Reads a body of version 0 or 1 that the shape guard has passed, and that ends where its shape does.
+/// Reads a body of version 0 or 1. The body must have passed shape validation and have no trailing bytes.
 pub(super) fn decode_old(mut body: BytesMut, version: i16) -> Result<CreateTopicsRequest, String> {
     if version == 0 {
         body.put_u8(u8::from(false));

@@ -1,8 +1,7 @@
-//! Kafka's error codes, by the names that `org.apache.kafka.common.protocol.Errors` of Kafka 4.3.1 gives
-//! them.
+//! Kafka's error codes, named as in `org.apache.kafka.common.protocol.Errors` of Kafka 4.3.1.
 //!
-//! The single place where a code of the wire has a name: everything above speaks of [`ErrorCode`]. The table
-//! was printed from that very class, and a test keeps its order.
+//! This is the only place that maps numeric codes to names. All other code uses [`ErrorCode`]. The table was
+//! generated from that class, and a test checks its order.
 
 use std::fmt;
 
@@ -16,10 +15,10 @@ macro_rules! error_codes {
         }
 
         impl ErrorCode {
-            /// Every code, in rising order.
+            /// Every code, in ascending order.
             pub const ALL: &'static [ErrorCode] = &[$(ErrorCode::$name),*];
 
-            /// The error of a code; none for one that Kafka 4.3.1 does not know.
+            /// Returns the error with this code, or `None` if Kafka 4.3.1 does not define it.
             #[must_use]
             pub fn from_code(code: i16) -> Option<Self> {
                 match code {
@@ -28,7 +27,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// The name as Kafka writes it: `NOT_LEADER_OR_FOLLOWER`.
+            /// Returns Kafka's name for the error, such as `NOT_LEADER_OR_FOLLOWER`.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -336,7 +335,7 @@ error_codes! {
 }
 
 impl ErrorCode {
-    /// The number on the wire.
+    /// Returns the numeric error code.
     #[must_use]
     pub fn code(self) -> i16 {
         self as i16
@@ -348,8 +347,8 @@ impl ErrorCode {
         self == ErrorCode::None
     }
 
-    /// The error of a code read from a peer; a code that is not known counts as an unexpected error, as in
-    /// Kafka's clients.
+    /// Converts a code received from a peer. An unknown code becomes `UnknownServerError`, as in Kafka's
+    /// clients.
     #[must_use]
     pub fn from_wire(code: i16) -> Self {
         Self::from_code(code).unwrap_or(ErrorCode::UnknownServerError)
@@ -367,7 +366,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_dense_and_match_the_second_codec() {
+    fn codes_are_contiguous_and_round_trip() {
         for (index, error) in ErrorCode::ALL.iter().enumerate() {
             let code = index as i16 - 1;
             assert_eq!(error.code(), code);
@@ -377,9 +376,10 @@ mod tests {
         assert_eq!(ErrorCode::from_wire(30_000), ErrorCode::UnknownServerError);
     }
 
-    /// The second codec follows an older Kafka, which did not retry this one in general yet.
+    /// `kafka_protocol` follows an older Kafka release, in which CONCURRENT_TRANSACTIONS was not generally
+    /// retriable.
     #[test]
-    fn retriable_as_in_the_second_codec_but_for_one() {
+    fn retriable_matches_the_kafka_protocol_crate_except_for_one_code() {
         let differing: Vec<&str> = ErrorCode::ALL
             .iter()
             .filter(|error| !error.is_none())
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn retriable_as_the_java_client_has_it() {
+    fn retriable_matches_the_java_client() {
         use ErrorCode::*;
         for error in
             [NotLeaderOrFollower, UnknownTopicOrPartition, NotEnoughReplicas, ThrottlingQuotaExceeded]

@@ -1,7 +1,8 @@
-//! The Fetch request, versions 4 to 18, sessions (KIP-227) included. Its response is in `fetch_response`.
+//! The Fetch request, versions 4 to 18, including fetch sessions (KIP-227). The response is in
+//! `fetch_response`.
 //!
-//! Hot path. Topics are named up to version 12, and by id from 13; their order is the order in which to serve
-//! them.
+//! Hot path. Topics are identified by name up to version 12, and by id from 13. They are served in request
+//! order.
 
 use super::api::ApiKey;
 use super::header::RequestHeader;
@@ -11,7 +12,7 @@ use super::writer::{EncodeError, ResponseFrame, Writer};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-/// First version that names topics by id.
+/// First version that identifies topics by id.
 pub(super) const BY_ID_FROM: i16 = 13;
 const LOG_START_FROM: i16 = 5;
 const SESSIONS_FROM: i16 = 7;
@@ -27,39 +28,41 @@ const TAG_REPLICA_STATE: u32 = 1;
 const TAG_DIRECTORY: u32 = 0;
 const TAG_HIGH_WATERMARK: u32 = 1;
 
-/// What a partition says in [`FetchPartition::high_watermark`] when it does not take part in KIP-1166.
+/// Value of [`FetchPartition::high_watermark`] when the sender does not support KIP-1166.
 pub const HIGH_WATERMARK_UNSUPPORTED: i64 = i64::MAX;
 
 /// A Fetch request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchRequest {
-    /// The cluster the sender believes it talks to; from version 12.
+    /// The cluster id that the sender expects; from version 12.
     pub cluster_id: Option<StrBytes>,
-    /// Node id of a fetching replica, −1 for a consumer. Nothing that a client says here may be believed.
+    /// Node id of a fetching replica, −1 for a consumer. The client controls this value, so it must not be
+    /// trusted.
     pub replica_id: i32,
     /// Epoch of a fetching replica, −1 for a consumer; from version 15.
     pub replica_epoch: i64,
     /// How long to wait for `min_bytes`, in milliseconds.
     pub max_wait_ms: i32,
-    /// Bytes to gather before answering.
+    /// Minimum number of bytes to accumulate before responding.
     pub min_bytes: i32,
-    /// Bytes to answer with at most, save for the first batch (KIP-74).
+    /// Maximum number of bytes to return. The first batch may exceed it (KIP-74).
     pub max_bytes: i32,
-    /// 0 reads uncommitted records too, 1 committed ones only.
+    /// Isolation level: 0 for read_uncommitted, 1 for read_committed.
     pub isolation_level: i8,
     /// The fetch session, 0 for none; from version 7.
     pub session_id: i32,
-    /// Number of this request in its session; 0 opens one, −1 wants none. From version 7.
+    /// Sequence number of this request in its session: 0 creates a session, −1 uses no session. From version
+    /// 7.
     pub session_epoch: i32,
-    /// What to fetch, in the order to serve it.
+    /// The topics to fetch, in the order to serve them.
     pub topics: Vec<FetchTopic>,
-    /// What to take out of the session; from version 7.
+    /// The partitions to remove from the session; from version 7.
     pub forgotten_topics: Vec<ForgottenTopic>,
     /// Rack of the consumer, empty if it has none; from version 11.
     pub rack_id: StrBytes,
 }
 
-/// What to fetch of one topic.
+/// One topic of a Fetch request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchTopic {
     /// The topic.
@@ -68,20 +71,20 @@ pub struct FetchTopic {
     pub partitions: Vec<FetchPartition>,
 }
 
-/// What to fetch of one partition.
+/// One partition of a Fetch request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchPartition {
-    /// Number of the partition.
+    /// The partition index.
     pub partition: i32,
     /// The leader epoch that the client knows, −1 for none; from version 9.
     pub current_leader_epoch: i32,
-    /// First offset wanted.
+    /// The first offset to fetch.
     pub fetch_offset: i64,
     /// Epoch of the last record fetched, −1 for none; from version 12.
     pub last_fetched_epoch: i32,
-    /// Log start of a fetching replica, −1 for a consumer; from version 5.
+    /// Log start offset of a fetching replica, −1 for a consumer; from version 5.
     pub log_start_offset: i64,
-    /// Bytes to answer with at most, save for the first batch (KIP-74).
+    /// Maximum number of bytes to return for this partition. The first batch may exceed it (KIP-74).
     pub partition_max_bytes: i32,
     /// Log directory of a fetching replica, zero for a consumer; from version 17.
     pub replica_directory_id: Uuid,
@@ -89,12 +92,12 @@ pub struct FetchPartition {
     pub high_watermark: i64,
 }
 
-/// Partitions of one topic that leave the fetch session.
+/// Partitions of one topic to remove from the fetch session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForgottenTopic {
     /// The topic.
     pub topic: TopicRef,
-    /// Numbers of its partitions.
+    /// The partition indexes.
     pub partitions: Vec<i32>,
 }
 
@@ -240,7 +243,7 @@ impl FetchTopic {
     fn decode(frame: &mut FrameReader, version: i16) -> Result<Self, WireError> {
         let topic = TopicRef::decode(frame, version >= BY_ID_FROM)?;
         let partitions = frame.read(|reader| {
-            // A partition takes its number, an offset and a byte limit at least.
+            // Minimum size of a partition entry: index, offset and byte limit.
             let count = reader.array_length(4 + 8 + 4)?;
             let mut partitions = Vec::with_capacity(count);
             for _ in 0..count {
@@ -263,7 +266,7 @@ impl FetchTopic {
 }
 
 impl FetchPartition {
-    /// A consumer's wish for records of `partition` from `fetch_offset` on.
+    /// Creates a consumer's entry that fetches `partition` starting at `fetch_offset`.
     #[must_use]
     pub fn from_offset(partition: i32, fetch_offset: i64, partition_max_bytes: i32) -> Self {
         Self {

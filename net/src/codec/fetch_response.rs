@@ -1,8 +1,8 @@
-//! The Fetch response, versions 4 to 18: small pieces of header between the record slices, which go out
-//! uncopied.
+//! The Fetch response, versions 4 to 18: small headers interleaved with record slices, which are sent without
+//! copying.
 //!
-//! Hot path. A records field is a list of slices (entries of the tail cache, or a part of a segment); the
-//! frame's length counts them all, and the connection writes the whole list with one vectored write.
+//! Hot path. A records field is a list of slices (entries of the tail cache, or part of a segment). The
+//! frame's length includes all of them, and the connection sends the whole list with one vectored write.
 
 use super::api::ApiKey;
 use super::error::ErrorCode;
@@ -29,20 +29,20 @@ const TAG_NODE_ENDPOINTS: u32 = 0;
 pub struct FetchResponse {
     /// How long the client should wait before its next request, in milliseconds.
     pub throttle_time_ms: i32,
-    /// An error of the whole request, of its session for one; from version 7.
+    /// The top-level error, such as a fetch session error; from version 7.
     pub error: ErrorCode,
     /// The fetch session, 0 for none; from version 7.
     pub session_id: i32,
     /// The records, by topic.
     pub topics: Vec<FetchTopicResponse>,
-    /// Where the leaders named in partitions are reached; written from version 16.
+    /// Endpoints of the leaders that the partition entries refer to; written from version 16.
     pub node_endpoints: Vec<NodeEndpoint>,
 }
 
 /// The records of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchTopicResponse {
-    /// The topic, named as in the request.
+    /// The topic, identified as in the request.
     pub topic: TopicRef,
     /// The records, by partition.
     pub partitions: Vec<FetchPartitionResponse>,
@@ -51,9 +51,9 @@ pub struct FetchTopicResponse {
 /// The records of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchPartitionResponse {
-    /// Number of the partition.
+    /// The partition index.
     pub partition: i32,
-    /// Why there are no records, or none.
+    /// The partition's error, if any.
     pub error: ErrorCode,
     /// The high watermark, −1 when not known.
     pub high_watermark: i64,
@@ -61,21 +61,21 @@ pub struct FetchPartitionResponse {
     pub last_stable_offset: i64,
     /// First offset of the partition, −1 when not known; from version 5.
     pub log_start_offset: i64,
-    /// Where the client's log parts from the leader's; from version 12.
+    /// The point at which the client's log diverges from the leader's; from version 12.
     pub diverging_epoch: Option<EpochEndOffset>,
-    /// The leader to turn to; from version 12.
+    /// The current leader, which the client should fetch from; from version 12.
     pub current_leader: Option<CurrentLeader>,
     /// The snapshot to fetch instead (metadata log only); from version 12.
     pub snapshot_id: Option<EpochEndOffset>,
-    /// The aborted transactions among the records; none (null) for a reader of uncommitted records.
+    /// The aborted transactions among the records; `None` (null) for a read_uncommitted consumer.
     pub aborted_transactions: Option<Vec<AbortedTransaction>>,
     /// The replica to read from instead, −1 for none; from version 11.
     pub preferred_read_replica: i32,
-    /// The record batches, in slices. Null on the wire is read as none.
+    /// The record batches, as slices. A null field is decoded as an empty list.
     pub records: Vec<Bytes>,
 }
 
-/// The last epoch that two logs share, and where it ends.
+/// The last epoch that two logs share, and its end offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpochEndOffset {
     /// The epoch.
@@ -94,7 +94,7 @@ pub struct AbortedTransaction {
 }
 
 impl FetchPartitionResponse {
-    /// The answer for a partition that cannot be read.
+    /// Creates the error response for a partition that cannot be read.
     #[must_use]
     pub fn refused(partition: i32, error: ErrorCode) -> Self {
         Self {
@@ -112,7 +112,7 @@ impl FetchPartitionResponse {
         }
     }
 
-    /// Bytes of records.
+    /// Returns the total size of the records in bytes.
     #[must_use]
     pub fn record_bytes(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
@@ -162,7 +162,7 @@ impl FetchPartitionResponse {
             writer.tagged_field(TAG_CURRENT_LEADER, |field| leader.encode(field));
         }
         if let Some(snapshot) = self.snapshot_id {
-            // The same two values as a diverging epoch, the other way round.
+            // The same two values as in a diverging epoch, in reverse order.
             writer.tagged_field(TAG_SNAPSHOT_ID, |field| {
                 field.i64(snapshot.end_offset);
                 field.i32(snapshot.epoch);
@@ -223,8 +223,8 @@ impl FetchPartitionResponse {
 }
 
 impl FetchResponse {
-    /// Writes the whole frame that answers the request of `header`; the record slices are shared with it, not
-    /// copied.
+    /// Encodes the complete response frame for the request with `header`. The record slices are shared with
+    /// the frame, not copied.
     pub fn encode(&self, header: &RequestHeader) -> Result<ResponseFrame, EncodeError> {
         let version = header.api_version;
         let partition_count: usize = self.topics.iter().map(|topic| topic.partitions.len()).sum();
@@ -254,7 +254,7 @@ impl FetchResponse {
         writer.finish()
     }
 
-    /// Reads the body of a response of `version`, as a client does; records are parts of the frame.
+    /// Reads the body of a response of `version`, as a client does. The records share the frame's memory.
     pub fn decode(frame: &mut FrameReader, version: i16) -> Result<Self, WireError> {
         let by_id = version >= BY_ID_FROM;
         let mut response = frame.read(|reader| {
@@ -268,7 +268,7 @@ impl FetchResponse {
         })?;
         response.topics = frame.array(TopicRef::bytes_min(by_id) + 1, |frame| {
             let topic = TopicRef::decode(frame, by_id)?;
-            // A partition takes its number, an error, two offsets and two lengths at least.
+            // Minimum size of a partition entry: index, error, two offsets and two lengths.
             let partitions =
                 frame.array(4 + 2 + 8 + 8 + 1 + 1, |frame| FetchPartitionResponse::decode(frame, version))?;
             frame.end_struct()?;

@@ -1,7 +1,8 @@
-//! Structs in Kafka's flexible encoding, read and written from their declaration ([`crate::flexible!`]).
+//! Derives Kafka's flexible encoding for a struct from its declaration ([`crate::flexible!`]).
 //!
-//! For what the general codec lacks: the messages in `modern`, and the records of coordinators. Pure. Strings are
-//! copied out of the frame, since coordinators keep them; record batches are written without a copy.
+//! Used for types that `kafka_protocol` lacks: the messages in `modern`, and coordinator records. Pure.
+//! Strings are copied out of the frame, because coordinators keep them. Record batches are written without
+//! copying.
 
 use std::sync::Arc;
 
@@ -12,20 +13,20 @@ use super::error::ErrorCode;
 use super::wire::{Reader, WireError};
 use super::writer::{EncodeError, Writer};
 
-/// What has a form in the flexible encoding.
+/// A type that can be read and written in the flexible encoding.
 pub trait Wire: Sized {
-    /// Reads one, of a message of this version.
+    /// Reads a value from a message of this version.
     fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError>;
 
-    /// Writes it.
+    /// Writes the value.
     fn write(&self, writer: &mut Writer, version: i16);
 
-    /// Reads one that may be null. A struct has a byte before it that tells.
+    /// Reads a nullable value. A nullable struct is preceded by a presence byte.
     fn read_nullable(reader: &mut Reader<'_>, version: i16) -> Result<Option<Self>, WireError> {
         (reader.i8()? > 0).then(|| Self::read(reader, version)).transpose()
     }
 
-    /// Writes one that may be null.
+    /// Writes a nullable value.
     fn write_nullable(value: Option<&Self>, writer: &mut Writer, version: i16) {
         writer.i8(if value.is_some() { 1 } else { -1 });
         if let Some(value) = value {
@@ -33,7 +34,7 @@ pub trait Wire: Sized {
         }
     }
 
-    /// Its version, then itself: as the value of a record has it.
+    /// Encodes the version followed by the value, which is the layout of a record value.
     fn to_versioned(&self, version: i16) -> Result<Bytes, EncodeError> {
         let mut writer = Writer::new(true, 64);
         writer.i16(version);
@@ -42,8 +43,8 @@ pub trait Wire: Sized {
     }
 }
 
-/// Declares structs and their encoding. `[since N]` follows a field that came with version N. Tagged fields stand
-/// last, with their tags; they are options, and left out when they are none.
+/// Declares structs and their encoding. `[since N]` follows a field that was added in version N. Tagged
+/// fields come last, with their tags. They are `Option`s and are omitted when `None`.
 #[macro_export]
 macro_rules! flexible {
     ($(
@@ -149,7 +150,7 @@ impl<T: Wire> Wire for Vec<T> {
         self.iter().for_each(|element| element.write(writer, version));
     }
 
-    /// It grows with the elements that are there, not by the number that is announced.
+    /// Allocates as elements are decoded, not for the declared length.
     fn read_nullable(reader: &mut Reader<'_>, version: i16) -> Result<Option<Self>, WireError> {
         let count = reader.nullable_array_length(1)?;
         count.map(|count| (0..count).map(|_| T::read(reader, version)).collect()).transpose()
@@ -176,7 +177,7 @@ impl Wire for Bytes {
     }
 }
 
-/// Record batches, which become slices of the frame as they are.
+/// Record batches, which become slices of the frame without copying.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Batches(pub Vec<Bytes>);
 
@@ -190,7 +191,7 @@ impl Wire for Batches {
     }
 }
 
-/// A field that goes along within a node, and not over the wire.
+/// A field that is passed within a node but never encoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Unsent<T>(pub T);
 
@@ -202,30 +203,31 @@ impl<T: Default> Wire for Unsent<T> {
     fn write(&self, _: &mut Writer, _: i16) {}
 }
 
-/// An error code and the sentence that follows it. The default is no error.
+/// An error code followed by an error message. The default is no error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fault {
-    /// Kafka's number.
+    /// The Kafka error code.
     pub code: i16,
-    /// What was wrong.
+    /// The error message.
     pub message: Option<Arc<str>>,
 }
 
 impl Fault {
-    /// An error with its reason.
+    /// Creates an error with a message.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl AsRef<str>) -> Self {
         Self { code: code.code(), message: Some(sentence(message.as_ref())) }
     }
 
-    /// Whether all is well.
+    /// Whether there is no error.
     #[must_use]
     pub fn is_none(&self) -> bool {
         self.code == 0
     }
 }
 
-/// A text for people, cut to what any string field holds: names from clients may be in it.
+/// Truncates a human-readable message so that it fits in any string field. The message may contain
+/// client-supplied names.
 #[must_use]
 pub fn sentence(text: &str) -> Arc<str> {
     text.char_indices().nth(2_000).map_or(text, |(end, _)| &text[..end]).into()

@@ -1,19 +1,20 @@
-//! The four bytes before each request: how long it is, big-endian.
+//! The 4-byte big-endian length prefix of a request.
 
-/// Longest request that Kafka takes unless told otherwise (`socket.request.max.bytes`), in bytes.
+/// Kafka's default maximum request size (`socket.request.max.bytes`), in bytes.
 pub const FRAME_BYTES_MAX_DEFAULT: usize = 104_857_600;
 
-/// A length that no request may have: the connection is to be closed, as Kafka does.
+/// An invalid request length. The connection must be closed, as in Kafka.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("request of {announced} bytes, where 0 to {max} are allowed (socket.request.max.bytes)")]
+#[error("invalid request length of {announced} bytes: must be between 0 and {max} (socket.request.max.bytes)")]
 pub struct FrameLengthError {
-    /// What the client announced.
+    /// The length that the client declared.
     pub announced: i32,
     /// The limit.
     pub max: usize,
 }
 
-/// The bytes that follow `prefix`, at most `max`. Call it before allocating memory for them.
+/// Returns the length encoded in `prefix`, checked against `max`. Call this before allocating memory for the
+/// frame.
 pub fn frame_length(prefix: [u8; 4], max: usize) -> Result<usize, FrameLengthError> {
     let announced = i32::from_be_bytes(prefix);
     match usize::try_from(announced) {
@@ -27,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_at_their_edges() {
+    fn checks_lengths_at_the_boundaries() {
         let length = |announced: i32| frame_length(announced.to_be_bytes(), FRAME_BYTES_MAX_DEFAULT);
         assert_eq!((length(0), length(104_857_600)), (Ok(0), Ok(FRAME_BYTES_MAX_DEFAULT)));
         for announced in [-1, i32::MIN, i32::MAX, 104_857_601] {

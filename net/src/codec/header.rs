@@ -1,36 +1,36 @@
-//! The header before each request and response.
+//! Request and response headers.
 //!
-//! Layout of a request header: api key `i16`, api version `i16`, correlation id `i32`; from header version 1
-//! a client id (nullable, with a 16-bit length in every version); in header version 2 tagged fields. A
-//! response header is the correlation id; in header version 1 tagged fields. No API served here uses request
-//! header 0.
+//! A request header holds the api key `i16`, api version `i16` and correlation id `i32`. Header version 1
+//! adds a client id (nullable, with a 16-bit length in every version), and header version 2 adds tagged
+//! fields. A response header holds the correlation id, and header version 1 adds tagged fields. No supported
+//! API uses request header version 0.
 
 use super::api::ApiKey;
 use super::wire::{FrameReader, WireError};
 use super::writer::Writer;
 use kafka_protocol::protocol::StrBytes;
 
-/// What precedes a request.
+/// A request header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestHeader {
-    /// The API asked for.
+    /// The requested API.
     pub api: ApiKey,
     /// The version of its request and response.
     pub api_version: i16,
-    /// Chosen by the client, given back in the response.
+    /// Chosen by the client and echoed in the response.
     pub correlation_id: i32,
-    /// Name of the client, if it gives one. A part of the request's frame: copy it to keep it.
+    /// The client id, if any. It shares the request frame's memory, so copy it to keep it.
     pub client_id: Option<StrBytes>,
 }
 
-/// The first eight bytes of every request: enough to know what it is.
+/// The first eight bytes of every request, which identify its API, version and correlation id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestPrefix {
-    /// Key of the API as sent, perhaps of none that is known.
+    /// The API key as sent, which may be unknown.
     pub api_key: i16,
     /// Version as sent.
     pub api_version: i16,
-    /// Chosen by the client, given back in the response.
+    /// Chosen by the client and echoed in the response.
     pub correlation_id: i32,
 }
 
@@ -71,7 +71,7 @@ impl RequestHeader {
         writer.end_struct();
     }
 
-    /// Starts the frame that answers this request: its header is written, the body is to follow.
+    /// Creates a writer for the response to this request, with the response header already written.
     #[must_use]
     pub fn response_writer(&self, capacity: usize) -> Writer {
         let mut writer = Writer::new(false, capacity + 8);
@@ -83,7 +83,7 @@ impl RequestHeader {
     }
 
     /// Reads the header of the response to this request, as a client does, and leaves `frame` at the body.
-    /// Answers the correlation id.
+    /// Returns the correlation id.
     pub fn decode_response_header(&self, frame: &mut FrameReader) -> Result<i32, WireError> {
         frame.set_flexible(self.api.response_header_version(self.api_version) >= 1);
         let correlation_id = frame.read(|reader| {

@@ -1,8 +1,8 @@
-//! Metadata, versions 0 to 13: the request, and a writer that puts the response straight into its frame.
+//! Metadata, versions 0 to 13: the request, and a writer that encodes the response directly into its frame.
 //!
-//! A response may hold thousands of partitions and is written from the metadata snapshot of the shard, so no
-//! tree of structs is built: [`MetadataWriter`] takes borrowed values one at a time. Reading a response is in
-//! `metadata_response`.
+//! A response may hold thousands of partitions and is written from the shard's metadata snapshot, so no
+//! intermediate structs are built: [`MetadataWriter`] takes borrowed values one at a time.
+//! `metadata_response` decodes responses.
 
 use super::api::ApiKey;
 use super::error::ErrorCode;
@@ -26,28 +26,28 @@ pub(super) const TOPIC_ID_FROM: i16 = 10;
 const NULL_NAME_IN_RESPONSE_FROM: i16 = 12;
 pub(super) const ERROR_CODE_FROM: i16 = 13;
 
-/// What stands for "not asked for" where authorized operations are listed.
+/// Value of an authorized operations field when the client did not request it.
 pub const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
 
 /// A Metadata request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetadataRequest {
-    /// The topics to describe; none means all of them, whichever way the version says so.
+    /// The topics to describe. `None` means all topics, however the version encodes that.
     pub topics: Option<Vec<MetadataRequestTopic>>,
     /// Whether topics that do not exist may be created; true before version 4.
     pub allow_auto_topic_creation: bool,
-    /// Whether to say what the client may do with the cluster; versions 8 to 10.
+    /// Whether to include the client's authorized operations on the cluster; versions 8 to 10.
     pub include_cluster_authorized_operations: bool,
-    /// Whether to say what the client may do with each topic; from version 8.
+    /// Whether to include the client's authorized operations on each topic; from version 8.
     pub include_topic_authorized_operations: bool,
 }
 
 /// One topic of a Metadata request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetadataRequestTopic {
-    /// Its id, zero when it is asked for by name; from version 10.
+    /// The topic id, or zero if the topic is requested by name; from version 10.
     pub topic_id: Uuid,
-    /// Its name; null, from version 10, when it is asked for by id.
+    /// The topic name. From version 10, null if the topic is requested by id.
     pub name: Option<StrBytes>,
 }
 
@@ -146,12 +146,12 @@ impl MetadataRequestTopic {
     }
 }
 
-/// A broker as Metadata lists it.
+/// A broker in a Metadata response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetadataBroker<'a> {
     /// Its node id.
     pub node_id: i32,
-    /// Its advertised host, on the listener that the client came in on.
+    /// Its advertised host for the listener that the client connected to.
     pub host: &'a str,
     /// Its advertised port.
     pub port: i32,
@@ -159,7 +159,7 @@ pub struct MetadataBroker<'a> {
     pub rack: Option<&'a str>,
 }
 
-/// What precedes the topics of a Metadata response.
+/// The fields that precede the topics in a Metadata response.
 #[derive(Debug, Clone, Copy)]
 pub struct MetadataHead<'a> {
     /// How long the client should wait before its next request, in milliseconds; from version 3.
@@ -168,15 +168,15 @@ pub struct MetadataHead<'a> {
     pub brokers: &'a [MetadataBroker<'a>],
     /// Id of the cluster; from version 2.
     pub cluster_id: Option<&'a str>,
-    /// Node id of a broker that takes admin requests, −1 for none; from version 1.
+    /// Node id of a broker that accepts admin requests, −1 for none; from version 1.
     pub controller_id: i32,
-    /// How many topics will be written.
+    /// Number of topics that will be written.
     pub topic_count: usize,
-    /// How many partitions they will have in all: only a hint for the size of the buffer.
+    /// Total number of partitions. Used only to size the buffer.
     pub partition_count_hint: usize,
 }
 
-/// A topic as Metadata lists it.
+/// A topic in a Metadata response.
 #[derive(Debug, Clone, Copy)]
 pub struct MetadataTopic<'a> {
     /// The error of the topic, or none.
@@ -185,20 +185,20 @@ pub struct MetadataTopic<'a> {
     pub name: Option<&'a str>,
     /// Its id, zero for a name that is unknown; from version 10.
     pub topic_id: Uuid,
-    /// Whether it belongs to the broker itself; from version 1.
+    /// Whether this is an internal topic; from version 1.
     pub is_internal: bool,
-    /// Bits of the operations that the client may do, or [`OPERATIONS_NOT_ASKED`]; from version 8.
+    /// Bit field of the client's authorized operations, or [`OPERATIONS_NOT_ASKED`]; from version 8.
     pub authorized_operations: i32,
-    /// How many partitions will be written.
+    /// Number of partitions that will be written.
     pub partition_count: usize,
 }
 
-/// A partition as Metadata lists it.
+/// A partition in a Metadata response.
 #[derive(Debug, Clone, Copy)]
 pub struct MetadataPartition<'a> {
     /// The error of the partition, or none.
     pub error: ErrorCode,
-    /// Its number.
+    /// The partition index.
     pub partition: i32,
     /// Node id of its leader, −1 for none.
     pub leader_id: i32,
@@ -206,28 +206,30 @@ pub struct MetadataPartition<'a> {
     pub leader_epoch: i32,
     /// Node ids of its replicas.
     pub replicas: &'a [i32],
-    /// Those in sync.
+    /// Node ids of the in-sync replicas.
     pub in_sync_replicas: &'a [i32],
-    /// Those whose node is away; from version 5.
+    /// Node ids of the offline replicas; from version 5.
     pub offline_replicas: &'a [i32],
 }
 
-/// Writes a Metadata response: the head, then each topic followed by its partitions, then the end.
+/// Writes a Metadata response: the leading fields, then each topic followed by its partitions, then the
+/// trailing fields.
 ///
 /// # Panics
-/// When topics or partitions are written in another number than was announced: the frame would be unreadable.
+/// If the number of topics or partitions written differs from the declared count, because the frame would be
+/// unreadable.
 #[derive(Debug)]
 pub struct MetadataWriter {
     writer: Writer,
     version: i16,
     topics_left: usize,
     partitions_left: usize,
-    /// Written after a topic's last partition; none outside a topic.
+    /// Authorized operations of the current topic, written after its last partition. `None` outside a topic.
     open_topic_operations: Option<i32>,
 }
 
 impl MetadataWriter {
-    /// Starts the frame that answers the request of `header`.
+    /// Starts the response frame for the request with `header`.
     #[must_use]
     pub fn new(header: &RequestHeader, head: &MetadataHead<'_>) -> Self {
         let version = header.api_version;
@@ -285,7 +287,7 @@ impl MetadataWriter {
         writer.length(topic.partition_count);
     }
 
-    /// Writes the next partition of the topic that was started last.
+    /// Writes the next partition of the current topic.
     pub fn partition(&mut self, partition: &MetadataPartition<'_>) {
         assert!(self.partitions_left > 0, "more partitions written than were announced");
         self.partitions_left -= 1;

@@ -1,4 +1,4 @@
-//! Reading a Metadata response, as a client does. Writing one is `metadata::MetadataWriter`.
+//! Decodes a Metadata response, as a client does. `metadata::MetadataWriter` encodes responses.
 
 use super::api::ApiKey;
 use super::error::ErrorCode;
@@ -20,13 +20,13 @@ pub struct MetadataResponse {
     pub brokers: Vec<BrokerListing>,
     /// Id of the cluster.
     pub cluster_id: Option<StrBytes>,
-    /// Node id of a broker that takes admin requests, −1 for none.
+    /// Node id of a broker that accepts admin requests, −1 for none.
     pub controller_id: i32,
     /// The topics.
     pub topics: Vec<TopicListing>,
     /// Operations allowed on the cluster; versions 8 to 10.
     pub cluster_operations: i32,
-    /// An error of the whole request; from version 13.
+    /// The top-level error; from version 13.
     pub error: ErrorCode,
 }
 
@@ -52,7 +52,7 @@ pub struct TopicListing {
     pub name: Option<StrBytes>,
     /// Its id; zero before version 10.
     pub topic_id: Uuid,
-    /// Whether it belongs to the broker itself.
+    /// Whether this is an internal topic.
     pub is_internal: bool,
     /// Its partitions.
     pub partitions: Vec<PartitionListing>,
@@ -65,7 +65,7 @@ pub struct TopicListing {
 pub struct PartitionListing {
     /// Its error, or none.
     pub error: ErrorCode,
-    /// Its number.
+    /// The partition index.
     pub partition: i32,
     /// Node id of its leader, −1 for none.
     pub leader_id: i32,
@@ -73,9 +73,9 @@ pub struct PartitionListing {
     pub leader_epoch: i32,
     /// Node ids of its replicas.
     pub replicas: Vec<i32>,
-    /// Those in sync.
+    /// Node ids of the in-sync replicas.
     pub in_sync_replicas: Vec<i32>,
-    /// Those whose node is away.
+    /// Node ids of the offline replicas.
     pub offline_replicas: Vec<i32>,
 }
 
@@ -83,12 +83,12 @@ impl MetadataResponse {
     /// Reads the body of a response of `version`.
     pub fn decode(frame: &mut FrameReader, version: i16) -> Result<Self, WireError> {
         let throttle_time_ms = if version >= THROTTLE_FROM { frame.read(|reader| reader.i32())? } else { 0 };
-        // A broker takes its id, an empty host and its port at least.
+        // Minimum size of a broker entry: id, empty host and port.
         let brokers = frame.array(4 + 1 + 4, |frame| BrokerListing::decode(frame, version))?;
         let cluster_id = if version >= CLUSTER_ID_FROM { frame.nullable_string()? } else { None };
         let controller_id =
             if version >= NULL_MEANS_ALL_FROM { frame.read(|reader| reader.i32())? } else { -1 };
-        // A topic takes an error, a name and a partition count at least.
+        // Minimum size of a topic entry: error, name and partition count.
         let topics = frame.array(2 + 1 + 1, |frame| TopicListing::decode(frame, version))?;
         frame.read(|reader| {
             let has_operations = (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_UNTIL).contains(&version);
@@ -132,7 +132,7 @@ impl TopicListing {
         frame.read(|reader| {
             let topic_id = if version >= TOPIC_ID_FROM { reader.uuid()? } else { Uuid::nil() };
             let is_internal = version >= NULL_MEANS_ALL_FROM && reader.bool()?;
-            // A partition takes an error, its number, its leader and two counts at least.
+            // Minimum size of a partition entry: error, index, leader and two counts.
             let count = reader.array_length(2 + 4 + 4 + 1 + 1)?;
             let mut partitions = Vec::with_capacity(count);
             for _ in 0..count {

@@ -1,23 +1,25 @@
-//! Kafka's wire format: from a frame to a request, from a response to the slices of a frame.
+//! Kafka's wire format: decodes a frame into a request, and encodes a response into the slices of a frame.
 //!
-//! Pure code, no state: every function runs on the shard of the connection (or of the client) that calls it.
+//! Pure and stateless: every function runs on the shard of the connection (or client) that calls it.
 //!
-//! Reading order: `wire` and `writer` (checked primitives, frames to send), `api` (keys and versions),
-//! `frame`, `header`, `error`, `request` and `response` (the two ways in and out), then the hand-written
-//! messages `produce`, `fetch`, `fetch_response`, `metadata`, `metadata_response`, `api_versions`,
-//! `create_topics` (versions 0 and 1), `newer` and `offsets_by_id` (versions above those of
-//! `kafka_protocol`), `modern` (declared through `flexible`),
-//! and last `shape` with its tables in `shapes`: the guard before `kafka_protocol`, which
-//! carries all other messages.
+//! Reading order:
+//! - `wire` and `writer` (checked primitives, outgoing frames), `api` (keys and versions), `frame`, `header`,
+//!   `error`.
+//! - `request` and `response`: the entry points for decoding and encoding.
+//! - The hand-written messages: `produce`, `fetch`, `fetch_response`, `metadata`, `metadata_response`,
+//!   `api_versions`, `create_topics` (versions 0 and 1), `newer` and `offsets_by_id` (versions newer than
+//!   `kafka_protocol` supports), `modern` (declared with `flexible`).
+//! - `shape` and its tables in `shapes`: validation that runs before `kafka_protocol`, the crate that handles
+//!   all other messages.
 //!
 //! Invariants:
-//! - No length from the wire is trusted: nothing is allocated for it before it was found to fit in its frame,
-//!   and a frame holds at most [`ELEMENTS_MAX`] array elements and [`UNKNOWN_TAGS_MAX`] unknown tagged
+//! - No length read from the network is trusted: memory is allocated for it only after it is known to fit in
+//!   its frame. A frame holds at most [`ELEMENTS_MAX`] array elements and [`UNKNOWN_TAGS_MAX`] unknown tagged
 //!   fields.
-//! - Record bytes are never copied: on the way in they are split off the frame, on the way out they are
-//!   slices of it.
-//! - A request either decodes whole or the connection ends; ApiVersions alone answers versions that it does
-//!   not serve.
+//! - Record bytes are never copied: they are split off an incoming frame, and become slices of an outgoing
+//!   frame.
+//! - A request either decodes completely or the connection is closed. Only ApiVersions responds to
+//!   unsupported versions.
 
 mod api;
 mod api_versions;
@@ -75,9 +77,9 @@ pub use txn_markers::{TxnMarker, WriteTxnMarkersRequest};
 pub use wire::{ELEMENTS_MAX, FrameReader, Reader, STRING_BYTES_MAX, UNKNOWN_TAGS_MAX, WireError};
 pub use writer::{EncodeError, ResponseFrame, Writer};
 
-/// The messages of the cold APIs, as the general codec has them.
+/// The message types that `kafka_protocol` provides for the APIs off the hot path.
 pub use kafka_protocol::messages;
-/// A string that is a part of its frame.
+/// A string that shares the memory of its frame.
 pub use kafka_protocol::protocol::StrBytes;
 /// A topic id or directory id.
 pub use uuid::Uuid;

@@ -1,12 +1,12 @@
-//! Versions of Kafka 4.3 that the general codec lacks: each is read and written as the last version there
-//! plus its additions.
+//! Kafka 4.3 API versions that `kafka_protocol` lacks. Each is handled as the last version that the crate
+//! supports, plus the added fields.
 //!
-//! - ListOffsets 11 is laid out as 10: it only allows one more special timestamp.
-//! - DescribeLogDirs 5 asks as 4 does. Its answer says of each directory whether it is cordoned; chronik's
-//!   never is.
-//! - WriteTxnMarkers 2 is answered as 1 (its request is `txn_markers`).
-//! - AddRaftVoter 1 says whether the answer may come before the new set of voters is committed. The answer is
-//!   that of 0.
+//! - ListOffsets 11 has the layout of version 10. It only allows one more special timestamp.
+//! - The DescribeLogDirs 5 request is the same as version 4. The response reports whether each directory is
+//!   cordoned, which chronik's never is.
+//! - The WriteTxnMarkers 2 response is the same as version 1. The request is in `txn_markers`.
+//! - The AddRaftVoter 1 request specifies whether the response may be sent before the new voter set is
+//!   committed. The response is the same as version 0.
 
 use super::api::ApiKey;
 use super::header::RequestHeader;
@@ -18,13 +18,13 @@ use kafka_protocol::messages::{AddRaftVoterRequest, DescribeLogDirsResponse};
 
 /// First version of AddRaftVoter whose request [`decode_add_raft_voter`] reads.
 pub(super) const ADD_RAFT_VOTER_FROM: i16 = 1;
-/// First version of DescribeLogDirs whose answer [`encode_describe_log_dirs`] writes.
+/// First version of DescribeLogDirs whose response [`encode_describe_log_dirs`] writes.
 pub(super) const DESCRIBE_LOG_DIRS_FROM: i16 = 5;
 
-/// The least bytes of a listener: two empty strings, a port, no tagged field.
+/// Minimum encoded size of a listener: two empty strings, a port and no tagged fields.
 const LISTENER_BYTES_MIN: usize = 5;
 
-/// The version of the general codec that is laid out as `version` is.
+/// Returns the `kafka_protocol` version that has the same layout as `version`.
 pub(super) fn general_version(api: ApiKey, version: i16) -> i16 {
     match api {
         ApiKey::ListOffsets => version.min(10),
@@ -35,8 +35,8 @@ pub(super) fn general_version(api: ApiKey, version: i16) -> i16 {
     }
 }
 
-/// Reads a body of version 1. Whether the answer may come early is not kept: it comes when the metadata log
-/// holds the wish, and that never waits for the new voter.
+/// Reads a body of version 1. The flag that allows an early response is discarded: the response is always
+/// sent once the requested change is in the metadata log, which never waits for the new voter.
 pub(super) fn decode_add_raft_voter(body: BytesMut) -> Result<AddRaftVoterRequest, WireError> {
     let mut frame = FrameReader::new(body, true);
     let cluster_id = frame.nullable_string()?;

@@ -1,7 +1,7 @@
-//! Requests of OffsetCommit and OffsetFetch from version 10 on, which the general codec lacks: they name
-//! topics by id (KIP-848).
+//! OffsetCommit and OffsetFetch requests from version 10, which identify topics by id (KIP-848) and which
+//! `kafka_protocol` lacks.
 //!
-//! They are laid out as in version 9, but for the id in place of the name. The general codec has their
+//! The layout is that of version 9, with the topic id in place of the name. `kafka_protocol` handles the
 //! responses.
 
 use super::wire::{FrameReader, WireError};
@@ -11,10 +11,10 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest};
 
-/// First version of both that names topics by id.
+/// First version of both APIs that identifies topics by id.
 pub(super) const BY_ID_FROM: i16 = 10;
 
-/// An id, an empty array and no tagged fields.
+/// Minimum encoded size of a topic: an id, an empty array and no tagged fields.
 const TOPIC_BYTES_MIN: usize = 18;
 
 /// Reads the body of an OffsetCommit.
@@ -25,7 +25,7 @@ pub(super) fn decode_commit(frame: &mut FrameReader) -> Result<OffsetCommitReque
     let group_instance_id = frame.nullable_string()?;
     let topics = frame.array(TOPIC_BYTES_MIN, |frame| {
         let topic_id = frame.read(|reader| reader.uuid())?;
-        // Index, offset, epoch, a null and no tagged fields.
+        // Minimum size: index, offset, epoch, a null and no tagged fields.
         let partitions = frame.array(18, commit_partition)?;
         frame.end_struct()?;
         Ok(OffsetCommitRequestTopic::default().with_topic_id(topic_id).with_partitions(partitions))
@@ -52,7 +52,7 @@ fn commit_partition(frame: &mut FrameReader) -> Result<OffsetCommitRequestPartit
 
 /// Reads the body of an OffsetFetch.
 pub(super) fn decode_fetch(frame: &mut FrameReader) -> Result<OffsetFetchRequest, WireError> {
-    // Two empty strings, an epoch, a null and no tagged fields.
+    // Minimum size: two empty strings, an epoch, a null and no tagged fields.
     let groups = frame.array(8, fetch_group)?;
     let require_stable = frame.read(|reader| reader.bool())?;
     frame.end_struct()?;
@@ -89,7 +89,7 @@ mod tests {
 
     const ID: Uuid = Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
-    /// A body of version 9 with the id in place of the only topic's name, which is `topic`.
+    /// Encodes a version 9 body, and replaces the name of its only topic, `topic`, with the id.
     fn by_id(request: &impl Encodable) -> BytesMut {
         let mut named = BytesMut::new();
         request.encode(&mut named, 9).unwrap();
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_is_that_of_version_9_with_ids() {
+    fn offset_commit_v10_is_v9_with_topic_ids() {
         let partition = |index| {
             OffsetCommitRequestPartition::default()
                 .with_partition_index(index)
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fetch_is_that_of_version_9_with_ids() {
+    fn offset_fetch_v10_is_v9_with_topic_ids() {
         let topic = OffsetFetchRequestTopics::default().with_partition_indexes(vec![0, 5]);
         let group = |topics| {
             OffsetFetchRequestGroup::default()

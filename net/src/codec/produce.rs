@@ -1,8 +1,8 @@
 //! Produce, versions 3 to 13: hand-written, and zero-copy for record bytes.
 //!
-//! Hot path. Decoding splits each partition's records out of the frame as a `BytesMut` of its own, so that
-//! the owner shard can patch base offset and leader epoch in place. Topics are named up to version 12, and by
-//! id from 13.
+//! Hot path. Decoding splits each partition's records out of the frame as a separate `BytesMut`, so that the
+//! owning shard can patch the base offset and leader epoch in place. Topics are identified by name up to
+//! version 12, and by id from 13.
 
 use super::api::ApiKey;
 use super::error::ErrorCode;
@@ -13,7 +13,7 @@ use super::writer::{EncodeError, ResponseFrame, Writer};
 use bytes::BytesMut;
 use kafka_protocol::protocol::StrBytes;
 
-/// First version that names topics by id.
+/// First version that identifies topics by id.
 const BY_ID_FROM: i16 = 13;
 /// First version whose response has the log start offset.
 const LOG_START_FROM: i16 = 5;
@@ -31,7 +31,8 @@ const TAG_NODE_ENDPOINTS: u32 = 0;
 pub struct ProduceRequest {
     /// The transactional id of a transactional producer.
     pub transactional_id: Option<StrBytes>,
-    /// 0: no answer; 1: the leader's word; −1: all in-sync replicas. Not checked here.
+    /// Required acknowledgements: 0 for no response, 1 for the leader only, −1 for all in-sync replicas. Not
+    /// validated here.
     pub acks: i16,
     /// How long the broker may wait for the replicas, in milliseconds.
     pub timeout_ms: i32,
@@ -39,7 +40,7 @@ pub struct ProduceRequest {
     pub topics: Vec<ProduceTopic>,
 }
 
-/// What a Produce request holds for one topic.
+/// One topic of a Produce request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProduceTopic {
     /// The topic.
@@ -48,12 +49,12 @@ pub struct ProduceTopic {
     pub partitions: Vec<ProducePartition>,
 }
 
-/// What a Produce request holds for one partition.
+/// One partition of a Produce request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducePartition {
-    /// Number of the partition.
+    /// The partition index.
     pub index: i32,
-    /// The record batches as sent, unchecked; none when the client sent null.
+    /// The record batches as sent, not yet validated. `None` if the client sent null.
     pub records: Option<BytesMut>,
 }
 
@@ -63,7 +64,7 @@ impl ProduceRequest {
         let by_id = version >= BY_ID_FROM;
         let transactional_id = frame.nullable_string()?;
         let (acks, timeout_ms) = frame.read(|reader| Ok((reader.i16()?, reader.i32()?)))?;
-        // A topic takes its name or id and at least one byte of array length.
+        // Minimum size of a topic entry: its name or id, and one byte of array length.
         let topics =
             frame.array(TopicRef::bytes_min(by_id) + 1, |frame| ProduceTopic::decode(frame, by_id))?;
         frame.end_struct()?;
@@ -75,7 +76,8 @@ impl ProduceRequest {
         Self::decode(&mut FrameReader::new(bytes.into(), ApiKey::Produce.flexible(version)), version)
     }
 
-    /// Writes the whole frame of a request, as a client does. The records are moved into it uncopied.
+    /// Writes the whole frame of a request, as a client does. The records are moved into the frame without
+    /// copying.
     pub fn encode(self, header: &RequestHeader) -> Result<ResponseFrame, EncodeError> {
         let by_id = header.api_version >= BY_ID_FROM;
         let mut writer = Writer::new(false, 128);
@@ -105,7 +107,7 @@ impl ProduceRequest {
 impl ProduceTopic {
     fn decode(frame: &mut FrameReader, by_id: bool) -> Result<Self, WireError> {
         let topic = TopicRef::decode(frame, by_id)?;
-        // A partition takes its number and at least one byte of records length.
+        // Minimum size of a partition entry: its index, and one byte of records length.
         let partitions = frame.array(4 + 1, |frame| {
             let index = frame.read(|reader| reader.i32())?;
             let records = frame.nullable_bytes()?;
@@ -120,55 +122,56 @@ impl ProduceTopic {
 /// A Produce response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProduceResponse {
-    /// What became of the batches, by topic.
+    /// The results, by topic.
     pub topics: Vec<ProduceTopicResponse>,
     /// How long the client should wait before its next request, in milliseconds.
     pub throttle_time_ms: i32,
-    /// Where the leaders named in partitions are reached; written from version 10, empty otherwise.
+    /// Endpoints of the leaders that the partition entries refer to; written from version 10, empty
+    /// otherwise.
     pub node_endpoints: Vec<NodeEndpoint>,
 }
 
-/// What became of one topic's batches.
+/// The produce results for one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProduceTopicResponse {
-    /// The topic, named as in the request.
+    /// The topic, identified as in the request.
     pub topic: TopicRef,
-    /// One answer a partition.
+    /// The result for each partition.
     pub partitions: Vec<ProducePartitionResponse>,
 }
 
-/// What became of one partition's batch.
+/// The produce result for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducePartitionResponse {
-    /// Number of the partition.
+    /// The partition index.
     pub index: i32,
-    /// Why the batch was refused, or none.
+    /// The error that the batch was rejected with, if any.
     pub error: ErrorCode,
     /// Offset of the first record, −1 with an error.
     pub base_offset: i64,
-    /// The broker's time of the append, −1 unless the topic stamps records with it. Unix milliseconds.
+    /// The broker's append time in Unix milliseconds, or −1 unless the topic uses LogAppendTime.
     pub log_append_time_ms: i64,
     /// First offset of the partition, −1 when not known; from version 5.
     pub log_start_offset: i64,
-    /// The records that are to blame; from version 8.
+    /// The records that caused the batch to be rejected; from version 8.
     pub record_errors: Vec<RecordError>,
-    /// The reason in words; from version 8.
+    /// The error message; from version 8.
     pub error_message: Option<StrBytes>,
-    /// The leader to turn to; from version 10.
+    /// The current leader, which the client should produce to; from version 10.
     pub current_leader: Option<CurrentLeader>,
 }
 
-/// A record that made the broker refuse its batch (KIP-467).
+/// A record that caused its batch to be rejected (KIP-467).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordError {
     /// Position of the record in its batch, from zero.
     pub batch_index: i32,
-    /// What is wrong with it.
+    /// The error message for this record.
     pub message: Option<StrBytes>,
 }
 
 impl ProducePartitionResponse {
-    /// The answer for a batch that was refused with `error`.
+    /// Creates the response for a batch that was rejected with `error`.
     #[must_use]
     pub fn refused(index: i32, error: ErrorCode) -> Self {
         Self {
@@ -223,7 +226,7 @@ impl ProducePartitionResponse {
             })
         })?;
         if version >= RECORD_ERRORS_FROM {
-            // A record error takes its index and at least one byte of message length.
+            // Minimum size of a record error: its index, and one byte of message length.
             partition.record_errors = frame.array(4 + 1, |frame| {
                 let batch_index = frame.read(|reader| reader.i32())?;
                 let message = frame.nullable_string()?;
@@ -246,7 +249,7 @@ impl ProducePartitionResponse {
 }
 
 impl ProduceResponse {
-    /// Writes the whole frame that answers the request of `header`.
+    /// Encodes the complete response frame for the request with `header`.
     pub fn encode(&self, header: &RequestHeader) -> Result<ResponseFrame, EncodeError> {
         let version = header.api_version;
         let partition_count: usize = self.topics.iter().map(|topic| topic.partitions.len()).sum();
@@ -277,7 +280,7 @@ impl ProduceResponse {
         let by_id = version >= BY_ID_FROM;
         let topics = frame.array(TopicRef::bytes_min(by_id) + 1, |frame| {
             let topic = TopicRef::decode(frame, by_id)?;
-            // A partition takes its number, an error and two offsets at least.
+            // Minimum size of a partition entry: index, error and two offsets.
             let partitions =
                 frame.array(4 + 2 + 8 + 8, |frame| ProducePartitionResponse::decode(frame, version))?;
             frame.end_struct()?;

@@ -1,8 +1,8 @@
-//! From a frame to a request: the header, then the hand-written codec of a hot API, or the shape guard and
-//! the general codec of a cold one.
+//! Decodes a frame into a request. After the header, hot-path APIs use a hand-written codec. Other (cold)
+//! APIs go through shape validation and then `kafka_protocol`.
 //!
-//! Pure; runs on the connection's shard. A [`DecodeError`] ends the connection, with one exception:
-//! ApiVersions of an unknown version, which has an answer.
+//! Pure; runs on the connection's shard. A [`DecodeError`] closes the connection, except for ApiVersions with
+//! an unknown version, which gets a response.
 
 use super::api::ApiKey;
 use super::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
@@ -22,35 +22,35 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages;
 use kafka_protocol::protocol::Decodable;
 
-/// Why a frame is no request that can be answered in its own terms. The connection is to be closed, unless
-/// [`DecodeError::reply`] has an answer.
+/// An error decoding a request. The connection must be closed, unless [`DecodeError::reply`] returns a
+/// response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The header could not be read.
     #[error("request header: {0}")]
     Header(#[source] WireError),
-    /// An API that is not served.
+    /// The API is not supported.
     #[error("unknown api key {api_key} (version {api_version})")]
     UnknownApi {
         /// Its key.
         api_key: i16,
-        /// The version asked for.
+        /// The requested version.
         api_version: i16,
     },
-    /// A version that is not served, of an API that is.
-    #[error("{} version {version} is not served, only {} to {}", api.name(), api.versions().served_min, api.versions().max)]
+    /// The API is supported, but the version is not.
+    #[error("{} version {version} is not supported; supported versions are {} to {}", api.name(), api.versions().served_min, api.versions().max)]
     UnsupportedVersion {
         /// The API.
         api: ApiKey,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
     },
-    /// ApiVersions of a version that is not served.
-    #[error("ApiVersions version {version} is not served; answered in version 0")]
+    /// An ApiVersions request with an unsupported version.
+    #[error("ApiVersions version {version} is not supported; responding in version 0")]
     UnsupportedApiVersions {
-        /// The version asked for.
+        /// The requested version.
         version: i16,
-        /// To be given back in the answer.
+        /// The correlation id to echo in the response.
         correlation_id: i32,
     },
     /// The body of a hand-written API could not be read.
@@ -60,22 +60,22 @@ pub enum DecodeError {
         api: ApiKey,
         /// Its version.
         version: i16,
-        /// Why.
+        /// The underlying error.
         #[source]
         cause: WireError,
     },
-    /// The body of a cold API does not fit its shape.
+    /// The body of a cold API failed shape validation.
     #[error("{} version {version}: {cause}", api.name())]
     Misshapen {
         /// The API.
         api: ApiKey,
         /// Its version.
         version: i16,
-        /// Where and why.
+        /// The field that failed, and the reason.
         #[source]
         cause: ShapeError,
     },
-    /// The body of a cold API has the right shape, but the general codec refused it (a string that is not
+    /// The body of a cold API passed shape validation, but `kafka_protocol` rejected it (a string is not
     /// UTF-8).
     #[error("{} version {version}: {reason}", api.name())]
     Refused {
@@ -83,14 +83,14 @@ pub enum DecodeError {
         api: ApiKey,
         /// Its version.
         version: i16,
-        /// What the codec said.
+        /// The error message from `kafka_protocol`.
         reason: String,
     },
 }
 
 impl DecodeError {
-    /// The answer to send before going on with the connection; none when the connection is to be closed at
-    /// once.
+    /// Returns the response to send if the connection can continue, or `None` if it must be closed
+    /// immediately.
     #[must_use]
     pub fn reply(&self) -> Option<ResponseFrame> {
         match self {
@@ -117,7 +117,7 @@ macro_rules! requests {
             ApiVersions(ApiVersionsRequest),
             /// WriteTxnMarkers.
             WriteTxnMarkers(WriteTxnMarkersRequest),
-            /// One of consumer, share or streams groups.
+            /// A request of the consumer, share or streams group protocol.
             Modern(Box<ModernRequest>),
             $(
                 #[doc = concat!(stringify!($name), ".")]
@@ -235,8 +235,8 @@ requests! {
     DescribeDelegationToken(DescribeDelegationTokenRequest),
 }
 
-/// Reads one request from its frame, the 4-byte length already taken off. Strings, byte fields and records
-/// are parts of the frame. Bytes after the body are ignored, as Kafka does.
+/// Decodes one request from its frame, without the 4-byte length prefix. Strings, byte fields and records
+/// share the frame's memory. Bytes after the body are ignored, as in Kafka.
 pub fn decode_request(frame: BytesMut) -> Result<(RequestHeader, Request), DecodeError> {
     let mut frame = FrameReader::new(frame, false);
     let header = decode_header(&mut frame)?;
@@ -256,8 +256,8 @@ fn decode_header(frame: &mut FrameReader) -> Result<RequestHeader, DecodeError> 
         return Err(DecodeError::UnknownApi { api_key, api_version });
     };
     if !api.serves(api_version) {
-        // The rest of a header that is newer than ours may be anything; the correlation id is all the answer
-        // needs.
+        // The rest of a header of a newer version may have any layout. The response needs only the
+        // correlation id.
         return Err(match api {
             ApiKey::ApiVersions => {
                 DecodeError::UnsupportedApiVersions { version: api_version, correlation_id }
@@ -271,7 +271,7 @@ fn decode_header(frame: &mut FrameReader) -> Result<RequestHeader, DecodeError> 
     Ok(RequestHeader { api, api_version, correlation_id, client_id })
 }
 
-/// The body cut to its shape, once the guard has passed it.
+/// Validates the body's shape and returns the body without trailing bytes.
 fn checked_body(api: ApiKey, version: i16, mut body: BytesMut) -> Result<BytesMut, DecodeError> {
     let length =
         check_request(api, version, &body).map_err(|cause| DecodeError::Misshapen { api, version, cause })?;

@@ -1,8 +1,8 @@
-//! From a response to the slices of its frame, header and length included.
+//! Encodes a response into the slices of its frame, including the header and length prefix.
 //!
-//! Pure; runs on the connection's shard. Hot responses are hand-written, cold ones go through the general
-//! codec. An [`EncodeError`] is a mistake of the handler (a field that the version lacks): log it and close
-//! the connection.
+//! Pure; runs on the connection's shard. Hot-path responses are hand-written, and the others use
+//! `kafka_protocol`. An [`EncodeError`] is a bug in the handler, such as setting a field that the version
+//! lacks: log it and close the connection.
 
 use super::api::ApiKey;
 use super::api_versions::ApiVersionsResponse;
@@ -25,11 +25,11 @@ macro_rules! responses {
             Produce(ProduceResponse),
             /// Fetch.
             Fetch(FetchResponse),
-            /// Metadata, written by `MetadataWriter` for this very request.
+            /// Metadata, already encoded for this request by `MetadataWriter`.
             Metadata(ResponseFrame),
             /// ApiVersions.
             ApiVersions(ApiVersionsResponse),
-            /// One of consumer, share or streams groups.
+            /// A response of the consumer, share or streams group protocol.
             Modern(ModernResponse),
             $(
                 #[doc = concat!(stringify!($name), ".")]
@@ -42,7 +42,7 @@ macro_rules! responses {
         }
 
         impl Response {
-            /// The API that this answers.
+            /// Returns the API of this response.
             #[must_use]
             pub fn api(&self) -> ApiKey {
                 match self {
@@ -58,14 +58,14 @@ macro_rules! responses {
         }
 
         impl Response {
-            /// Tells the client to wait before its next request, where the response has room for that.
+            /// Sets the throttle time, if the response has that field.
             pub fn set_throttle_ms(&mut self, throttle_ms: i32) {
                 match self {
                     Response::Produce(response) => response.throttle_time_ms = throttle_ms,
                     Response::Fetch(response) => response.throttle_time_ms = throttle_ms,
                     Response::ApiVersions(response) => response.throttle_time_ms = throttle_ms,
                     Response::Modern(response) => response.set_throttle_ms(throttle_ms),
-                    // Written already.
+                    // Already encoded.
                     Response::Metadata(_) => {}
                     $(Response::$name(response) => response.throttle_time_ms = throttle_ms,)*
                     $(Response::$plain(_) => {})*

@@ -1,10 +1,10 @@
-//! The guard before the general codec: walks a cold request by its shape and refuses it unless every length
-//! fits.
+//! Validates a request before `kafka_protocol` decodes it: walks the request according to its shape (its
+//! field layout) and rejects it unless every length fits.
 //!
-//! `kafka_protocol` allocates room for as many array elements as a frame announces, so that eight bytes could
-//! abort the process. The walk allocates nothing; each array must fit with the least size of its elements,
-//! and [`Reader`]'s limits on elements and tagged fields bound what the decoded structs can take. The shapes
-//! are in `shapes`.
+//! `kafka_protocol` allocates memory for as many array elements as a frame declares, so eight bytes could
+//! abort the process. The walk allocates nothing. Each array must fit in the frame at the minimum size of its
+//! elements, and [`Reader`]'s limits on elements and tagged fields bound the memory of the decoded structs.
+//! The shapes are defined in `shapes`.
 
 use super::api::ApiKey;
 use super::modern::modern_api;
@@ -19,7 +19,7 @@ pub(super) const LATEST: i16 = i16::MAX;
 pub(super) struct Field {
     /// Kafka's name of the field.
     pub name: &'static str,
-    /// What it holds.
+    /// The field's type.
     pub kind: Kind,
     from: i16,
     to: i16,
@@ -27,18 +27,18 @@ pub(super) struct Field {
     nullable_to: i16,
 }
 
-/// What a field holds.
+/// The type of a field.
 #[derive(Debug)]
 pub(super) enum Kind {
-    /// A number, boolean or uuid of so many bytes.
+    /// A number, boolean or uuid with the given size in bytes.
     Fixed(usize),
     /// A string.
     String,
     /// A byte field.
     Bytes,
-    /// Other fields in a row, then tagged fields in a flexible version.
+    /// A sequence of fields, followed by tagged fields in a flexible version.
     Struct(&'static [Field]),
-    /// Any number of one kind.
+    /// An array of the given element type.
     Array(&'static Kind),
 }
 
@@ -48,7 +48,7 @@ impl Field {
         Self { name, kind, from, to, nullable_from: 1, nullable_to: 0 }
     }
 
-    /// The same field, null allowed in versions `from` to `to`.
+    /// Makes the field nullable in versions `from` to `to`.
     pub(super) const fn nullable(mut self, from: i16, to: i16) -> Self {
         self.nullable_from = from;
         self.nullable_to = to;
@@ -60,13 +60,13 @@ impl Field {
         (self.from..=self.to).contains(&version)
     }
 
-    /// Whether it may be null in `version`.
+    /// Whether the field may be null in `version`.
     pub(super) fn is_nullable_in(&self, version: i16) -> bool {
         (self.nullable_from..=self.nullable_to).contains(&version)
     }
 }
 
-/// The shape of a cold request's body; none for the hand-written ones.
+/// Returns the shape of a request body, or `None` for APIs with a hand-written codec.
 pub(super) fn request_shape(api: ApiKey) -> Option<&'static [Field]> {
     let shape = match api {
         ApiKey::Produce
@@ -133,20 +133,21 @@ pub(super) fn request_shape(api: ApiKey) -> Option<&'static [Field]> {
     Some(shape)
 }
 
-/// Where a walk stopped and why.
+/// The field at which shape validation failed, and the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("field {field}: {cause}")]
 pub struct ShapeError {
     /// Kafka's name of the innermost field that could not be read.
     pub field: &'static str,
-    /// Why.
+    /// The underlying error.
     #[source]
     pub cause: WireError,
 }
 
-/// Walks the body of a cold request; answers how many bytes it takes. An entry point for fuzzing, too.
+/// Validates a request body against its shape and returns its length in bytes. Also an entry point for
+/// fuzzing.
 ///
-/// Bytes after the body are left alone: Kafka's parser never looks at them either.
+/// Bytes after the body are ignored, as in Kafka's parser.
 pub fn check_request(api: ApiKey, version: i16, body: &[u8]) -> Result<usize, ShapeError> {
     let Some(fields) = request_shape(api) else { return Ok(body.len()) };
     let flexible = api.flexible(version);
@@ -207,7 +208,7 @@ impl Walk {
         Ok(())
     }
 
-    /// The least bytes that a value of this kind takes.
+    /// Returns the minimum encoded size of a value of this kind.
     fn bytes_min(&self, kind: &Kind) -> usize {
         match kind {
             Kind::Fixed(bytes) => *bytes,

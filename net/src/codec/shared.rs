@@ -5,7 +5,7 @@ use super::writer::{EncodeError, Writer};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-/// How a request or response names a topic: by name in older versions, by id (KIP-516) in newer ones.
+/// A topic reference in a request or response: by name in older versions, by id (KIP-516) in newer ones.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum TopicRef {
     /// By name.
@@ -15,7 +15,7 @@ pub enum TopicRef {
 }
 
 impl TopicRef {
-    /// The name, where the topic is named so.
+    /// Returns the name, if the topic is identified by name.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match self {
@@ -24,7 +24,7 @@ impl TopicRef {
         }
     }
 
-    /// The id, where the topic is named so.
+    /// Returns the id, if the topic is identified by id.
     #[must_use]
     pub fn id(&self) -> Option<Uuid> {
         match self {
@@ -33,7 +33,7 @@ impl TopicRef {
         }
     }
 
-    /// Least bytes that a topic reference takes on the wire.
+    /// Returns the minimum encoded size of a topic reference.
     pub(super) fn bytes_min(by_id: bool) -> usize {
         if by_id { 16 } else { 1 }
     }
@@ -45,7 +45,8 @@ impl TopicRef {
         }
     }
 
-    /// Writes the kind that the version has; the other kind is an error of the caller.
+    /// Writes the reference. If its kind (name or id) does not match the version, the writer records an
+    /// error.
     pub(super) fn encode(&self, writer: &mut Writer, by_id: bool) {
         match self {
             TopicRef::Id(id) if by_id => writer.uuid(*id),
@@ -55,7 +56,7 @@ impl TopicRef {
     }
 }
 
-/// The leader a client should turn to instead (KIP-951).
+/// The current leader, which the client should use instead (KIP-951).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CurrentLeader {
     /// Node id of the leader, −1 when it is not known.
@@ -78,12 +79,12 @@ impl CurrentLeader {
     }
 }
 
-/// Where a node named in a [`CurrentLeader`] is reached (KIP-951).
+/// The endpoint of a node that a [`CurrentLeader`] refers to (KIP-951).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeEndpoint {
     /// Id of the node.
     pub node_id: i32,
-    /// Its advertised host, on the listener that the client came in on.
+    /// Its advertised host for the listener that the client connected to.
     pub host: StrBytes,
     /// Its advertised port.
     pub port: i32,
@@ -92,7 +93,7 @@ pub struct NodeEndpoint {
 }
 
 impl NodeEndpoint {
-    /// Bytes of an endpoint with empty strings.
+    /// Encoded size of an endpoint with empty strings.
     const BYTES_MIN: usize = 4 + 1 + 4 + 1 + 1;
 
     pub(super) fn encode_all(endpoints: &[NodeEndpoint], writer: &mut Writer) {

@@ -1,37 +1,38 @@
-//! WriteTxnMarkers, versions 1 and 2: how a transaction ends in the partitions that it wrote to.
+//! WriteTxnMarkers, versions 1 and 2: writes a transaction's commit or abort marker to the partitions that it
+//! wrote to.
 //!
-//! An administrator's tool sends it to abort a transaction that hangs. Hand-written, for the general codec
-//! has no version 2, which says by which rules the producer's epoch is to be judged.
+//! Admin tools send it to abort a hanging transaction. Hand-written, because `kafka_protocol` lacks version
+//! 2, which adds the transaction version that determines how the producer epoch is validated.
 
 use super::wire::{FrameReader, WireError};
 use kafka_protocol::protocol::StrBytes;
 
-/// First version that names the transaction version of a marker.
+/// First version that includes a marker's transaction version.
 const TRANSACTION_VERSION_FROM: i16 = 2;
-/// The least bytes of a marker: two numbers, a boolean, no topic, an epoch, no tagged field.
+/// Minimum encoded size of a marker: two numbers, a boolean, no topics, an epoch and no tagged fields.
 const MARKER_BYTES_MIN: usize = 8 + 2 + 1 + 1 + 4 + 1;
-/// The least bytes of a topic: an empty name, no partition, no tagged field.
+/// Minimum encoded size of a topic: an empty name, no partitions and no tagged fields.
 const TOPIC_BYTES_MIN: usize = 3;
 
 /// A WriteTxnMarkers request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteTxnMarkersRequest {
-    /// What is to be ended.
+    /// The markers to write.
     pub markers: Vec<TxnMarker>,
 }
 
-/// The end of one producer's transaction.
+/// The marker that ends one producer's transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TxnMarker {
-    /// Whose transaction it is.
+    /// Id of the transaction's producer.
     pub producer_id: i64,
     /// The epoch that the marker carries.
     pub producer_epoch: i16,
     /// Whether the transaction is committed.
     pub commits: bool,
-    /// Topics and partitions to write it to.
+    /// Topics and partitions to write the marker to.
     pub topics: Vec<(StrBytes, Vec<i32>)>,
-    /// The epoch of the coordinator that ends it.
+    /// Epoch of the coordinator that ends the transaction.
     pub coordinator_epoch: i32,
     /// The transaction's version; 0 below request version 2.
     pub transaction_version: i8,

@@ -1,23 +1,26 @@
 //! The primitives of Kafka's wire format: checked readers over untrusted bytes.
 //!
-//! Pure code, used on whichever shard owns the connection. Invariants: nothing is allocated on the word of a
-//! length from the wire before that length was found to fit in the bytes that are left; a whole frame may
-//! hold at most [`ELEMENTS_MAX`] array elements; a failed read leaves no partial value behind.
+//! Pure code, used on whichever shard owns the connection.
+//!
+//! Invariants:
+//! - No memory is allocated for a declared length until that length is known to fit in the remaining bytes.
+//! - A frame may hold at most [`ELEMENTS_MAX`] array elements in total.
+//! - A failed read leaves no partial value behind.
 
 use bytes::{Buf, BytesMut};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-/// Array elements that one frame may hold in all. An element of a few bytes becomes a struct of up to about
-/// 200 bytes, so this bounds the memory one request can claim to some 50 MiB; the largest honest requests
-/// (one entry a partition) stay far below.
+/// Maximum total number of array elements in one frame. An element of a few bytes becomes a struct of up to
+/// about 200 bytes, so this limits the memory of one request to about 50 MiB. The largest legitimate requests
+/// (one entry per partition) stay far below the limit.
 pub const ELEMENTS_MAX: usize = 1 << 18;
 
-/// Unknown tagged fields that one frame may hold in all. Clients send a handful at most; each costs a map
-/// entry.
+/// Maximum total number of unknown tagged fields in one frame. Clients send a handful at most, and each costs
+/// a map entry.
 pub const UNKNOWN_TAGS_MAX: usize = 1024;
 
-/// Longest string of the protocol in bytes, as Kafka has it for both encodings.
+/// Maximum string length in bytes. Kafka uses this limit for both encodings.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
 /// Bytes of the longest unsigned varint that holds 32 bits.
@@ -29,16 +32,16 @@ const VARLONG_BYTES_MAX: usize = 10;
 /// Why bytes from the wire could not be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// A value, or a length that announces one, goes beyond the end of the frame.
-    #[error("{needed} bytes announced where {left} are left")]
+    /// A value or a declared length extends beyond the end of the frame.
+    #[error("{needed} bytes are needed, but only {left} remain in the frame")]
     TooShort {
-        /// Bytes that the value needs at least.
+        /// Minimum number of bytes that the value needs.
         needed: u64,
         /// Bytes left in the frame.
         left: usize,
     },
     /// A length below −1, or below zero where null is not allowed.
-    #[error("length {0} where none below zero is allowed")]
+    #[error("invalid negative length {0}")]
     NegativeLength(i32),
     /// A field that may not be null is null.
     #[error("null where a value is required")]
@@ -55,8 +58,8 @@ pub enum WireError {
     /// More than [`ELEMENTS_MAX`] array elements, or more than [`UNKNOWN_TAGS_MAX`] unknown tagged fields.
     #[error("more array elements or tagged fields than one request may hold")]
     TooManyElements,
-    /// A tagged field whose announced size differs from what its value takes.
-    #[error("tagged field {tag} does not fill its announced size")]
+    /// A tagged field whose declared size differs from the size of its value.
+    #[error("tagged field {tag} is shorter than its declared size")]
     TagSize {
         /// Number of the tagged field.
         tag: u32,
@@ -72,7 +75,7 @@ pub struct Reader<'a> {
     limits: Limits,
 }
 
-/// What a frame may still claim; counted down over the whole frame.
+/// The remaining allowance of array elements and unknown tagged fields, counted down over the whole frame.
 #[derive(Debug, Clone, Copy)]
 struct Limits {
     elements_left: usize,
@@ -90,7 +93,8 @@ impl<'a> Reader<'a> {
         Self { bytes, flexible, limits: Limits::FULL }
     }
 
-    /// For a record that a node has written: it may have more elements than a request, as many as its bytes hold.
+    /// Creates a reader for a record that a node wrote. Unlike a request, a record may have as many elements
+    /// as fit in its bytes.
     #[must_use]
     pub fn of_record(bytes: &'a [u8]) -> Self {
         Self { bytes, flexible: true, limits: Limits { elements_left: bytes.len(), ..Limits::FULL } }
@@ -133,7 +137,7 @@ impl<'a> Reader<'a> {
         Ok(self.i8()? != 0)
     }
 
-    /// A 16-bit integer, big-endian as all fixed ones.
+    /// A 16-bit integer. All fixed-size integers are big-endian.
     #[inline]
     pub fn i16(&mut self) -> Result<i16, WireError> {
         Ok(i16::from_be_bytes(self.fixed()?))
@@ -160,7 +164,7 @@ impl<'a> Reader<'a> {
     /// An unsigned varint of at most 32 bits.
     #[inline]
     pub fn unsigned_varint(&mut self) -> Result<u32, WireError> {
-        // Nearly all of them take one byte.
+        // Fast path: nearly all varints are one byte long.
         if let [byte, rest @ ..] = self.bytes
             && *byte < 0x80
         {
@@ -189,7 +193,7 @@ impl<'a> Reader<'a> {
         for index in 0..bytes_max {
             let [byte] = self.fixed()?;
             let bits = u64::from(byte & 0x7f);
-            // The tenth byte holds bit 63 alone.
+            // The tenth byte holds only bit 63.
             if index == VARLONG_BYTES_MAX - 1 && bits > 1 {
                 return Err(WireError::OverlongVarint);
             }
@@ -215,8 +219,8 @@ impl<'a> Reader<'a> {
         Ok(Some(text))
     }
 
-    /// The length of a string whose bytes follow, at most [`STRING_BYTES_MAX`] and known to be there; none
-    /// for null.
+    /// Reads the length of a string, or `None` for null. Checks that the length is at most
+    /// [`STRING_BYTES_MAX`] and fits in the remaining bytes.
     #[inline]
     pub fn string_length(&mut self) -> Result<Option<usize>, WireError> {
         let length = match self.flexible {
@@ -230,7 +234,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The length of a byte or records field whose bytes follow and are known to be there; none for null.
+    /// Reads the length of a byte or records field, or `None` for null. Checks that the length fits in the
+    /// remaining bytes.
     #[inline]
     pub fn bytes_length(&mut self) -> Result<Option<usize>, WireError> {
         let length = self.any_length()?;
@@ -244,7 +249,8 @@ impl<'a> Reader<'a> {
         self.nullable_array_length(element_bytes_min)?.ok_or(WireError::UnexpectedNull)
     }
 
-    /// The length of an array, none for null. Elements are counted against the frame's [`ELEMENTS_MAX`].
+    /// Reads the length of an array, or `None` for null. The elements count against the frame's
+    /// [`ELEMENTS_MAX`].
     #[inline]
     pub fn nullable_array_length(&mut self, element_bytes_min: usize) -> Result<Option<usize>, WireError> {
         let Some(count) = self.any_length()? else { return Ok(None) };
@@ -264,15 +270,15 @@ impl<'a> Reader<'a> {
         Ok(values)
     }
 
-    /// Ends a struct without known tagged fields: skips those of a newer peer.
+    /// Ends a struct that has no known tagged fields, skipping any that a newer peer sent.
     #[inline]
     pub fn end_struct(&mut self) -> Result<(), WireError> {
         self.tagged_fields(|_, _| Ok(false))
     }
 
-    /// Ends a struct. `known` is called with the number and the bytes of each tagged field; it answers
-    /// whether it knows the field, and must then have read all of it. Does nothing in a version that is not
-    /// flexible.
+    /// Reads the tagged fields that end a struct. `known` is called with the tag and the bytes of each field.
+    /// It returns whether it recognises the field, and if so must have read all of the bytes. Does nothing in
+    /// a version that is not flexible.
     #[inline]
     pub fn tagged_fields(
         &mut self,
@@ -330,11 +336,10 @@ fn signed_length(length: i32) -> Result<Option<usize>, WireError> {
     }
 }
 
-/// Reads a frame that it owns, and hands out its strings and byte fields as parts of the frame itself,
-/// uncopied.
+/// Reads an owned frame, and returns strings and byte fields as slices of the frame, without copying.
 ///
-/// A part keeps the whole frame's memory alive: copy what outlives the request (a client id kept with a group
-/// member).
+/// A slice keeps the whole frame's memory alive, so copy values that outlive the request (such as a client id
+/// stored with a group member).
 #[derive(Debug)]
 pub struct FrameReader {
     frame: BytesMut,
@@ -349,12 +354,12 @@ impl FrameReader {
         Self { frame, flexible, limits: Limits::FULL }
     }
 
-    /// From here on read the compact forms, or no longer.
+    /// Sets whether subsequent reads use the compact forms.
     pub fn set_flexible(&mut self, flexible: bool) {
         self.flexible = flexible;
     }
 
-    /// What has not been read.
+    /// Consumes the reader and returns the unread bytes.
     #[must_use]
     pub fn into_rest(self) -> BytesMut {
         self.frame

@@ -1,44 +1,43 @@
-//! Writing a frame: small values into one buffer, record slices in between, uncopied; and the frame that
-//! comes of it.
+//! Frame encoding. Small values go into one buffer, and record slices are spliced in between without copying.
 //!
 //! Pure code, used on whichever shard owns the connection. Invariant: the 4-byte length at the start of a
-//! [`ResponseFrame`] counts exactly the bytes of its slices that follow it.
+//! [`ResponseFrame`] equals the number of bytes that follow it in the frame's slices.
 
 use super::wire::STRING_BYTES_MAX;
 use bytes::{BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
-/// Why a message could not be written: always a mistake of the side that writes it.
+/// An error encoding a message. Always a bug in the code that writes the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
     /// A string longer than [`STRING_BYTES_MAX`].
     #[error("string of {0} bytes is longer than the protocol allows")]
     StringTooLong(usize),
-    /// A null where the version has none.
+    /// A null in a field that is not nullable in this version.
     #[error("null where this version of the message requires a value")]
     UnexpectedNull,
-    /// A topic named by id in a version that names it by name, or the other way round.
-    #[error("topic is named by id where this version wants its name, or by name where it wants its id")]
+    /// A topic identified by id in a version that uses names, or vice versa.
+    #[error("topic is identified by id in a version that uses names, or by name in a version that uses ids")]
     WrongTopicReference,
-    /// The frame, or an array or byte field in it, has a size beyond 31 bits.
-    #[error("message is larger than a frame can be")]
+    /// The size of the frame, or of an array or byte field in it, does not fit in 31 bits.
+    #[error("message exceeds the maximum frame size")]
     TooLarge,
-    /// A message of another API than the request asked for.
-    #[error("{response} answers no {request} request")]
+    /// The response belongs to a different API than the request.
+    #[error("a {response} response does not match a {request} request")]
     WrongApi {
         /// Name of the request's API.
         request: &'static str,
         /// Name of the response's API.
         response: &'static str,
     },
-    /// The general codec refused the message.
+    /// `kafka_protocol` rejected the message.
     #[error("{api} v{version}: {reason}")]
     Refused {
         /// Name of the API.
         api: &'static str,
         /// Version of the message.
         version: i16,
-        /// What the codec said.
+        /// The error message from `kafka_protocol`.
         reason: String,
     },
 }
@@ -51,8 +50,8 @@ pub struct ResponseFrame {
 }
 
 impl ResponseFrame {
-    /// A frame that is no message of the protocol: its length, and these bytes. So SASL tokens travel that
-    /// belong to no request.
+    /// Creates a frame that holds only a length prefix and these bytes, without a Kafka header. Used for SASL
+    /// tokens that are not wrapped in a request.
     #[must_use]
     pub fn bare(bytes: Vec<u8>) -> Self {
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes();
@@ -72,13 +71,13 @@ impl ResponseFrame {
         self.slices
     }
 
-    /// Bytes in all slices together.
+    /// Returns the total size of all slices in bytes.
     #[must_use]
     pub fn length(&self) -> usize {
         self.length
     }
 
-    /// All slices in one buffer. Copies: for tests and tools.
+    /// Copies all slices into one buffer. For tests and tools.
     #[must_use]
     pub fn to_contiguous(&self) -> Bytes {
         let mut whole = BytesMut::with_capacity(self.length);
@@ -89,12 +88,13 @@ impl ResponseFrame {
     }
 }
 
-/// Writes one frame. Small values go to a buffer of its own, record slices are spliced in uncopied.
+/// Writes one frame. Small values go into the writer's own buffer, and record slices are spliced in without
+/// copying.
 ///
 /// A value that cannot be written makes [`Writer::finish`] fail, so that callers need not check each write.
 #[derive(Debug)]
 pub struct Writer {
-    /// The 4-byte length, then all bytes but the spliced ones.
+    /// The 4-byte length, followed by all bytes except the spliced slices.
     own: BytesMut,
     /// Spliced slices, each with its position in `own`.
     spliced: Vec<(usize, Bytes)>,
@@ -103,7 +103,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A frame whose own bytes are expected to take about `capacity` bytes.
+    /// Creates a writer for a frame of about `capacity` bytes, not counting spliced slices.
     #[must_use]
     pub fn new(flexible: bool, capacity: usize) -> Self {
         let mut own = BytesMut::with_capacity(capacity + 4);
@@ -111,12 +111,12 @@ impl Writer {
         Self { own, spliced: Vec::new(), flexible, error: None }
     }
 
-    /// From here on write the compact forms, or no longer.
+    /// Sets whether subsequent writes use the compact forms.
     pub fn set_flexible(&mut self, flexible: bool) {
         self.flexible = flexible;
     }
 
-    /// The buffer behind this writer, for the codec of the cold messages. Append only.
+    /// Returns the writer's buffer, for `kafka_protocol` to encode into. Append only.
     pub(super) fn own_buffer(&mut self) -> &mut BytesMut {
         &mut self.own
     }
@@ -168,7 +168,7 @@ impl Writer {
         self.own.put_u8(rest as u8);
     }
 
-    /// A string that is there.
+    /// A non-null string.
     #[inline]
     pub fn string(&mut self, value: &str) {
         let length = value.len();
@@ -196,7 +196,7 @@ impl Writer {
     /// The length of an array or of a byte field that follows.
     #[inline]
     pub fn length(&mut self, length: usize) {
-        // One more than the length must fit in 31 bits too, as Kafka reads it into an `int`.
+        // The length plus one must also fit in 31 bits, because Kafka reads it into an `int`.
         if length >= i32::MAX as usize {
             self.error.get_or_insert(EncodeError::TooLarge);
             return;
@@ -225,12 +225,12 @@ impl Writer {
         }
     }
 
-    /// Makes [`Writer::finish`] fail with `error`, unless an earlier one does.
+    /// Makes [`Writer::finish`] fail with `error`, unless an earlier error is already recorded.
     pub fn refuse(&mut self, error: EncodeError) {
         self.error.get_or_insert(error);
     }
 
-    /// A byte field made of `slices`, which go out as they are.
+    /// A byte field made of `slices`, which are sent without copying.
     #[inline]
     pub fn spliced_bytes(&mut self, slices: &[Bytes]) {
         self.length(slices.iter().map(Bytes::len).sum());
@@ -239,7 +239,7 @@ impl Writer {
         }
     }
 
-    /// Ends a struct that has no tagged field to write. Nothing in a version that is not flexible.
+    /// Ends a struct that has no tagged fields. Writes nothing in a version that is not flexible.
     #[inline]
     pub fn end_struct(&mut self) {
         if self.flexible {
@@ -265,7 +265,7 @@ impl Writer {
         self.own.put_slice(&field.own);
     }
 
-    /// Fills in the length of the frame and cuts its slices.
+    /// Fills in the frame's length prefix and splits the frame into slices.
     pub fn finish(mut self) -> Result<ResponseFrame, EncodeError> {
         if let Some(error) = self.error {
             return Err(error);

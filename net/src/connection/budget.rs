@@ -1,9 +1,10 @@
-//! The memory that requests of one shard may hold: frames being received and requests being answered.
+//! The memory budget for the requests of one shard: frames being received and requests in flight.
 //!
-//! Shared by the shard's connections. A connection that finds the budget used up stops reading, which its
-//! client feels as back-pressure, and goes on when an answer frees memory. The bound is soft by one step of
-//! one frame. Since half-received frames alone could use it all up, one connection at a time may then
-//! overdraw until its frame is complete: the shard never holds more than the limit, one frame and one step.
+//! Shared by the shard's connections. When the budget is exhausted, a connection stops reading, which applies
+//! backpressure to its client, and resumes when a completed request frees memory. The limit is soft: it can
+//! be exceeded by one growth step of one frame's buffer. Partially received frames alone could exhaust the
+//! budget, so in that case one connection at a time may overdraw it until its frame is complete. The shard
+//! therefore never holds more than the limit plus one frame and one growth step.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -14,7 +15,7 @@ use crate::rt::event::Event;
 pub(super) struct Budget {
     limit_bytes: usize,
     used_bytes: Cell<usize>,
-    /// The part that belongs to requests being answered, and therefore frees itself.
+    /// Bytes held by in-flight requests, which are freed when those requests complete.
     answering_bytes: Cell<usize>,
     overdraft: Cell<Option<u64>>,
     waiting: RefCell<Vec<Rc<Event>>>,
@@ -31,30 +32,31 @@ impl Budget {
         }
     }
 
-    /// Whether `connection` may take more memory now.
+    /// Whether `connection` may allocate more memory.
     pub(super) fn may_read(&self, connection: u64, is_within_frame: bool) -> bool {
         if self.used_bytes.get() < self.limit_bytes || self.overdraft.get() == Some(connection) {
             return true;
         }
         if self.answering_bytes.get() == 0 && self.overdraft.get().is_none() {
-            // Between two frames a client may send nothing for long, and would keep the overdraft from the others.
+            // Only a connection that is partway through a frame takes the overdraft. Between frames a client
+            // may stay idle for a long time, and would block the other connections from using it.
             self.overdraft.set(is_within_frame.then_some(connection));
             return true;
         }
         false
     }
 
-    /// Whether connections wait for memory, or would.
+    /// Whether the budget is exhausted.
     pub(super) fn is_used_up(&self) -> bool {
         self.used_bytes.get() >= self.limit_bytes
     }
 
-    /// Wakes `event` when memory comes free.
+    /// Notifies `event` when memory is freed.
     pub(super) fn wait(&self, event: &Rc<Event>) {
         self.waiting.borrow_mut().push(event.clone());
     }
 
-    /// A frame being received has grown from `before` to `now` bytes.
+    /// Records that a connection's receive memory changed from `before` to `now` bytes.
     pub(super) fn resize(&self, before: usize, now: usize) {
         self.used_bytes.set(self.used_bytes.get() - before + now);
         if now < before {
@@ -62,21 +64,21 @@ impl Budget {
         }
     }
 
-    /// A frame is complete and its request starts.
+    /// Charges the budget for a request that starts, and ends the connection's overdraft.
     pub(super) fn start(&self, connection: u64, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get() + bytes);
         self.answering_bytes.set(self.answering_bytes.get() + bytes);
         self.end_overdraft(connection);
     }
 
-    /// A request has been answered.
+    /// Releases the memory of a completed request.
     pub(super) fn finish(&self, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get() - bytes);
         self.answering_bytes.set(self.answering_bytes.get() - bytes);
         self.wake();
     }
 
-    /// `connection` needs its overdraft no more: its frame is complete, or it is gone.
+    /// Ends the overdraft of `connection`, because its frame is complete or it has closed.
     pub(super) fn end_overdraft(&self, connection: u64) {
         if self.overdraft.get() == Some(connection) {
             self.overdraft.set(None);
@@ -104,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn used_up_by_requests_means_wait_and_by_half_frames_one_may_overdraw() {
+    fn waits_for_in_flight_requests_but_one_partial_frame_may_overdraw() {
         let budget = Budget::new(100);
         let event = Rc::new(Event::new());
         budget.start(1, 100);
@@ -116,13 +118,13 @@ mod tests {
         budget.resize(0, 60);
         budget.resize(0, 60);
         assert!(budget.is_used_up());
-        assert!(budget.may_read(2, true), "the first to ask may finish its frame");
+        assert!(budget.may_read(2, true), "the first connection to check may finish its frame");
         assert!(!budget.may_read(3, true));
         budget.wait(&event);
         budget.resize(60, 0);
         budget.start(2, 60);
         assert!(event.take());
-        assert!(!budget.may_read(3, true), "an answer will free memory");
+        assert!(!budget.may_read(3, true), "a completed request will free memory");
         budget.finish(60);
         assert_eq!(budget.used_bytes(), 60);
         assert!(budget.may_read(3, true));

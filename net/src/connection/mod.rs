@@ -1,25 +1,29 @@
-//! Connections: from a socket to frames, from frames to a [`Service`], and the answers back in order.
+//! Client connections: read frames from a socket, pass them to a [`Service`], and send the responses in
+//! order.
 //!
-//! Each connection lives on one shard at a time, as one task that both reads and writes: what arrives in one
-//! read is dispatched and what is answered at once leaves in one vectored write, without a second task in
-//! between. Between two requests it may move to another shard, when its service asks for that
-//! ([`Slot::move_to`]).
+//! Each connection lives on one shard at a time, as a single task that both reads and writes. The requests
+//! from one read are dispatched, and the responses that are ready immediately are sent in one vectored write,
+//! without involving a second task. Between two requests, a connection may move to another shard if its
+//! service requests that ([`Slot::move_to`]).
 //!
-//! Measured (`examples/echo.rs`, 2 cores shared with a blocking client): a lone 128-byte request 61 µs round
-//! trip and 17 µs of CPU on the shard; 256-byte requests 128 at a time 0.25 µs of CPU each; frames of 1 MiB
-//! 3.8 GB/s and 0.09 s of CPU a GB.
+//! Measured with `examples/echo.rs` on 2 cores shared with a blocking client:
+//! - A single 128-byte request: 61 µs round trip and 17 µs of shard CPU.
+//! - 256-byte requests, 128 in flight: 0.25 µs of CPU each.
+//! - Frames of 1 MiB: 3.8 GB/s and 0.09 s of CPU per GB.
 //!
-//! Reading order: this file (the service's view), `pipeline` (order), `budget` and `responses` (memory), `shared` (state and
-//! answers), `socket`, `reader`, `writer`, `set` (all connections of a shard: adoption, idle clients,
-//! shutdown), `moving` (from one shard to another).
+//! Reading order: this file (the interface for services), `pipeline` (ordering), `budget` and `responses`
+//! (memory), `shared` (state and request completion), `rt::socket`, `reader`, `writer`, `set` (all
+//! connections of a shard: adoption, idle clients, shutdown), `moving` (moves between shards).
 //!
-//! A listener may be secured: the bytes then pass the TLS state beside the socket ([`Transport`]), and the
-//! service hears who the client is before it sees a frame. Until the service knows a client, its frames must
-//! be small and its time is short.
+//! A listener may use TLS. The bytes then pass through the TLS state kept next to the socket ([`Transport`]),
+//! and the service receives the client's certificates before the first frame. Until a client has
+//! authenticated, it has a smaller frame size limit and a short timeout.
 //!
-//! Invariants: requests start in the order of their arrival, a request that is not pipelined alone; responses
-//! leave in the order of requests; requests, their bytes and unsent answers are bounded per connection,
-//! request bytes per shard too, and a connection over a bound is not read from.
+//! Invariants:
+//! - Requests start in arrival order. A request that is not pipelined runs alone.
+//! - Responses are sent in request order.
+//! - The number of requests, request bytes and unsent response bytes are bounded per connection, and request
+//!   bytes also per shard. A connection that exceeds a bound is not read from.
 
 use std::fmt;
 use std::future::Future;
@@ -51,20 +55,20 @@ pub use responses::ResponseBudget;
 pub use set::{ConnectionStats, Connections};
 pub use shared::{Responder, Slot};
 
-/// What a service may know of a connection.
+/// Connection details that are available to a service.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
-    /// Number of the connection, unique in this process.
+    /// Connection id, unique in this process.
     pub id: u64,
     /// The client's address.
     pub peer: SocketAddr,
-    /// Our address as the client used it.
+    /// The local address that the client connected to.
     pub local: SocketAddr,
-    /// Name of the listener it came by.
+    /// Name of the listener that accepted the connection.
     pub listener: Arc<str>,
 }
 
-/// A whole response, its length prefix included: one slice or several, sent as they are.
+/// A complete response, including its length prefix: one or more slices that are sent without copying.
 #[derive(Clone, Debug)]
 pub enum ResponseFrame {
     /// One slice.
@@ -83,7 +87,7 @@ impl ResponseFrame {
         }
     }
 
-    /// Hands out the slices in order.
+    /// Calls `take` with each slice in order.
     pub fn for_each(self, mut take: impl FnMut(Bytes)) {
         match self {
             Self::One(slice) => take(slice),
@@ -104,38 +108,39 @@ impl From<Vec<Bytes>> for ResponseFrame {
     }
 }
 
-/// The end of a request.
+/// The result of a completed request.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Send this.
+    /// Send this response.
     Reply(ResponseFrame),
-    /// Send this, then start no request of this connection for so many milliseconds (Kafka's throttling).
+    /// Send the response, then start no request of this connection for `mute_ms` (Kafka's throttling).
     ReplyThenMute {
         /// The response.
         frame: ResponseFrame,
-        /// How long.
+        /// Throttle time in milliseconds.
         mute_ms: u64,
     },
-    /// Send this, and close once it has left.
+    /// Send the response, then close the connection.
     ReplyThenClose {
         /// The response.
         frame: ResponseFrame,
-        /// Why.
+        /// The reason for closing.
         reason: CloseReason,
     },
-    /// Send nothing (produce with acks=0); the next answer may leave.
+    /// Send no response (produce with acks=0). Later responses are not held up.
     NoReply,
-    /// Send nothing, and close once the answers before this one have left.
+    /// Send no response, and close the connection after all earlier responses have been sent.
     Close(CloseReason),
 }
 
-/// What [`Service::call`] makes of a request.
+/// The result of [`Service::call`]: how the request completes.
 pub enum Call {
-    /// It has ended already.
+    /// The request has already completed.
     Done(Outcome),
-    /// It ends when this future does. It runs as a task of its own and is not cancelled when the client goes.
+    /// The request completes with this future. The future runs as its own task and is not cancelled when the
+    /// client disconnects.
     Later(Pin<Box<dyn Future<Output = Outcome>>>),
-    /// It ends when the [`Responder`] taken from the slot is used; no task is made.
+    /// The request completes when the [`Responder`] taken from the slot is used. No task is spawned.
     Deferred,
 }
 
@@ -149,26 +154,26 @@ impl fmt::Debug for Call {
     }
 }
 
-/// Answers requests. One instance a shard.
+/// Handles requests. One instance per shard.
 pub trait Service: 'static {
-    /// What the service keeps for each connection (client id, session, credentials). It moves along with the
+    /// The service's per-connection state (client id, session, credentials). It moves between shards with the
     /// connection.
     type Connection: Send + 'static;
 
-    /// A client has come.
+    /// Called when a client connects. Returns the per-connection state.
     fn connected(&self, info: &ConnectionInfo) -> Self::Connection;
 
-    /// What secures the listener that a connection has come by; none for plain text.
+    /// Returns the TLS configuration of the connection's listener, or `None` for plaintext.
     fn security(&self, info: &ConnectionInfo) -> Option<Arc<ServerConfig>> {
         let _ = info;
         None
     }
 
-    /// The TLS handshake of a connection has ended; `certificates` are those that the client has shown, its
-    /// own first.
+    /// Called when a connection's TLS handshake has completed. `certificates` is the chain that the client
+    /// presented, starting with its own certificate.
     ///
     /// # Errors
-    /// Why the connection is to be closed.
+    /// The reason to close the connection.
     fn secured(
         &self,
         connection: &mut Self::Connection,
@@ -178,41 +183,43 @@ pub trait Service: 'static {
         Ok(())
     }
 
-    /// Whether the client has still to say who it is.
+    /// Whether the client has yet to authenticate.
     fn is_stranger(&self, connection: &Self::Connection) -> bool {
         let _ = connection;
         false
     }
 
-    /// Whether a request may run beside other pipelined requests of its connection (in Kafka's terms:
-    /// Produce). Asked with the whole frame, before [`Service::call`]; must not trust it.
+    /// Whether a request may run concurrently with other pipelined requests of its connection (in Kafka:
+    /// Produce). Called with the whole frame before [`Service::call`]. The frame is untrusted input.
     fn pipelines(&self, connection: &Self::Connection, frame: &[u8]) -> bool;
 
-    /// Starts a request. `frame` is without its length prefix. Called in the order of arrival and not async,
-    /// so that the order of dispatch is the order of arrival.
+    /// Starts a request. `frame` excludes the length prefix. This method is not async and is called in
+    /// arrival order, so requests are dispatched in arrival order.
     fn call(&self, connection: &mut Self::Connection, frame: BytesMut, slot: &Slot) -> Call;
 
-    /// The connection has ended; requests under way may still complete, to no effect.
+    /// Called when the connection has closed. In-flight requests may still complete, with no effect.
     fn closed(&self, connection: Self::Connection, reason: &CloseReason);
 
-    /// The connection is about to be sent to another shard: what this one keeps of it goes along in
-    /// `connection`.
+    /// Called before the connection is sent to another shard. The service moves its shard-local state for the
+    /// connection into `connection`.
     fn leaves(&self, connection: &mut Self::Connection) {
         let _ = connection;
     }
 
-    /// After [`Service::leaves`]: the other shard takes none now, and the connection goes on here.
+    /// Called after [`Service::leaves`] if the other shard cannot accept the connection, which then continues
+    /// on this shard.
     fn stays(&self, connection: &mut Self::Connection) {
         let _ = connection;
     }
 
-    /// A connection has come from another shard. It was announced by [`Service::connected`] on its first one.
+    /// Called when a connection arrives from another shard. [`Service::connected`] was called on its first
+    /// shard.
     fn arrives(&self, connection: &mut Self::Connection) {
         let _ = connection;
     }
 }
 
-/// Why a connection ended.
+/// The reason that a connection was closed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CloseReason {
     /// The client closed it.
@@ -221,54 +228,54 @@ pub enum CloseReason {
     /// The socket failed.
     #[error("socket error: {0}")]
     Socket(std::io::ErrorKind),
-    /// It was to be secured, and that failed.
+    /// The connection failed at the TLS layer.
     #[error(transparent)]
     Security(#[from] TlsFailure),
-    /// It did not say who it is in time.
+    /// The client did not authenticate in time.
     #[error("the client did not authenticate in time")]
     Stranger,
-    /// There is no more room for clients that have not said who they are.
-    #[error("too many clients have still to authenticate")]
+    /// The memory budget for unauthenticated clients is exhausted.
+    #[error("too many unauthenticated connections")]
     Crowded,
-    /// The client sent a length that is no frame's.
+    /// The client sent an invalid frame length.
     #[error(transparent)]
     Frame(#[from] crate::frame_reader::FrameError),
-    /// Nothing came for `connections.max.idle.ms`.
+    /// The connection was idle for `connections.max.idle.ms`.
     #[error("idle for too long")]
     Idle,
-    /// Half a frame held memory that others wait for.
-    #[error("half a frame, and others wait for its memory")]
+    /// A stalled, partially received frame held memory that other connections were waiting for.
+    #[error("the client stalled partway through a request, and other connections need its memory")]
     Stalled,
     /// The client did not read its responses, whose memory other clients need.
     #[error("the client does not read its responses, and others need their memory")]
     NotReading,
-    /// The service asked for it.
+    /// The service closed the connection.
     #[error("{0}")]
     Service(&'static str),
-    /// A request was dropped without an answer.
-    #[error("a request was dropped without an answer")]
+    /// A request was dropped without a response.
+    #[error("a request was dropped without a response")]
     Abandoned,
-    /// The server ends.
-    #[error("the server shuts down")]
+    /// The server is shutting down.
+    #[error("the server is shutting down")]
     Shutdown,
 }
 
-/// Bounds of the connections of one shard.
+/// Limits for the connections of one shard.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionConfig {
-    /// `socket.request.max.bytes`: no frame is longer.
+    /// Maximum frame size (`socket.request.max.bytes`).
     pub frame_bytes_max: usize,
-    /// As long as a client has not said who it is, no frame is longer (`sasl.server.max.receive.size`).
+    /// Maximum frame size before the client has authenticated (`sasl.server.max.receive.size`).
     pub stranger_frame_bytes_max: usize,
-    /// How long that may take, the TLS handshake included.
+    /// Time allowed for authentication, including the TLS handshake.
     pub stranger_ms: u64,
-    /// Requests of one connection that are under way or whose answer has not left.
+    /// Maximum number of requests per connection that are in flight or whose response is unsent.
     pub requests_max: usize,
-    /// Bytes of requests under way on one connection; a single larger request is let in alone.
+    /// Maximum bytes of in-flight requests per connection. A single larger request is allowed to run alone.
     pub request_bytes_max: usize,
-    /// Bytes of requests, under way or half received, on the shard.
+    /// Maximum bytes of in-flight and partially received requests per shard.
     pub shard_request_bytes_max: usize,
-    /// Unsent answers beyond which no further request of the connection starts.
+    /// Bytes of unsent responses above which a connection starts no further requests.
     pub unsent_bytes_max: usize,
     /// `connections.max.idle.ms`.
     pub idle_ms: u64,

@@ -1,16 +1,19 @@
-//! A connection on its way from one shard of the node to another: what travels, and how a shard takes it in.
+//! Moves a connection from one shard of the node to another: the state that is transferred, and how the
+//! target shard adopts it.
 //!
 //! ```text
-//! service asks ─▶ nothing more is received ─▶ all is answered and sent ─▶ mailbox ─▶ other shard reads on
-//!                      └─ takes too long ─▶ stays       a full mailbox ─▶ stays
+//! service requests a move ─▶ receiving stops ─▶ all responses are sent ─▶ mailbox ─▶ target shard resumes reading
+//!                                └─ timeout ─▶ no move                      └─ full ─▶ no move
 //! ```
-//! Made on the shard that the connection leaves, taken apart on the one where it arrives. Between the two no
-//! shard reads from the socket: bytes that the client sends meanwhile wait in the kernel.
+//! The state is packed on the source shard and unpacked on the target shard. In between, no shard reads from
+//! the socket, so bytes that the client sends wait in the kernel.
 //!
-//! Invariants: no request travels that has begun, so none is lost or answered out of order; the bytes that
-//! travel unread are at most one receive (64 KiB), because the service asks while it is called and nothing is
-//! received from then on. The shard where they arrive counts their memory from then on, whether it has room
-//! or not: a step of a frame each, at most.
+//! Invariants:
+//! - A request that has started is never transferred, so none is lost or answered out of order.
+//! - The unprocessed bytes that are transferred are at most one receive (64 KiB), because the service
+//!   requests the move during its call and nothing is received after that.
+//! - The target shard charges their memory to its budget on arrival, even if the budget is exhausted. This is
+//!   at most one growth step of a frame buffer per connection.
 
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
@@ -26,14 +29,14 @@ use crate::rt::mailbox::{Full, Receiver, Sender};
 use crate::rt::socket::Socket;
 use crate::rt::transport::{TlsParcel, Transport};
 
-/// What was received and has not become a request.
+/// Received bytes that have not yet started as a request.
 #[derive(Debug)]
 pub(super) struct Unread {
     /// The frame that is being received.
     pub(super) frames: FrameReader,
-    /// A whole frame that may not start yet, and whether it is pipelined.
+    /// A complete frame that may not start yet, and whether it is pipelined.
     pub(super) held: Option<(BytesMut, bool)>,
-    /// What was received after the held frame.
+    /// The bytes received after the held frame.
     pub(super) rest: BytesMut,
 }
 
@@ -42,14 +45,14 @@ impl Unread {
         Self { frames: FrameReader::new(frame_bytes_max), held: None, rest: BytesMut::new() }
     }
 
-    /// Memory that it holds.
+    /// Returns the memory held, in bytes.
     pub(super) fn held_bytes(&self) -> usize {
         let held_frame = self.held.as_ref().map_or(0, |(frame, _)| frame.len());
         self.frames.held_bytes() + held_frame + self.rest.len()
     }
 }
 
-/// A connection between two shards.
+/// A connection in transit between two shards.
 #[derive(Debug)]
 pub struct Moved<C> {
     pub(super) info: ConnectionInfo,
@@ -57,17 +60,17 @@ pub struct Moved<C> {
     pub(super) security: TlsParcel,
     pub(super) permit: Permit,
     pub(super) unread: Unread,
-    /// What the service keeps of it.
+    /// The service's per-connection state.
     pub(super) connection: C,
     pub(super) muted_until_ms: u64,
     pub(super) last_activity_ms: u64,
 }
 
-/// The way to every shard of the node, in order; empty where connections stay where they are.
+/// Mailbox senders for every shard of the node, in shard order. Empty if connections never move.
 pub type Ways<C> = Vec<Sender<Moved<C>>>;
 
 impl<S: Service> Connections<S> {
-    /// Takes in connections that come from other shards, until [`Connections::drain`].
+    /// Adopts connections that arrive from other shards, until [`Connections::drain`].
     pub async fn serve_moved(self: Rc<Self>, mut inbox: Receiver<Moved<S::Connection>>) {
         loop {
             let moved = inbox.recv().await;
@@ -75,7 +78,7 @@ impl<S: Service> Connections<S> {
         }
     }
 
-    /// Serves a connection that comes from another shard. A shard whose connections have all ended closes it.
+    /// Serves a connection that arrived from another shard, or closes it if this shard has finished draining.
     pub(super) fn take_in(self: &Rc<Self>, moved: Moved<S::Connection>) {
         let Moved {
             info,
@@ -101,7 +104,8 @@ impl<S: Service> Connections<S> {
         self.clone().serve_in_task(shared, socket, permit, connection, unread);
     }
 
-    /// Sends a connection to the shard that it leaves for. It comes back when that takes none now.
+    /// Sends a connection to its target shard. Returns the connection as the error if that shard cannot
+    /// accept it.
     pub(super) fn send_away(
         &self,
         shared: &Shared,
@@ -111,7 +115,7 @@ impl<S: Service> Connections<S> {
         let Some(way) = way.filter(|way| !way.is_closed() && !self.is_ending()) else {
             return Err(Box::new(moved));
         };
-        tracing::debug!(connection = shared.info.id, peer = %shared.info.peer, to = ?shared.leaving(), "connection moves");
+        tracing::debug!(connection = shared.info.id, peer = %shared.info.peer, to = ?shared.leaving(), "moving connection to another shard");
         self.service().leaves(&mut moved.connection);
         way.try_send(moved).map_err(|Full(mut moved)| {
             self.service().stays(&mut moved.connection);
@@ -120,7 +124,7 @@ impl<S: Service> Connections<S> {
     }
 }
 
-/// What travels of `shared` beside what its task owns.
+/// Packs the transferable state of `shared` together with the state that the connection's task owns.
 pub(super) fn pack<C>(
     shared: &Shared,
     (socket, security): (OwnedFd, TlsParcel),

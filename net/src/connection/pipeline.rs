@@ -1,19 +1,20 @@
-//! The requests of one connection between arrival and answer: which may start, which is answered next.
+//! Tracks the requests of one connection from arrival to response: which may start, and which response is
+//! sent next.
 //!
-//! Pure; owned by one connection. Each request takes a place on arrival, in order; its answer fills the
-//! place, in any order; answers leave from the front only, so responses leave in the order of the requests.
-//! Invariant: a request that is not pipelined is alone between its start and its answer.
+//! Pure; owned by one connection. Each request gets a slot (`Place`) in arrival order. Responses fill the
+//! slots in any order, but are taken only from the front, so they are sent in request order. Invariant: a
+//! request that is not pipelined runs alone from its start to its response.
 
 use std::collections::VecDeque;
 
 use super::{CloseReason, ResponseFrame};
 
-/// How a place was filled.
+/// The response that fills a slot.
 #[derive(Debug)]
 pub(super) enum Answer {
     /// Bytes to send; none for a request that gets no response.
     Frame(ResponseFrame),
-    /// The connection ends with these bytes, if any: nothing after this place is sent.
+    /// The last bytes to send, if any, before the connection closes. Nothing after this slot is sent.
     Last(ResponseFrame, CloseReason),
 }
 
@@ -26,13 +27,13 @@ enum Place {
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
     places: VecDeque<Place>,
-    /// Sequence number of the first place.
+    /// Sequence number of the first slot.
     first: u64,
     waiting: usize,
-    /// The request under way that tolerates no other.
+    /// The in-flight request that must run alone, if any.
     exclusive: Option<u64>,
     request_bytes: usize,
-    /// Bytes of answers that have not been taken.
+    /// Bytes of responses that have not been taken.
     answer_bytes: usize,
 }
 
@@ -45,39 +46,41 @@ impl Answer {
 }
 
 impl Pipeline {
-    /// Whether a request may start now: a pipelined one beside other pipelined ones, any other alone.
+    /// Whether a request may start. A pipelined request may run alongside other pipelined requests, and any
+    /// other request must run alone.
     pub(super) fn may_start(&self, pipelined: bool) -> bool {
         if pipelined { self.exclusive.is_none() } else { self.waiting == 0 }
     }
 
-    /// Requests without an answer.
+    /// Returns the number of requests without a response.
     pub(super) fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// Bytes of the requests without an answer.
+    /// Returns the total bytes of the requests without a response.
     pub(super) fn request_bytes(&self) -> usize {
         self.request_bytes
     }
 
-    /// Bytes of the answers that wait here, behind one that is missing or to be taken.
+    /// Returns the total bytes of queued responses, whether blocked behind a missing response or ready to be
+    /// taken.
     pub(super) fn answer_bytes(&self) -> usize {
         self.answer_bytes
     }
 
-    /// Whether every request has been answered and every answer taken.
+    /// Whether every request has completed and every response has been taken.
     pub(super) fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
-    /// Requests that have a place, answered or not.
+    /// Returns the number of slots, filled or not.
     pub(super) fn len(&self) -> usize {
         self.places.len()
     }
 
-    /// Gives a request its place.
+    /// Allocates a slot for a request and returns its sequence number.
     pub(super) fn open(&mut self, request_bytes: usize, pipelined: bool) -> u64 {
-        assert!(self.may_start(pipelined), "a request started beside one that must be alone");
+        assert!(self.may_start(pipelined), "a request started alongside one that must run alone");
         let number = self.first + self.places.len() as u64;
         self.places.push_back(Place::Waiting { request_bytes });
         self.waiting += 1;
@@ -88,7 +91,7 @@ impl Pipeline {
         number
     }
 
-    /// Fills a place; the bytes of its request, or none when it was filled before.
+    /// Fills a slot. Returns the size of its request in bytes, or `None` if the slot was already filled.
     pub(super) fn fill(&mut self, number: u64, answer: Answer) -> Option<usize> {
         let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
         let place = self.places.get_mut(index)?;
@@ -105,8 +108,8 @@ impl Pipeline {
         Some(request_bytes)
     }
 
-    /// Forgets every request: nothing after an [`Answer::Last`] is answered. Gives the bytes of those under
-    /// way. Numbers go on, so that a late answer finds no place.
+    /// Discards all requests, because nothing after an [`Answer::Last`] gets a response. Returns the bytes of
+    /// the in-flight requests. Sequence numbers keep increasing, so a late response finds no slot.
     pub(super) fn forget_all(&mut self) -> usize {
         self.first += self.places.len() as u64;
         self.places.clear();
@@ -116,7 +119,7 @@ impl Pipeline {
         std::mem::take(&mut self.request_bytes)
     }
 
-    /// The next answer that may leave.
+    /// Takes the next response that is ready to be sent.
     pub(super) fn take_next(&mut self) -> Option<Answer> {
         if !matches!(self.places.front(), Some(Place::Filled(_))) {
             return None;
@@ -151,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_leave_in_order_of_requests() {
+    fn responses_are_taken_in_request_order() {
         let mut pipeline = Pipeline::default();
         for number in 0..4 {
             assert_eq!(pipeline.open(10, true), number);
@@ -162,19 +165,19 @@ mod tests {
         assert_eq!((pipeline.waiting(), pipeline.request_bytes(), pipeline.len()), (2, 20, 4));
         pipeline.fill(0, frame(0));
         assert_eq!(drain(&mut pipeline), [0, 1, 2]);
-        assert_eq!(pipeline.fill(1, frame(9)), None, "a place cannot be filled twice");
+        assert_eq!(pipeline.fill(1, frame(9)), None, "a slot cannot be filled twice");
         pipeline.fill(3, frame(3));
         assert_eq!(drain(&mut pipeline), [3]);
         assert!(pipeline.is_empty());
     }
 
     #[test]
-    fn a_request_that_is_not_pipelined_is_alone() {
+    fn non_pipelined_request_runs_alone() {
         let mut pipeline = Pipeline::default();
         let produce = pipeline.open(1, true);
         assert!(pipeline.may_start(true) && !pipeline.may_start(false));
         pipeline.fill(produce, frame(produce));
-        // Answered is enough; it need not have left.
+        // The request only has to be complete. Its response need not have been sent.
         assert!(pipeline.may_start(false));
         let fetch = pipeline.open(1, false);
         assert!(!pipeline.may_start(true) && !pipeline.may_start(false));

@@ -1,8 +1,8 @@
-//! The reading side of a connection: receives, cuts frames, starts requests.
+//! The read side of a connection: receives bytes, splits them into frames and starts requests.
 //!
-//! All connections of a shard receive into one buffer (the system call is synchronous, so none holds it while
-//! it waits); an idle connection therefore owns no buffer. The rest of a large frame is received straight
-//! into that frame.
+//! All connections of a shard receive into one shared buffer, so an idle connection owns no buffer. This is
+//! safe because the system call is synchronous and no connection holds the buffer while it waits. The rest of
+//! a large frame is received directly into that frame.
 
 use std::future::Future;
 use std::io;
@@ -23,20 +23,21 @@ use crate::rt::executor::{sleep, spawn, yield_now};
 use crate::rt::scratch::Scratch;
 use crate::rt::transport::{BYTES_PER_TURN, TlsFailure, Transport};
 
-/// Reads in a row after which a connection lets the others of its shard go first.
+/// Number of consecutive reads after which a connection yields to the other tasks of its shard.
 const READS_PER_TURN: usize = 16;
-/// How long a connection that is to move waits for its last answers before it stays: longer than consumers
-/// wait for records (half a second by default), shorter than clients notice.
+/// Time that a moving connection waits for its outstanding responses before the move is cancelled. Longer
+/// than a consumer's fetch wait (half a second by default), but short enough that clients do not notice.
 const LEAVE_WAIT: Duration = Duration::from_secs(2);
 
-/// Clients that have not said who they are have memory of their own on a shard, so that they cannot make the others
-/// wait. Beyond it they are closed; from half of it on, those that hold more than any usual login.
+/// Per-shard memory budget for unauthenticated clients. It is separate so that they cannot block other
+/// clients. Above the limit they are closed. Above half of it, those that hold more than a typical
+/// authentication needs are closed.
 const STRANGERS_BYTES_MAX: usize = 64 << 20;
 const LOGIN_BYTES_USUAL: usize = 32 << 10;
-/// What a stranger counts for at least: this bounds their number too.
+/// Minimum charge for an unauthenticated client, which also bounds their number.
 const STRANGER_BYTES_MIN: usize = 4 << 10;
 
-/// Reads one connection until its end.
+/// Reads one connection until it closes.
 pub(super) struct Reader<'a, S: Service> {
     shared: &'a Rc<Shared>,
     socket: &'a Transport,
@@ -45,11 +46,11 @@ pub(super) struct Reader<'a, S: Service> {
     scratch: &'a Scratch,
     counters: &'a Counters,
     unread: Unread,
-    /// What the budget knows of it.
+    /// Bytes charged to the request memory budget.
     charged_bytes: usize,
-    /// What it has of the memory for strangers.
+    /// Bytes charged to the budget for unauthenticated clients.
     stranger_bytes: usize,
-    /// Receives since the connection last waited, and their bytes.
+    /// Number of receives since the connection last waited, and their total bytes.
     reads: usize,
     read_bytes: usize,
 }
@@ -83,14 +84,14 @@ impl<'a, S: Service> Reader<'a, S> {
         reader
     }
 
-    /// What was received and has not become a request, for a reader on another shard.
+    /// Returns the received bytes that have not started as a request, for a reader on another shard.
     pub(super) fn into_unread(mut self) -> Unread {
         let frame_bytes_max = self.shared.config.frame_bytes_max;
         std::mem::replace(&mut self.unread, Unread::new(frame_bytes_max))
     }
 
-    /// Reads until the connection is to end; the end has then been asked for. May be dropped while the
-    /// connection is to move, and run again.
+    /// Reads until the connection must close. On return, the close has been requested. During a move, the
+    /// future may be dropped and the method called again.
     pub(super) async fn run(&mut self) {
         if let Err(reason) = self.read_on().await {
             self.shared.end(Ending::Flush, reason);
@@ -127,7 +128,7 @@ impl<'a, S: Service> Reader<'a, S> {
         Ok(())
     }
 
-    /// One successful receive, or the end.
+    /// Polls until one receive succeeds or the connection must close.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
         if self.shared.ending().is_some() {
             return Poll::Ready(Ok(()));
@@ -145,7 +146,7 @@ impl<'a, S: Service> Reader<'a, S> {
                 Poll::Ready(Err(CloseReason::Shutdown))
             }
             Poll::Pending => {
-                // The end of a handshake brings no data.
+                // A TLS handshake can complete without yielding application data.
                 self.meet_client()?;
                 (self.reads, self.read_bytes) = (0, 0);
                 Poll::Pending
@@ -163,7 +164,7 @@ impl<'a, S: Service> Reader<'a, S> {
         })
     }
 
-    /// Receives into the frame that is being received, when it is large; true when anything came.
+    /// Receives directly into the current frame if it is large. Returns true if any bytes arrived.
     fn receive_direct(&mut self) -> Result<bool, CloseReason> {
         let Some(space) = self.unread.frames.direct_space() else {
             return Ok(false);
@@ -187,8 +188,8 @@ impl<'a, S: Service> Reader<'a, S> {
         Ok(true)
     }
 
-    /// Before the first frame of a secured connection: who its client is. As long as that is not known, frames
-    /// must be small.
+    /// Passes the client's certificates to the service before the first frame of a TLS connection, and
+    /// updates the authentication state. The smaller frame limit applies until the client has authenticated.
     fn meet_client(&mut self) -> Result<(), CloseReason> {
         if let Some(certificates) = self.socket.take_peer() {
             self.service.secured(self.connection, certificates)?;
@@ -209,7 +210,8 @@ impl<'a, S: Service> Reader<'a, S> {
         self.unread.frames.set_limit(frame_bytes_max);
     }
 
-    /// Cuts frames from `input` and starts them while they may start; bytes consumed.
+    /// Splits `input` into frames and starts them until one has to wait. Returns the number of bytes
+    /// consumed.
     fn absorb(&mut self, input: &[u8]) -> Result<usize, CloseReason> {
         let mut left = input;
         while self.unread.held.is_none() && !left.is_empty() && self.shared.ending().is_none() {
@@ -260,8 +262,8 @@ impl<'a, S: Service> Reader<'a, S> {
         }
     }
 
-    /// Receives nothing while the last answers are waited for. The writing side says when all are sent; after
-    /// too long a time the connection stays.
+    /// Stops receiving while the outstanding responses complete. The write side detects when all have been
+    /// sent. On timeout the move is cancelled.
     async fn wait_to_leave(&self) {
         let ended = async {
             while self.shared.ending().is_none() {
@@ -285,7 +287,7 @@ impl<'a, S: Service> Reader<'a, S> {
         }
     }
 
-    /// Tells the budget what this side holds now.
+    /// Updates the budgets with the memory that the read side holds.
     fn settle(&mut self) {
         let bytes = self.unread.held_bytes() + self.socket.held_bytes();
         let is_stranger = self.shared.is_stranger.get();
@@ -316,7 +318,7 @@ impl<'a, S: Service> Reader<'a, S> {
         self.shared.last_activity_ms.set(clock::monotonic_ms());
     }
 
-    /// A socket that failed has nothing more to send or to get.
+    /// Closes the connection immediately on a socket error, because nothing more can be sent or received.
     fn failed(&self, error: &io::Error) -> Result<(), CloseReason> {
         if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) {
             return Ok(());
@@ -326,14 +328,14 @@ impl<'a, S: Service> Reader<'a, S> {
     }
 }
 
-/// Why a connection ends with this error of its transport.
+/// Converts a transport error into a close reason.
 pub(super) fn reason_of(error: &io::Error) -> CloseReason {
     let failure = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsFailure>());
     failure.map_or(CloseReason::Socket(error.kind()), |failure| failure.clone().into())
 }
 
 impl<S: Service> Drop for Reader<'_, S> {
-    /// However the connection ends, what it held is given back.
+    /// Releases the connection's share of the budgets, however the connection ends.
     fn drop(&mut self) {
         self.charge(0);
         self.charge_stranger(0);

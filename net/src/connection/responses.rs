@@ -1,10 +1,11 @@
-//! The memory that the unsent responses of one shard may hold. Shared by its connections and its service.
+//! The memory budget for the unsent responses of one shard. Shared by the shard's connections and its
+//! service.
 //!
-//! A response counts from its completion until the socket has taken it. The service asks how large a response
-//! may be, and connections whose clients do not read are closed when the budget runs low.
+//! A response counts from its completion until it has been written to the socket. The service queries how
+//! large a response may be. When the budget runs low, connections whose clients do not read are closed.
 //!
-//! Invariant: if the service keeps to [`ResponseBudget::allowance`], apart from one record batch per response,
-//! the total stays below one and a half times the limit plus one response.
+//! Invariant: if the service stays within [`ResponseBudget::allowance`], apart from one record batch per
+//! response, the total stays below one and a half times the limit plus one response.
 
 use std::cell::Cell;
 use std::os::fd::{AsFd, AsRawFd};
@@ -12,10 +13,11 @@ use std::os::fd::{AsFd, AsRawFd};
 /// The allowance while the limit is reached, so that clients which read still make progress.
 const ALLOWANCE_MIN: usize = 64 << 10;
 
-/// How long a client may leave a response unread: at three quarters of the limit, and at the limit.
+/// Time that a client may leave a response unread, when usage is at three quarters of the limit and at the
+/// limit.
 const UNREAD_MS: (u64, u64) = (30_000, 5_000);
 
-/// From this limit on, the kernel alone decides how much it queues for a socket.
+/// With a budget of at least this size, the kernel's send queue for a socket is not capped.
 const UNCAPPED_FROM_BYTES: usize = 128 << 20;
 
 /// Counts the unsent responses of a shard.
@@ -26,13 +28,13 @@ pub struct ResponseBudget {
 }
 
 impl ResponseBudget {
-    /// A budget of `limit_bytes`.
+    /// Creates a budget of `limit_bytes`.
     #[must_use]
     pub fn new(limit_bytes: usize) -> Self {
         Self { limit_bytes, used_bytes: Cell::new(0) }
     }
 
-    /// Bytes of records that the next response may carry; with 0 it must carry none.
+    /// Returns how many bytes of records the next response may carry. With 0 it must carry none.
     #[must_use]
     pub fn allowance(&self) -> usize {
         match self.used_bytes.get() {
@@ -47,8 +49,9 @@ impl ResponseBudget {
         self.used_bytes.get()
     }
 
-    /// Limits the unsent bytes that the kernel queues for a socket, where the budget is small. They are megabytes
-    /// for each client that does not read, and count against the cgroup's memory limit.
+    /// If the budget is small, limits the unsent bytes that the kernel queues for a socket. Otherwise the
+    /// kernel queues megabytes for each client that does not read, which count against the cgroup's memory
+    /// limit.
     pub(super) fn cap_socket(&self, socket: &impl AsFd) {
         if self.limit_bytes >= UNCAPPED_FROM_BYTES {
             return;
@@ -68,12 +71,13 @@ impl ResponseBudget {
         }
     }
 
-    /// The unsent responses of a connection have changed from `before` to `now` bytes.
+    /// Records that a connection's unsent responses changed from `before` to `now` bytes.
     pub(super) fn resize(&self, before: usize, now: usize) {
         self.used_bytes.set(self.used_bytes.get() - before + now);
     }
 
-    /// How long a client may leave a response unread while `used_bytes` are held; none for no limit.
+    /// Returns how long a client may leave a response unread while `used_bytes` are in use, or `None` for no
+    /// limit.
     pub(super) fn patience_ms(&self, used_bytes: usize) -> Option<u64> {
         let (low, exhausted) = UNREAD_MS;
         (used_bytes >= self.limit_bytes / 4 * 3).then_some(if used_bytes < self.limit_bytes {

@@ -1,5 +1,5 @@
-//! All connections of one shard: takes sockets in, closes idle ones, sends away those that move, ends them
-//! all at shutdown.
+//! Manages all connections of one shard: adopts sockets, closes idle connections, moves connections to other
+//! shards, and closes all of them at shutdown.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,21 +22,23 @@ use crate::rt::scratch::Scratch;
 use crate::rt::socket::Socket;
 use crate::rt::transport::Transport;
 
-/// Longest pause between two looks at idle connections.
+/// Maximum interval between checks for idle connections.
 const SWEEP_MS_MAX: u64 = 1_000;
-/// At shutdown a connection that has been still for so long is closed: its client hardly asks something just
-/// then. One that is never still is closed after the other time, when it has been answered.
+/// At shutdown, a connection that has been idle for `STILL_MS` is closed, because its client is unlikely to
+/// be sending a request at that moment. A connection that is never idle is closed after `RESTLESS`, once its
+/// requests have been answered.
 const STILL_MS: u64 = 100;
 const RESTLESS: Duration = Duration::from_millis(500);
-/// How often that is looked at.
+/// Interval between checks for idle connections at shutdown.
 const LOOK: Duration = Duration::from_millis(10);
-/// Half a frame that does not move for this long gives way when others wait for memory.
+/// Time after which a connection that has stalled partway through a frame is closed, if other connections are
+/// waiting for memory.
 const STALL_MS: u64 = 30_000;
 
 /// Counters of a shard's connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionStats {
-    /// Open now.
+    /// Number of open connections.
     pub open: usize,
     /// Bytes received.
     pub received_bytes: u64,
@@ -46,7 +48,7 @@ pub struct ConnectionStats {
     pub requests: u64,
     /// Connections that came from other shards.
     pub arrivals: u64,
-    /// Bytes of requests held now, under way or half received.
+    /// Bytes currently held by in-flight and partially received requests.
     pub request_bytes: usize,
 }
 
@@ -56,7 +58,7 @@ pub(super) struct Counters {
     sent_bytes: Cell<u64>,
     requests: Cell<u64>,
     arrivals: Cell<u64>,
-    /// What the clients hold that have not said who they are.
+    /// Bytes held by unauthenticated clients.
     pub(super) stranger_bytes: Cell<usize>,
 }
 
@@ -78,14 +80,14 @@ impl Counters {
     }
 }
 
-/// How far the end of all connections has come.
+/// The shutdown stage of the shard's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// It has not begun.
+    /// Shutdown has not begun.
     Serving,
-    /// Each is closed when it is still. Those that come are served until then.
+    /// Each connection is closed once it is idle. New connections are served until they are idle too.
     Closing,
-    /// All are closed, and so are those that come.
+    /// All connections are closed, and new ones are closed immediately.
     Closed,
 }
 
@@ -110,20 +112,20 @@ impl<S: Service> std::fmt::Debug for Connections<S> {
 }
 
 impl<S: Service> Connections<S> {
-    /// An empty set on the calling shard, whose connections stay there. Idle connections are watched until
-    /// the set is dropped.
+    /// Creates an empty set on the calling shard, whose connections never move. Idle connections are
+    /// monitored until the set is dropped.
     #[must_use]
     pub fn new(service: Rc<S>, config: ConnectionConfig) -> Rc<Self> {
         Self::linked(service, config, Vec::new())
     }
 
-    /// As [`Self::new`], with connections that may move to the shards at the end of `ways`.
+    /// Like [`Self::new`], but connections may move to the shards in `ways`.
     #[must_use]
     pub fn linked(service: Rc<S>, config: ConnectionConfig, ways: Ways<S::Connection>) -> Rc<Self> {
         Self::budgeted(service, config, ways, Rc::new(ResponseBudget::new(usize::MAX)))
     }
 
-    /// As [`Self::linked`], with a budget for unsent responses that the service knows too.
+    /// Like [`Self::linked`], with a budget for unsent responses that is shared with the service.
     #[must_use]
     pub fn budgeted(
         service: Rc<S>,
@@ -155,7 +157,7 @@ impl<S: Service> Connections<S> {
         }
     }
 
-    /// Takes a socket in and serves it in a task of its own. Drops it after [`Self::drain`].
+    /// Serves a socket in its own task. After [`Self::drain`], drops the socket instead.
     pub fn adopt(self: &Rc<Self>, accepted: Accepted) {
         if self.has_ended() {
             return;
@@ -168,7 +170,7 @@ impl<S: Service> Connections<S> {
             None => Transport::plain(socket),
             Some(config) => match Transport::server(socket, config) {
                 Ok(transport) => transport,
-                Err(error) => return tracing::error!(%error, "a connection could not be secured"),
+                Err(error) => return tracing::error!(%error, "cannot set up TLS for a connection"),
             },
         };
         let connection = self.service.connected(&info);
@@ -176,7 +178,7 @@ impl<S: Service> Connections<S> {
         self.clone().serve_in_task(self.shared(info), transport, permit, connection, unread);
     }
 
-    /// What the sides of a connection share here.
+    /// Creates the state that a connection's read and write sides share on this shard.
     pub(super) fn shared(&self, info: ConnectionInfo) -> Rc<Shared> {
         Rc::new(Shared::new(info, self.config, self.budget.clone(), self.responses.clone()))
     }
@@ -205,18 +207,18 @@ impl<S: Service> Connections<S> {
         &self.counters
     }
 
-    /// Whether connections stay where they are, because all are about to end.
+    /// Whether shutdown has begun, after which connections do not move.
     pub(super) fn is_ending(&self) -> bool {
         self.stage.get() != Stage::Serving
     }
 
-    /// Whether [`Self::drain`] is over.
+    /// Whether [`Self::drain`] has finished.
     pub(super) fn has_ended(&self) -> bool {
         self.stage.get() == Stage::Closed
     }
 
-    /// Ends all connections, each when it has been still for a moment: what has arrived by then is answered.
-    /// What is not done after `grace` is cut off. True when nothing had to be.
+    /// Closes each connection once it has been idle briefly. Requests that have arrived by then get a
+    /// response. Connections still open after `grace` are aborted. Returns true if none had to be aborted.
     pub async fn drain(&self, grace: Duration) -> bool {
         self.stage.set(Stage::Closing);
         let begun_ms = clock::monotonic_ms();
@@ -242,7 +244,7 @@ impl<S: Service> Connections<S> {
         clean
     }
 
-    /// Counters.
+    /// Returns the counters.
     #[must_use]
     pub fn stats(&self) -> ConnectionStats {
         ConnectionStats {
@@ -255,9 +257,9 @@ impl<S: Service> Connections<S> {
         }
     }
 
-    /// The connection is no longer here.
+    /// Removes a connection that has closed or moved.
     fn forget(&self, shared: &Shared) {
-        // Requests that are still under way keep `shared` alive.
+        // In-flight requests keep `shared` alive, so its send queue is released here.
         shared.out.take();
         shared.count_unsent();
         self.open.borrow_mut().remove(&shared.info.id);
@@ -277,7 +279,8 @@ impl<S: Service> Connections<S> {
         }
     }
 
-    /// Closes connections that leave responses unread, the largest first, while the budget for them is low.
+    /// While the response budget is low, closes connections that leave responses unread, starting with the
+    /// one that holds the most.
     fn close_not_reading(&self, now_ms: u64) {
         let mut used_bytes = self.responses.used_bytes();
         if self.responses.patience_ms(used_bytes).is_none() {
@@ -335,7 +338,7 @@ async fn serve_one<S: Service>(
             break;
         }
         let Ok(duplicate) = socket.duplicate() else {
-            // No descriptor is left for a moment: it goes on here.
+            // Temporarily out of file descriptors, so the connection stays on this shard.
             shared.stay();
             continue;
         };

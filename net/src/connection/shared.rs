@@ -1,8 +1,8 @@
-//! What the reading and the writing side of a connection share, and the handle by which a request is
-//! answered.
+//! The state that a connection's read and write sides share, and the handle that completes a request.
 //!
-//! Lives on the shard where the connection is, one for each stay; kept alive by requests that are still under
-//! way when the client has gone. No `RefCell` here is borrowed across an await or while the service runs.
+//! The state is local to a shard and is created again each time the connection moves. In-flight requests keep
+//! it alive after the client has disconnected. No `RefCell` here is borrowed across an await or while the
+//! service runs.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -15,10 +15,10 @@ use crate::rt::event::Event;
 use crate::rt::safety::{self, Outstanding};
 use crate::rt::writev::OutQueue;
 
-/// How the connection is to end.
+/// How a connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ending {
-    /// Answer what is under way, then close.
+    /// Send the responses to in-flight requests, then close.
     Flush,
     /// Close at once.
     Now,
@@ -33,23 +33,24 @@ pub(super) struct Shared {
     unsent_bytes: Cell<usize>,
     pub(super) pipeline: RefCell<Pipeline>,
     pub(super) out: RefCell<OutQueue>,
-    /// Something that a request of this connection waits for has changed: wakes the reading side.
+    /// Wakes the read side when a condition that a request is waiting for has changed.
     pub(super) progress: Rc<Event>,
-    /// An answer may leave: wakes the writing side.
+    /// Wakes the write side when a response may be ready to send.
     pub(super) answered: Event,
-    /// An end was asked for: wakes the reading side out of a receive, the writing side out of a full socket.
+    /// Signal that a close was requested. They wake the read side from a receive, and the write side from
+    /// waiting on a full socket.
     pub(super) ending_asked: Event,
     pub(super) ending_asked_of_writer: Event,
     ending: Cell<Option<Ending>>,
     reason: RefCell<Option<CloseReason>>,
-    /// It is to end once nothing more is there to be read.
+    /// Whether to close once there is nothing left to read.
     closes_when_dry: Cell<bool>,
-    /// The shard that the connection is to go on on, once all is answered.
+    /// The shard to move to once all responses have been sent.
     leaving: Cell<Option<usize>>,
     pub(super) muted_until_ms: Cell<u64>,
     pub(super) last_activity_ms: Cell<u64>,
     pub(super) within_frame: Cell<bool>,
-    /// The client has still to say who it is, and since when it is here.
+    /// Whether the client has yet to authenticate, and when the connection arrived on this shard.
     pub(super) is_stranger: Cell<bool>,
     pub(super) since_ms: u64,
     outstanding: RefCell<Option<Outstanding>>,
@@ -88,7 +89,7 @@ impl Shared {
         }
     }
 
-    /// Asks for an end. The first reason stays; a more urgent ending replaces a patient one.
+    /// Requests a close. The first reason is kept, and an immediate close overrides a graceful one.
     pub(super) fn end(&self, ending: Ending, reason: CloseReason) {
         self.reason.borrow_mut().get_or_insert(reason);
         if self.ending.get() < Some(ending) {
@@ -100,7 +101,7 @@ impl Shared {
         }
     }
 
-    /// Asks for an end at shutdown: what has arrived is read and answered first.
+    /// Requests a close at shutdown, after the requests that have already arrived are read and answered.
     pub(super) fn close_when_dry(&self) {
         if !self.closes_when_dry.replace(true) {
             self.ending_asked.notify();
@@ -111,7 +112,7 @@ impl Shared {
         self.closes_when_dry.get()
     }
 
-    /// Whether nothing is under way, and nothing has come or gone for so long.
+    /// Whether nothing is in flight and nothing has been sent or received for `still_ms`.
     pub(super) fn has_been_still(&self, now_ms: u64, still_ms: u64) -> bool {
         let is_quiet = self.pipeline.borrow().is_empty() && self.out.borrow().is_empty();
         is_quiet && !self.within_frame.get() && self.last_activity_ms.get() + still_ms <= now_ms
@@ -125,23 +126,23 @@ impl Shared {
         self.reason.borrow().clone().unwrap_or(CloseReason::Client)
     }
 
-    /// Where the connection is to go, if anywhere.
+    /// Returns the target shard of a pending move, if any.
     pub(super) fn leaving(&self) -> Option<usize> {
         self.leaving.get()
     }
 
     fn leave(&self, shard: usize) {
         self.leaving.set(Some(shard));
-        // The writing side decides when all is answered: it may be so already.
+        // The write side detects when all responses have been sent, which may already be the case.
         self.answered.notify();
     }
 
-    /// The connection does not leave after all.
+    /// Cancels a pending move.
     pub(super) fn stay(&self) {
         self.leaving.set(None);
     }
 
-    /// Gives a request its place.
+    /// Allocates a pipeline slot for a request.
     pub(super) fn open(&self, request_bytes: usize, pipelined: bool) -> u64 {
         self.budget.start(self.info.id, request_bytes);
         let mut pipeline = self.pipeline.borrow_mut();
@@ -151,7 +152,7 @@ impl Shared {
         pipeline.open(request_bytes, pipelined)
     }
 
-    /// Ends a request. A second end of the same request has no effect.
+    /// Completes a request. Completing it again has no effect.
     fn complete(&self, number: u64, outcome: Outcome) {
         let answer = match outcome {
             Outcome::Reply(frame) => Answer::Frame(frame),
@@ -184,19 +185,19 @@ impl Shared {
         self.responses.resize(self.unsent_bytes.replace(bytes), bytes);
     }
 
-    /// Bytes of its responses that are not sent yet.
+    /// Returns the bytes of this connection's unsent responses.
     pub(super) fn unsent_bytes(&self) -> usize {
         self.unsent_bytes.get()
     }
 
-    /// Gives up every request under way: they may still complete, to no effect.
+    /// Abandons all in-flight requests. They may still complete, with no effect.
     pub(super) fn forget_requests(&self) {
         let request_bytes = self.pipeline.borrow_mut().forget_all();
         *self.outstanding.borrow_mut() = None;
         self.budget.finish(request_bytes);
     }
 
-    /// Whether a request of so many bytes may start now.
+    /// Whether a request of `request_bytes` may start.
     pub(super) fn may_start(&self, request_bytes: usize, pipelined: bool) -> bool {
         let pipeline = self.pipeline.borrow();
         let fits = pipeline.request_bytes() == 0
@@ -220,7 +221,7 @@ impl Shared {
     }
 }
 
-/// The place of the request that is being started; see [`super::Service::call`].
+/// The pipeline slot of the request that is being started; see [`super::Service::call`].
 pub struct Slot {
     pub(super) shared: Rc<Shared>,
     pub(super) number: u64,
@@ -233,33 +234,34 @@ impl std::fmt::Debug for Slot {
 }
 
 impl Slot {
-    /// The connection.
+    /// Returns the connection's details.
     #[must_use]
     pub fn info(&self) -> &ConnectionInfo {
         &self.shared.info
     }
 
-    /// Asks that the connection go on on another shard of the node. It does, once this request and those
-    /// before it have been answered and the answers sent, unless that takes too long or that shard takes none
-    /// now: then it stays. To be used within [`super::Service::call`] alone: a request that waits for its
-    /// start is safe then.
+    /// Requests that the connection move to another shard of the node. It moves once the responses to this
+    /// request and all earlier ones have been sent. The move is cancelled if that takes too long or the
+    /// target shard cannot accept the connection. Call this only within [`super::Service::call`], where the
+    /// move cannot lose a request that is waiting to start.
     pub fn move_to(&self, shard: usize) {
         self.shared.leave(shard);
     }
 
-    /// Starts no further request of this connection for so many milliseconds.
+    /// Starts no further request of this connection for `mute_ms` milliseconds.
     pub fn mute(&self, mute_ms: u64) {
         self.shared.mute(mute_ms);
     }
 
-    /// A handle that ends this request later, from any task of this shard. To be used with
+    /// Returns a handle that completes this request later, from any task of this shard. Use it with
     /// [`super::Call::Deferred`].
     pub fn responder(&self) -> Responder {
         Responder { shared: self.shared.clone(), number: self.number }
     }
 }
 
-/// Ends one request. Dropped unused, it closes the connection: the client would wait for ever.
+/// Completes one request. Dropping it unused closes the connection, because the client would otherwise wait
+/// forever.
 #[derive(Debug)]
 #[must_use = "a request whose responder is dropped closes its connection"]
 pub struct Responder {
@@ -274,7 +276,7 @@ impl std::fmt::Debug for Shared {
 }
 
 impl Responder {
-    /// Ends the request. Without effect when the connection has gone.
+    /// Completes the request. Has no effect if the connection has closed.
     pub fn complete(self, outcome: Outcome) {
         self.shared.complete(self.number, outcome);
     }

@@ -1,5 +1,5 @@
-//! The writing side of a connection: sends answers in order, many in one call, and decides when all answers
-//! are sent, so that the connection can end or move.
+//! The write side of a connection. Sends responses in order, many per system call, and detects when all have
+//! been sent so that the connection can close or move.
 
 use std::future::Future;
 use std::pin::pin;
@@ -16,8 +16,8 @@ use super::shared::{Ending, Shared};
 use crate::rt::executor::{sleep, yield_now};
 use crate::rt::transport::{Sent, Transport};
 
-/// How long answers of a client that has closed its side are still waited for: it may only have ended its
-/// input.
+/// Time to keep waiting for responses after the client has closed its side, because it may have shut down
+/// only its sending half.
 const CLIENT_GONE_GRACE: Duration = Duration::from_millis(500);
 
 /// After a client has read nothing for this long, its unsent responses are copied out of larger buffers, in steps
@@ -25,7 +25,8 @@ const CLIENT_GONE_GRACE: Duration = Duration::from_millis(500);
 const DETACH_AFTER: Duration = Duration::from_millis(20);
 const DETACH_STEP_BYTES: usize = 1 << 20;
 
-/// Sends answers until the connection is to end or to move and nothing is left to send, or the socket fails.
+/// Sends responses until the socket fails, or until the connection must close or move and nothing is left to
+/// send.
 pub(super) async fn run(shared: &Shared, socket: &Transport, counters: &Counters) {
     loop {
         if shared.ending() == Some(Ending::Now) {
@@ -48,7 +49,7 @@ pub(super) async fn run(shared: &Shared, socket: &Transport, counters: &Counters
     }
 }
 
-/// Moves the answers that may leave to the queue of bytes.
+/// Moves the responses that are ready from the pipeline to the send queue.
 fn gather(shared: &Shared) {
     let mut pipeline = shared.pipeline.borrow_mut();
     let mut out = shared.out.borrow_mut();
@@ -78,7 +79,7 @@ async fn wait(shared: &Shared) {
     }
 }
 
-/// Sends what the socket takes; waits for it when it takes nothing.
+/// Sends as much as the socket accepts, and waits if the socket is full.
 async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::io::Result<()> {
     let (sent, outcome) = socket.send(&mut shared.out.borrow_mut())?;
     counters.count_sent(sent);
@@ -102,7 +103,7 @@ async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::
         std::future::pending().await
     };
     let sending = poll_fn(|context| {
-        // Polled until it waits, for its waker; what it tells is read from `ending`.
+        // Poll until pending, to register the waker. The requested close itself is read from `ending`.
         while pin!(shared.ending_asked_of_writer.wait()).poll(context).is_ready() {}
         if shared.ending() == Some(Ending::Now) {
             return Poll::Ready(Ok(0));

@@ -1,24 +1,24 @@
-//! How long a link waits before it tries again. Pure: randomness is passed in.
+//! Reconnect backoff for peer connections. Pure: randomness is passed in.
 
-/// Bounds of the waiting.
+/// Bounds of the backoff delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackoffConfig {
-    /// After the first failure.
+    /// Delay after the first failure.
     pub min_ms: u64,
-    /// After many.
+    /// Maximum delay, reached after repeated failures.
     pub max_ms: u64,
 }
 
 impl Default for BackoffConfig {
     fn default() -> Self {
-        // A node that comes back is missed for at most half a second, and a dead one costs two connects a
-        // second.
+        // A node that comes back is noticed within half a second, and a dead node costs two connection
+        // attempts per second.
         Self { min_ms: 20, max_ms: 500 }
     }
 }
 
-/// Doubles the wait from failure to failure, and spreads it, so that nodes that lost one another do not meet
-/// in step.
+/// Exponential backoff that doubles after each failure. Jitter keeps disconnected nodes from retrying in
+/// lockstep.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     config: BackoffConfig,
@@ -26,13 +26,14 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// A backoff that has seen no failure.
+    /// Creates a backoff with no failures recorded.
     #[must_use]
     pub fn new(config: BackoffConfig) -> Self {
         Self { config, next_ms: config.min_ms }
     }
 
-    /// A try has failed: wait so many milliseconds, between half of the full wait and all of it.
+    /// Records a failed attempt. Returns the delay in milliseconds, between half of the current backoff and
+    /// all of it.
     pub fn fail(&mut self, random: u64) -> u64 {
         let full_ms = self.next_ms.clamp(1, self.config.max_ms.max(1));
         self.next_ms = full_ms.saturating_mul(2);
@@ -40,7 +41,7 @@ impl Backoff {
         full_ms - random % (half_ms + 1)
     }
 
-    /// A link has held.
+    /// Resets the delay after a connection has stayed up.
     pub fn reset(&mut self) {
         self.next_ms = self.config.min_ms;
     }
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubles_up_to_its_bound_and_is_spread_over_the_upper_half() {
+    fn doubles_up_to_the_maximum_with_jitter_in_the_upper_half() {
         let mut backoff = Backoff::new(BackoffConfig { min_ms: 20, max_ms: 500 });
         let full: Vec<u64> = (0..7).map(|_| backoff.fail(0)).collect();
         assert_eq!(full, [20, 40, 80, 160, 320, 500, 500]);
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn senseless_bounds_still_wait() {
+    fn zero_bounds_still_give_a_delay() {
         let mut backoff = Backoff::new(BackoffConfig { min_ms: 0, max_ms: 0 });
         assert_eq!(backoff.fail(u64::MAX), 1);
     }

@@ -1,11 +1,14 @@
-//! The dialling side: the link from one shard to one other node.
+//! The dialling side: the peer connection from one shard to one other node.
 //!
-//! Lives on its shard, as one task that connects, greets, sends and connects again, until it is stopped.
-//! [`Link`] is the handle that the shard's pump holds; a clone costs a reference count.
+//! Runs on its shard as one task that connects, performs the handshake, sends and reconnects until it is
+//! stopped. [`Link`] is the handle that the shard's pump holds. Cloning it only increments a reference count.
 //!
-//! Invariants: frames leave in the order of [`Link::try_send`], but that other groups go on beside a long one
-//! (`pieces.rs`); everything queued in one turn of the pump leaves in one vectored write, because the task
-//! runs only when the pump yields; nothing waits while the link is down.
+//! Invariants:
+//! - Frames are sent in the order of [`Link::try_send`], except that frames of other Raft groups may be
+//!   interleaved with a large frame (`pieces.rs`).
+//! - Everything queued in one shard step is sent in one vectored write, because the task runs only when the
+//!   pump yields.
+//! - Nothing is queued while the connection is down.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -38,38 +41,38 @@ use crate::rt::socket::Socket;
 /// Frames are encoded and checksummed in portions of this size, so that a long queue does not hold up the
 /// shard.
 const GATHER_BYTES: usize = 1 << 20;
-/// Pause between two looks at whether the connection before this one has ended.
+/// Interval between checks of whether the previous connection has closed.
 pub(super) const ADMISSION_RETRY: Duration = Duration::from_millis(5);
 
-/// What becomes of a link.
+/// A state change of a peer connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// Frames can be sent now.
     Up(PeerInfo),
-    /// The link has been up and is not any more: what was under way may be lost. Or a try has failed, for the
-    /// first time or for another reason than the one before.
+    /// The connection has gone down, and frames in flight may be lost. Also reported when a connection
+    /// attempt fails for the first time, or for a different reason than the previous attempt.
     Down {
         /// The node.
         node: i32,
-        /// Why.
+        /// The reason.
         reason: DownReason,
     },
 }
 
-/// Counters of a link.
+/// Counters of a peer connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkStats {
     /// Frames handed to the socket.
     pub sent_frames: u64,
-    /// Frames dropped because the link went down with them.
+    /// Frames dropped because the connection went down while they were queued.
     pub lost_frames: u64,
-    /// Frames refused: full or down.
+    /// Frames rejected because the queue was full or the connection was down.
     pub refused_frames: u64,
     /// Bytes sent.
     pub sent_bytes: u64,
-    /// Connections that came up.
+    /// Successful connection attempts.
     pub connections: u64,
-    /// Tries that failed.
+    /// Failed connection attempts.
     pub failures: u64,
 }
 
@@ -90,7 +93,7 @@ struct Core {
     events: Box<dyn Fn(LinkEvent)>,
 }
 
-/// The link of a shard to a node.
+/// The peer connection from a shard to a node.
 #[derive(Clone)]
 pub struct Link {
     core: Rc<Core>,
@@ -99,14 +102,14 @@ pub struct Link {
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = if self.peer().is_some() { "up" } else { "down" };
-        write!(f, "Link(to node {}, {state}, {} frames wait)", self.core.node, self.waiting().0)
+        write!(f, "Link(to node {}, {state}, {} frames queued)", self.core.node, self.waiting().0)
     }
 }
 
 impl Link {
-    /// Starts a link of the calling shard `source_shard` to `node` at `address` (`host:port`). `random` is
-    /// drawn from once a failed try. `events` is called from the link's task, never from within
-    /// [`Self::try_send`].
+    /// Starts a peer connection from the calling shard, `source_shard`, to `node` at `address` (`host:port`).
+    /// `random` is called once per failed attempt. `events` is called from the connection's task, never from
+    /// within [`Self::try_send`].
     #[must_use]
     pub fn start(
         registry: Arc<Registry>,
@@ -136,10 +139,11 @@ impl Link {
         Self { core }
     }
 
-    /// Queues a frame. It leaves when the calling task yields, with all others of its turn. Never blocks.
+    /// Queues a frame. It is sent when the calling task yields, together with all other frames of the same
+    /// shard step. Never blocks.
     ///
     /// # Errors
-    /// The frame and why it was not taken.
+    /// Returns the frame and the reason that it was not queued.
     pub fn try_send(&self, mut frame: Frame) -> Result<(), NotSent> {
         frame.source_shard = self.core.source_shard;
         let up = self.core.up.borrow();
@@ -155,33 +159,33 @@ impl Link {
         pushed
     }
 
-    /// The node on the other side while the link is up.
+    /// Returns the remote node while the connection is up.
     #[must_use]
     pub fn peer(&self) -> Option<PeerInfo> {
         self.core.up.borrow().as_ref().map(|(peer, _)| peer.clone())
     }
 
-    /// The number of shards of the node on the other side while the link is up.
+    /// Returns the remote node's number of shards while the connection is up.
     #[must_use]
     pub fn shard_count(&self) -> Option<u16> {
         self.core.up.borrow().as_ref().map(|(peer, _)| peer.shard_count)
     }
 
-    /// Frames and bytes that wait in the queue.
+    /// Returns the number of queued frames and their bytes.
     #[must_use]
     pub fn waiting(&self) -> (usize, usize) {
         let queue = self.core.queue.borrow();
         (queue.len(), queue.len_bytes())
     }
 
-    /// Asks the other node whether it is there. `None` when the link is down; the receiver gets nothing when
-    /// the link goes down before the answer comes.
+    /// Sends a liveness probe to the remote node. Returns `None` if the connection is down. The receiver gets
+    /// no value if the connection goes down before the reply arrives.
     #[must_use]
     pub fn probe(&self) -> Option<OneShotReceiver<()>> {
         self.core.up.borrow().as_ref().map(|(_, session)| session.probe())
     }
 
-    /// Counters.
+    /// Returns the counters.
     #[must_use]
     pub fn stats(&self) -> LinkStats {
         let stats = self.core.stats.get();
@@ -189,33 +193,34 @@ impl Link {
         LinkStats { sent_bytes: stats.sent_bytes + under_way, ..stats }
     }
 
-    /// Dials another address from the next try on.
+    /// Sets the address to dial, starting with the next attempt.
     pub fn set_address(&self, address: &str) {
         address.clone_into(&mut self.core.targets.borrow_mut().address);
-        // A failure at the new address is to be reported again.
+        // A failure at the new address must be reported, even if the reason is the same.
         *self.core.last_down.borrow_mut() = None;
     }
 
-    /// Also tries this address (`host:port`), whenever the node is not found at the other one.
+    /// Sets a fallback address (`host:port`) to try whenever the node cannot be reached at the main address.
     pub fn set_alternative(&self, address: &str) {
         self.core.targets.borrow_mut().alternative = Some(address.to_owned());
     }
 
-    /// Ends the wait between two tries: the node has just been heard of otherwise.
+    /// Cuts the current backoff short. Call this when there is another sign that the node is up.
     pub fn hurry(&self) {
         self.core.hurry.notify();
     }
 
-    /// Ends the link for good; the last event is `Down` when it was up.
+    /// Stops the peer connection permanently. If it was up, the last event is `Down`.
     pub fn stop(&self) {
         self.core.stopped.set(true);
         self.core.stop.notify();
     }
 }
 
-/// A node that stops breaks off handshakes as well: only one that goes on doing so has plain links.
+/// Time for which a node must keep aborting TLS handshakes before that is logged. A node that is shutting
+/// down aborts them too, so only persistent aborts indicate that it uses plaintext.
 const BROKEN_OFF_AFTER_MS: u64 = 10_000;
-/// Names the other node in a message about a refused link.
+/// Refers to the remote node in a log message about a refused connection.
 const THE_OTHER: &str = "the other node";
 
 impl Core {
@@ -236,7 +241,7 @@ impl Core {
             return;
         }
         if self.registry.is_news(self.node, Direction::Out, refusal.code, clock::monotonic_ms()) {
-            tracing::error!(node = self.node, address, by, reason = %refusal, "link between nodes refused");
+            tracing::error!(node = self.node, address, by, reason = %refusal, "peer connection refused");
         }
     }
 
@@ -245,7 +250,7 @@ impl Core {
         let wait_ms = if is_broken_off { BROKEN_OFF_AFTER_MS } else { 0 };
         let (code, now_ms) = (RefusalCode::Untrusted, clock::monotonic_ms());
         if self.registry.is_news_after(wait_ms, self.node, Direction::Out, code, now_ms) {
-            tracing::error!(node = self.node, address, %reason, "link between nodes cannot be secured");
+            tracing::error!(node = self.node, address, %reason, "cannot establish TLS on a peer connection");
         }
     }
 
@@ -255,12 +260,13 @@ impl Core {
             DownReason::RefusedByUs(refusal) => self.log_refusal(address, refusal, "this node"),
             DownReason::Security(_) => self.log_insecure(address, reason),
             reason => {
-                tracing::debug!(node = self.node, address, %reason, was_up, "link between nodes is down")
+                tracing::debug!(node = self.node, address, %reason, was_up, "peer connection is down")
             }
         }
     }
 
-    /// Warns now and then that no address works. Every shard has a link to the node; one of them logs.
+    /// Periodically warns that no address works. Every shard has a connection to the node, but only one of
+    /// them logs.
     fn log_unreachable(&self, failures: &[Failure]) {
         use DownReason::{RefusedByPeer, RefusedByUs, Security};
         // A node that responds and is rejected has its own log line.
@@ -277,7 +283,7 @@ impl Core {
         }
     }
 
-    /// Tells of the end of a try or of a connection.
+    /// Reports that a connection attempt failed or a connection closed.
     fn ended(&self, was_up: bool, reason: DownReason) {
         if was_up {
             self.log_down(&self.targets.borrow().names()[0], true, &reason);
@@ -290,7 +296,7 @@ impl Core {
     }
 }
 
-/// The link's task.
+/// The peer connection's task.
 async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
     let mut backoff = Backoff::new(core.config.backoff);
     let scratch = Scratch::default();
@@ -301,8 +307,8 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
             DownReason::Stopped
         };
         let reason = or(connect_and_serve(&core, &scratch), stopping).await;
-        // Only a link that has held for a while was a success: one that breaks at once must not be tried
-        // without end.
+        // Only a connection that stayed up for a while resets the backoff. Otherwise one that breaks
+        // immediately would be retried in a tight loop.
         let up_ms = clock::monotonic_ms().saturating_sub(began_ms);
         let ended = core.up.borrow_mut().take();
         let was_up = ended.is_some();
@@ -322,12 +328,13 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
             }
             return;
         }
-        // The port of a killed process refuses the next try, so its end is known at once, not after a wait.
+        // Redial immediately: the port of a killed process refuses the connection, so its death is detected
+        // without waiting for the backoff.
         let redial = was_up && reason == DownReason::Closed && up_ms >= core.config.liveness.timeout_ms;
         core.ended(was_up, reason);
         let pause_ms = backoff.fail(random());
         if was_up {
-            // What came while it was being made is answered.
+            // Discard `hurry` calls made while connecting, since that connection already satisfied them.
             core.hurry.take();
         }
         if !redial {
@@ -337,7 +344,7 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
     }
 }
 
-/// One connection, from dialling to its end.
+/// Runs one TCP connection, from dialling until it closes.
 async fn connect_and_serve(core: &Rc<Core>, scratch: &Scratch) -> DownReason {
     match connect_anywhere(core, scratch).await {
         Ok((session, claim, receiver, version)) => {
@@ -350,7 +357,7 @@ async fn connect_and_serve(core: &Rc<Core>, scratch: &Scratch) -> DownReason {
     }
 }
 
-/// Gives a claim back when the connection ends, however it ends.
+/// Releases a claim when the connection ends, for any reason.
 pub(super) struct Held {
     pub(super) registry: Arc<Registry>,
     pub(super) claim: Claim,
@@ -365,14 +372,14 @@ impl Drop for Held {
 /// A connection that is up: its session, claim, receiver and protocol version.
 type Connected = (Rc<Session>, Claim, FrameReceiver, u16);
 
-/// Tries every address of every name of the node. The reason of a failure is that of the first address, where the
-/// node was last: that no process listens at another one does not show that the node is down.
+/// Tries every address of every name of the node. On failure, returns the reason for the first address, where
+/// the node was last reached. A refused connection at another address does not prove that the node is down.
 async fn connect_anywhere(core: &Rc<Core>, scratch: &Scratch) -> Result<Connected, DownReason> {
     let mut failures: Vec<Failure> = Vec::new();
     let mut failed = |name: &str, address, reason: DownReason| {
         core.log_down(name, false, &reason);
         if failures.is_empty() {
-            // Elections do not wait for the other addresses.
+            // Report the first failure immediately, so that elections do not wait for the other addresses.
             core.ended(false, reason.clone());
         }
         failures.push(Failure { name: name.to_owned(), address, reason });
@@ -429,7 +436,7 @@ async fn connect(
     let now_ms = clock::monotonic_ms();
     let claim = match core.registry.admit(Direction::Out, core.source_shard, &theirs, now_ms, timeout_ms) {
         Admission::Admitted(claim) => claim,
-        Admission::Wait => return Err(DownReason::Protocol("two links of one shard to one node")),
+        Admission::Wait => return Err(DownReason::Protocol("two peer connections from one shard to the same node")),
         Admission::Refused(refusal) => {
             session.refuse(&refusal);
             return Err(DownReason::RefusedByUs(refusal));
@@ -448,12 +455,12 @@ async fn connect(
     *core.up.borrow_mut() = Some((peer.clone(), session.clone()));
     *core.last_down.borrow_mut() = None;
     core.count(|stats| stats.connections += 1);
-    tracing::debug!(node = core.node, %address, "link between nodes is up");
+    tracing::debug!(node = core.node, %address, "peer connection is up");
     (core.events)(LinkEvent::Up(peer));
     Ok((session, claim, receiver, version))
 }
 
-/// Sends our greeting and waits for theirs.
+/// Sends this node's handshake and waits for the peer's.
 async fn greet(
     core: &Core,
     session: &Session,
@@ -461,17 +468,17 @@ async fn greet(
     scratch: &Scratch,
 ) -> Result<Greeting, DownReason> {
     session.enqueue_control(core.greeting().to_frame(KIND_HELLO));
-    // Where that fails, what the other side said before it closed tells more.
+    // Ignore a send error: whatever the peer sent before it closed is more informative.
     let _ = session.flush().await;
     let frame = receiver.next(session, scratch).await?;
     match frame.kind {
         KIND_WELCOME => Greeting::from_frame(&frame).map_err(DownReason::RefusedByUs),
         KIND_REFUSAL => Err(DownReason::RefusedByPeer(Refusal::from_frame(&frame))),
-        _ => Err(DownReason::Protocol("an answer to the greeting that is none")),
+        _ => Err(DownReason::Protocol("unexpected frame in response to the handshake")),
     }
 }
 
-/// Sends what is queued, and keepalives, until the socket fails.
+/// Sends queued frames and keepalives until the socket fails.
 async fn send_frames(core: &Core, session: &Session, version: u16) -> DownReason {
     let mut long = None;
     loop {
@@ -492,8 +499,8 @@ async fn send_frames(core: &Core, session: &Session, version: u16) -> DownReason
     }
 }
 
-/// Moves frames from the queue to the bytes to be sent, up to a portion; of a long one, a piece, and others
-/// beside it.
+/// Moves up to one portion of frames from the queue to the send buffer. For a large frame, moves one piece,
+/// along with frames of other groups.
 fn gather(core: &Core, session: &Session, version: u16, long: &mut Option<Pieces>) {
     let mut queue = core.queue.borrow_mut();
     let mut count = 0;
@@ -522,7 +529,7 @@ fn gather(core: &Core, session: &Session, version: u16, long: &mut Option<Pieces
     core.count(|stats| stats.sent_frames += count);
 }
 
-/// Hears keepalives until the connection ends.
+/// Receives keepalives and other control frames until the connection ends.
 async fn receive_controls(
     mut receiver: FrameReceiver,
     session: &Session,
@@ -539,7 +546,7 @@ async fn receive_controls(
             Ok(frame) if frame.kind == KIND_REFUSAL => {
                 return DownReason::RefusedByPeer(Refusal::from_frame(&frame));
             }
-            Ok(_) => return DownReason::Protocol("a frame against the link's direction"),
+            Ok(_) => return DownReason::Protocol("data frame sent in the wrong direction"),
             Err(reason) => return reason,
         }
     }

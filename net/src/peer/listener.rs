@@ -1,9 +1,10 @@
-//! The listening side: binds the raft port, greets the nodes that dial, and hands their frames to the shard.
+//! The listening side: binds the raft port, completes the handshake with nodes that connect, and delivers
+//! their frames to the shard.
 //!
-//! Sockets come from an [`Acceptor`], round-robin by shard. After its first frame a connection moves to the shard
-//! with the number of the sender's, which owns the same Raft groups where both nodes have as many shards. A frame's
-//! target may still be any shard of the node: the [`FrameSink`] passes it on. While the sink has
-//! no room the connection is not read from, which the sending node feels as a full link.
+//! An [`Acceptor`] distributes sockets to the shards round-robin. After its first frame, a connection moves
+//! to the shard with the same number as the sending shard, which owns the same Raft groups if both nodes have
+//! the same number of shards. A frame may still target any shard of the node, and the [`FrameSink`] forwards
+//! it. While the sink is full, the connection is not read from, so the sending node's queue fills.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,43 +34,44 @@ use crate::rt::scratch::Scratch;
 use crate::rt::socket::Socket;
 use crate::rt::transport::{BYTES_PER_TURN, TlsParcel, Transport};
 
-/// Connections on the raft port: sixteen nodes of 256 shards. A connection that does not greet in time gives
-/// its place back.
+/// Maximum number of connections on the raft port: sixteen nodes of 256 shards. A connection that does not
+/// complete the handshake in time loses its slot.
 const CONNECTIONS_MAX: usize = 4_096;
-/// A sink without room is asked again after this, even without a call of [`IncomingLinks::resume`].
+/// Interval after which a full sink is retried, even without a call to [`IncomingLinks::resume`].
 const SINK_RETRY: Duration = Duration::from_millis(10);
-/// Frames in a row after which a connection lets the rest of its shard go first.
+/// Number of consecutive frames after which a connection yields to the other tasks of its shard.
 const FRAMES_PER_TURN: usize = 256;
 
-/// Takes the frames that arrive on a shard.
+/// Receives the frames that arrive on a shard.
 pub trait FrameSink: 'static {
-    /// Takes a frame of `from`, for shard `frame.target_shard` of this node. Not async, so that order is
-    /// kept.
+    /// Accepts a frame from `from` for shard `frame.target_shard` of this node. Not async, so that order is
+    /// preserved.
     ///
     /// # Errors
-    /// The frame, when there is no room: it is offered again, before any other of its connection.
+    /// Returns the frame if the sink is full. It is offered again before any other frame of its connection.
     fn deliver(&self, from: &PeerInfo, frame: Frame) -> Result<(), Frame>;
 
-    /// Sends a connection to the shard that is to serve it, where [`IncomingLinks::take_in`] gets it.
+    /// Sends a connection to the shard that will serve it, which passes it to [`IncomingLinks::take_in`].
     ///
     /// # Errors
-    /// The connection, when it is to stay here.
+    /// Returns the connection if it must stay on this shard.
     fn pass_on(&self, link: Box<MovedLink>) -> Result<(), Box<MovedLink>> {
         Err(link)
     }
 
-    /// A node's link has come up.
+    /// Called when a peer connection from a node has come up.
     fn link_up(&self, from: &PeerInfo) {
         let _ = from;
     }
 
-    /// A node's link has ended.
+    /// Called when a peer connection from a node has closed.
     fn link_down(&self, from: &PeerInfo, reason: &DownReason) {
         let _ = (from, reason);
     }
 }
 
-/// A connection of another node that has sent its handshake and got no response yet. It may go to any thread.
+/// An incoming connection whose handshake has been received but not yet answered. It may be sent to any
+/// thread.
 pub struct MovedLink {
     accepted: Accepted,
     security: TlsParcel,
@@ -91,22 +93,22 @@ impl MovedLink {
     }
 }
 
-/// Why the raft port is not served.
+/// An error starting to serve the raft port.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    /// The port cannot be had.
+    /// The port cannot be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The accepting thread cannot be had.
-    #[error("cannot start the thread that accepts links: {0}")]
+    /// The acceptor thread cannot be started.
+    #[error("cannot start the thread that accepts peer connections: {0}")]
     Thread(#[from] std::io::Error),
 }
 
-/// Binds the raft port and hands its connections to the shards in turn. The address with the port that the
-/// system chose.
+/// Binds the raft port and distributes its connections to the shards round-robin. Also returns the bound
+/// address, including the port that the system chose.
 ///
 /// # Errors
-/// When the port cannot be had, with the remedy.
+/// If the port cannot be bound. The error includes the fix.
 pub fn listen(
     address: SocketAddr,
     shards: Vec<Sender<Accepted>>,
@@ -116,10 +118,11 @@ pub fn listen(
     Ok((serve_port(listener, shards, CONNECTIONS_MAX)?, bound))
 }
 
-/// Hands the connections of a raft port that is bound to the shards in turn, so many at once.
+/// Distributes the connections of an already bound raft port to the shards round-robin, allowing at most
+/// `connections_max` at a time.
 ///
 /// # Errors
-/// When the accepting thread cannot be had.
+/// If the acceptor thread cannot be started.
 pub fn serve_port(
     listener: BoundListener,
     shards: Vec<Sender<Accepted>>,
@@ -129,22 +132,23 @@ pub fn serve_port(
     Acceptor::start(vec![listener], shards, limits)
 }
 
-/// Counters of a shard's incoming links.
+/// Counters of a shard's incoming peer connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IncomingStats {
-    /// Connections open now, greeted or not.
+    /// Open connections, including those still in the handshake.
     pub open: usize,
     /// Frames delivered.
     pub received_frames: u64,
     /// Bytes received on connections that have ended.
     pub received_bytes: u64,
-    /// How often a sink had no room.
+    /// Number of times a connection paused because the sink was full.
     pub paused: u64,
-    /// Frames dropped because they name a shard that this node has not.
+    /// Frames dropped because their target shard does not exist on this node.
     pub dropped_no_shard: u64,
-    /// Connections refused or closed in the greeting.
+    /// Connections refused or closed during the handshake.
     pub refused: u64,
-    /// Links that are up and speak plain text. When no node has any, all may require TLS.
+    /// Established connections that use plaintext. Once this is zero on every node, all nodes can require
+    /// TLS.
     pub plain: usize,
 }
 
@@ -153,7 +157,7 @@ struct Open {
     room: Rc<Event>,
 }
 
-/// The incoming links of a shard.
+/// The incoming peer connections of a shard.
 pub struct IncomingLinks<S: FrameSink> {
     registry: Arc<Registry>,
     config: PeerConfig,
@@ -161,7 +165,7 @@ pub struct IncomingLinks<S: FrameSink> {
     scratch: Scratch,
     open: RefCell<BTreeMap<u64, Open>>,
     stats: Cell<IncomingStats>,
-    /// Connections that wait for the sink.
+    /// Number of connections that are waiting for the sink.
     paused: Cell<usize>,
     stopped: Cell<bool>,
 }
@@ -173,7 +177,7 @@ impl<S: FrameSink> fmt::Debug for IncomingLinks<S> {
 }
 
 impl<S: FrameSink> IncomingLinks<S> {
-    /// No links yet.
+    /// Creates an empty set.
     #[must_use]
     pub fn new(registry: Arc<Registry>, config: PeerConfig, sink: Rc<S>) -> Rc<Self> {
         Rc::new(Self {
@@ -188,7 +192,7 @@ impl<S: FrameSink> IncomingLinks<S> {
         })
     }
 
-    /// Adopts sockets from the acceptor, for ever.
+    /// Adopts sockets from the acceptor. Never returns.
     pub async fn serve(self: Rc<Self>, mut inbox: Receiver<Accepted>) {
         loop {
             let accepted = inbox.recv().await;
@@ -196,7 +200,7 @@ impl<S: FrameSink> IncomingLinks<S> {
         }
     }
 
-    /// Takes a socket in and serves it in a task of its own. Drops it when stopped.
+    /// Serves a socket in its own task, or drops it if the set is stopped.
     pub fn adopt(self: &Rc<Self>, accepted: Accepted) {
         let links = self.clone();
         self.serve_in_task(accepted.id, move |stop, room| async move {
@@ -207,7 +211,7 @@ impl<S: FrameSink> IncomingLinks<S> {
         });
     }
 
-    /// Serves a connection that comes from another shard. Drops it when stopped.
+    /// Serves a connection that arrived from another shard, or drops it if the set is stopped.
     pub fn take_in(self: &Rc<Self>, link: MovedLink) {
         let links = self.clone();
         let id = link.accepted.id;
@@ -237,7 +241,7 @@ impl<S: FrameSink> IncomingLinks<S> {
         self.paused.get() > 0
     }
 
-    /// The sink has room again: paused connections go on at once.
+    /// Resumes paused connections immediately. Call this when the sink has capacity again.
     pub fn resume(&self) {
         let rooms: Vec<_> = self.open.borrow().values().map(|open| open.room.clone()).collect();
         for room in rooms {
@@ -245,7 +249,7 @@ impl<S: FrameSink> IncomingLinks<S> {
         }
     }
 
-    /// Closes all connections and takes no more.
+    /// Closes all connections and accepts no more.
     pub fn stop(&self) {
         self.stopped.set(true);
         let stops: Vec<_> = self.open.borrow().values().map(|open| open.stop.clone()).collect();
@@ -254,7 +258,7 @@ impl<S: FrameSink> IncomingLinks<S> {
         }
     }
 
-    /// Counters.
+    /// Returns the counters.
     #[must_use]
     pub fn stats(&self) -> IncomingStats {
         IncomingStats { open: self.open.borrow().len(), ..self.stats.get() }
@@ -272,7 +276,7 @@ async fn until_stopped<T>(stop: &Event) -> Result<T, DownReason> {
     Err(DownReason::Stopped)
 }
 
-/// Secures a connection and reads its handshake.
+/// Sets up TLS if the connection uses it, and reads the peer's handshake.
 async fn read_handshake<S: FrameSink>(
     links: &IncomingLinks<S>,
     accepted: Accepted,
@@ -285,7 +289,7 @@ async fn read_handshake<S: FrameSink>(
         links.registry.security().accept(&mut session, &mut receiver, peer).await?;
         let frame = receiver.next(&session, &links.scratch).await?;
         if frame.kind != KIND_HELLO {
-            return Err(DownReason::Protocol("the first frame is no greeting"));
+            return Err(DownReason::Protocol("the first frame is not a handshake"));
         }
         Greeting::from_frame(&frame).map_err(DownReason::RefusedByUs)
     });
@@ -303,14 +307,14 @@ async fn read_handshake<S: FrameSink>(
     }
 }
 
-/// One connection, from the response to its handshake to its end.
+/// Runs one connection, from the handshake response until it closes.
 async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, stop: &Event, room: &Event) {
     let MovedLink { accepted: Accepted { socket, peer, permit, .. }, security, mut receiver, theirs } = link;
     let session = Session::new(Transport::resume(Socket::adopt(socket), security), links.config);
     let greeting = within(links.config.handshake_ms, greet(links, &session, &mut receiver, theirs));
     match or(greeting, until_stopped(stop)).await {
         Ok((from, held)) => {
-            tracing::debug!(node = from.node, shard = from.source_shard, %peer, "incoming link is up");
+            tracing::debug!(node = from.node, shard = from.source_shard, %peer, "incoming peer connection is up");
             let is_plain = usize::from(!session.socket.is_secured());
             links.count(|stats| stats.plain += is_plain);
             links.sink.link_up(&from);
@@ -325,17 +329,17 @@ async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, sto
                 && refusal.code != super::RefusalCode::Removed
                 && links.registry.is_news(from.node, Direction::In, refusal.code, clock::monotonic_ms())
             {
-                tracing::error!(node = from.node, by = "the other node", reason = %refusal, "link between nodes refused");
+                tracing::error!(node = from.node, by = "the other node", reason = %refusal, "peer connection refused");
             }
-            tracing::debug!(node = from.node, shard = from.source_shard, %peer, %reason, "incoming link has ended");
+            tracing::debug!(node = from.node, shard = from.source_shard, %peer, %reason, "incoming peer connection closed");
             links.sink.link_down(&from, &reason);
             links.count(|stats| {
                 stats.received_bytes += session.received_bytes.get();
                 stats.plain -= is_plain;
             });
             session.socket.finish();
-            // The place is given back last: a newer connection of this link starts after the sink has heard
-            // the end of this one.
+            // Release the claim last, so that a newer connection from the same shard starts only after the
+            // sink has been notified that this one closed.
             drop(held);
         }
         Err(reason) => {
@@ -346,12 +350,13 @@ async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, sto
     drop(permit);
 }
 
-/// Says why there will be no link, to the other side where it would understand, and to the log.
+/// Closes a connection whose handshake failed. Sends the reason to the peer if the peer can understand it,
+/// and otherwise logs it.
 fn turn_away<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: SocketAddr, reason: DownReason) {
     match reason {
         DownReason::RefusedByUs(refusal) => session.refuse(&refusal),
         DownReason::Frame(FrameError::Magic) => {
-            // The same for every stranger: -1 is no node's id.
+            // All unidentified clients share one log rate limit, under -1, which is not a valid node id.
             let refusal = super::RefusalCode::Malformed;
             if links.registry.is_news(-1, Direction::In, refusal, clock::monotonic_ms()) {
                 tracing::warn!(%peer, %reason, "connection on the raft port closed");
@@ -365,7 +370,7 @@ fn turn_away<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: Soc
             session.socket.finish();
         }
         reason => {
-            tracing::debug!(%peer, %reason, "connection on the raft port closed before it was greeted");
+            tracing::debug!(%peer, %reason, "connection on the raft port closed before the handshake completed");
             session.socket.finish();
         }
     }
@@ -380,11 +385,11 @@ async fn greet<S: FrameSink>(
 ) -> Result<(PeerInfo, Held), DownReason> {
     let refused = |refusal: Refusal| {
         if links.registry.is_news(theirs.node, Direction::In, refusal.code, clock::monotonic_ms()) {
-            tracing::error!(node = theirs.node, by = "this node", reason = %refusal, "link between nodes refused");
+            tracing::error!(node = theirs.node, by = "this node", reason = %refusal, "peer connection refused");
         }
         DownReason::RefusedByUs(refusal)
     };
-    // First, so that nobody else is told about the cluster.
+    // Authenticate first, so that an unauthenticated peer learns nothing about the cluster.
     links.registry.recognise(&session.socket, &theirs, None).map_err(refused)?;
     let version = links.registry.judge(None, &theirs).map_err(refused)?;
     let held = loop {
@@ -444,12 +449,12 @@ async fn receive<S: FrameSink>(
                 continue;
             }
             KIND_REFUSAL => return DownReason::RefusedByPeer(Refusal::from_frame(&frame)),
-            KIND_HELLO | KIND_WELCOME => return DownReason::Protocol("a second greeting"),
+            KIND_HELLO | KIND_WELCOME => return DownReason::Protocol("a second handshake"),
             _ if frame.kind > KIND_PIECE => continue,
             _ => {}
         }
         if frame.source_shard != from.source_shard {
-            return DownReason::Protocol("a frame of another shard's link");
+            return DownReason::Protocol("a frame from a different source shard than the handshake specified");
         }
         if frame.kind == KIND_PIECE {
             frame = match joiner.take(frame) {
@@ -468,7 +473,7 @@ async fn receive<S: FrameSink>(
     }
 }
 
-/// Gives a frame to the sink, waiting for room; nothing is read meanwhile.
+/// Delivers a frame to the sink, waiting while the sink is full. Nothing is read in the meantime.
 async fn deliver<S: FrameSink>(
     links: &IncomingLinks<S>,
     from: &PeerInfo,
@@ -478,8 +483,8 @@ async fn deliver<S: FrameSink>(
     room: &Event,
 ) -> Result<(), DownReason> {
     loop {
-        // ORDER: a connection that has been superseded delivers nothing more; the next one starts when this
-        // has ended.
+        // ORDER: a superseded connection delivers nothing more, and its successor starts only after it has
+        // closed.
         if held.claim.is_superseded() {
             return Err(DownReason::Superseded);
         }
@@ -500,7 +505,7 @@ async fn deliver<S: FrameSink>(
     Ok(())
 }
 
-/// Counts a connection as waiting for as long as it does.
+/// Guard that counts a connection as paused until it is dropped.
 struct Paused<'a>(&'a Cell<usize>);
 
 impl<'a> Paused<'a> {

@@ -1,38 +1,38 @@
-//! When to say "I am here", and when to stop believing that the other side is. Pure.
+//! Decides when to send a keepalive, and when to consider the peer dead. Pure.
 //!
-//! Both sides of a connection send something at least every two keepalive intervals, whatever the other does;
-//! both end it when nothing has come for the time-out. A side that does not read because its shard is busy
-//! still sends, so back-pressure is never mistaken for death.
+//! Both sides of a connection send something at least every two keepalive intervals, regardless of what the
+//! other does. Both close the connection if nothing arrives within the timeout. A side that stops reading
+//! because its shard is busy still sends, so backpressure is never mistaken for a failure.
 //!
-//! Connections of a shard tick together, at multiples of the interval: idle links wake it once for all of
-//! them.
+//! The connections of a shard tick together, at multiples of the interval, so all idle connections cause only
+//! one wake-up.
 
-/// The times of a link's liveness.
+/// Keepalive interval and timeout of a peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LivenessConfig {
-    /// How often it is looked whether something has been sent since the last time.
+    /// Interval between checks of whether anything has been sent since the previous check.
     pub keepalive_ms: u64,
-    /// Silence after which the other side counts as gone.
+    /// Time without receiving anything after which the peer is considered dead.
     pub timeout_ms: u64,
 }
 
 impl Default for LivenessConfig {
     fn default() -> Self {
-        // Twice the election timeout of 300 ms: a process that is killed is noticed at once by its closed
-        // sockets; this is for one that stands still, or a cut network, and must not fire because a busy
-        // machine stalls a shard.
+        // Twice the election timeout of 300 ms. A killed process is detected immediately, because its sockets
+        // close. This timeout is for a frozen process or a network partition, and must not fire just because
+        // a busy machine stalls a shard.
         Self { keepalive_ms: 100, timeout_ms: 600 }
     }
 }
 
-/// What is due.
+/// The action required at a tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
     /// Nothing.
     Nothing,
     /// Send a keepalive.
     Keepalive,
-    /// The other side has been silent for too long: end the connection.
+    /// The peer has been silent for too long: close the connection.
     Silent,
 }
 
@@ -47,24 +47,24 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// A connection that has just been heard from.
+    /// Creates the state for a connection that received data at `now_ms`.
     #[must_use]
     pub fn new(config: LivenessConfig, now_ms: u64) -> Self {
         Self { config, heard_ms: now_ms, sent_ms: now_ms, ticked_ms: now_ms, due_ms: now_ms }
     }
 
-    /// Something has come, or we did not listen until now.
+    /// Restarts the timeout, because data was received or this side was not reading until now.
     pub fn heard(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
     }
 
-    /// Something has been sent.
+    /// Records that data was sent.
     pub fn sent(&mut self, now_ms: u64) {
         self.sent_ms = now_ms;
     }
 
-    /// How long to wait before [`Liveness::tick`]: until the next multiple of the interval, or until it is
-    /// known that the other side is silent.
+    /// Returns how long to wait before [`Liveness::tick`]: until the next multiple of the interval, or until
+    /// the timeout expires if that is sooner.
     pub fn pause_ms(&mut self, now_ms: u64) -> u64 {
         let interval_ms = self.config.keepalive_ms.max(1);
         let silent_ms = (self.heard_ms + self.config.timeout_ms).saturating_sub(now_ms);
@@ -73,8 +73,8 @@ impl Liveness {
         pause_ms
     }
 
-    /// What is due now. A tick that comes very late means that this process stood still: what the other side
-    /// sent meanwhile may be still unread, so it gets another full time-out.
+    /// Returns the action that is due. A very late tick means that this process was stalled. Data that the
+    /// peer sent in the meantime may still be unread, so the timeout restarts.
     pub fn tick(&mut self, now_ms: u64) -> Due {
         let late_ms = now_ms.saturating_sub(self.due_ms);
         let before_ms = std::mem::replace(&mut self.ticked_ms, now_ms);
@@ -84,7 +84,8 @@ impl Liveness {
         if now_ms.saturating_sub(self.heard_ms) >= self.config.timeout_ms {
             return Due::Silent;
         }
-        // Nothing was sent since the last tick: with the next one it would be two intervals.
+        // If nothing was sent since the last tick, waiting for the next tick would leave a gap of two
+        // intervals.
         if self.sent_ms <= before_ms { Due::Keepalive } else { Due::Nothing }
     }
 }
@@ -95,7 +96,7 @@ mod tests {
 
     const CONFIG: LivenessConfig = LivenessConfig { keepalive_ms: 100, timeout_ms: 450 };
 
-    /// Ticks from `now_ms` on until the other side counts as silent; `act` sees each tick.
+    /// Ticks from `now_ms` until the peer counts as silent, calling `act` at each tick.
     fn run(liveness: &mut Liveness, mut now_ms: u64, mut act: impl FnMut(&mut Liveness, u64, Due)) -> u64 {
         for _ in 0..1_000 {
             now_ms += liveness.pause_ms(now_ms);
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_connection_says_so_in_time_and_a_silent_one_ends_in_time() {
+    fn idle_connection_sends_keepalives_and_silent_peer_times_out() {
         let mut liveness = Liveness::new(CONFIG, 1_030);
         let mut keepalives = Vec::new();
         let end_ms = run(&mut liveness, 1_030, |liveness, now_ms, due| {
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_anyway_needs_no_keepalive_and_no_gap_exceeds_two_intervals() {
+    fn traffic_replaces_keepalives_and_no_gap_exceeds_two_intervals() {
         let mut liveness = Liveness::new(CONFIG, 0);
         let mut last_ms = 0;
         let mut keepalives = 0;
@@ -134,7 +135,7 @@ mod tests {
                 keepalives += 1;
             }
             if due == Due::Keepalive || now_ms % 300 != 0 {
-                // Traffic of its own, somewhere between two ticks, is as good as a keepalive.
+                // Regular traffic between two ticks replaces a keepalive.
                 last_ms = now_ms + 1;
                 liveness.sent(last_ms);
             }
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_comes_keeps_it_alive() {
+    fn any_received_data_prevents_the_timeout() {
         let mut liveness = Liveness::new(CONFIG, 0);
         let mut next_ms = 0;
         let end_ms = run(&mut liveness, 0, |liveness, now_ms, _| {
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_pause_of_this_process_the_other_side_gets_its_time() {
+    fn timeout_restarts_after_this_process_was_stalled() {
         let mut liveness = Liveness::new(CONFIG, 0);
         assert_eq!(liveness.pause_ms(0), 100);
         assert_eq!(liveness.tick(100), Due::Keepalive);

@@ -1,34 +1,38 @@
-//! Links between nodes: one from each shard to each other node, carrying frames one way.
+//! Peer connections (called links in the code). Each shard has one to every other node. A peer connection
+//! carries frames in one direction, and reconnects when its TCP connection breaks.
 //!
-//! Knows nothing of Raft. A frame has a kind, a target shard, a group, a small fixed area and slices of
-//! payload, none of which the link interprets. Answers travel by the other node's own links. Links lose what
-//! was under way when they break and say so; they never reorder, duplicate or damage.
+//! This module does not depend on Raft. A frame has a kind, a target shard, a group, a small fixed-size area
+//! and payload slices, none of which are interpreted here. Replies use the other node's own peer connections.
+//! When a peer connection breaks, the frames in flight are lost and the loss is reported. Frames are never
+//! reordered, duplicated or corrupted.
 //!
 //! # Files, in reading order
-//! - pure, for the simulator as well: [`frame`] (bytes), [`handshake`] (which nodes talk to each other),
-//!   [`registry`] (one connection a link, no two nodes with one id), [`queue`] (bounds), [`backoff`],
-//!   [`liveness`];
-//! - [`security`]: plain text or TLS, and whose certificate proves which node;
-//! - the edge: [`link`] (the dialling side), [`listener`] (the listening side), `session` (what both share),
-//!   `socket`.
+//! - Pure, and also used by the simulator: [`frame`] (wire format), [`handshake`] (which nodes may connect),
+//!   [`registry`] (one TCP connection per peer connection, no two nodes with the same id), [`queue`] (send
+//!   queue limits), [`backoff`], [`liveness`].
+//! - [`security`]: plaintext or TLS, and which certificate authenticates which node.
+//! - I/O: [`link`] (the dialling side), [`listener`] (the listening side), `session` (shared by both),
+//!   `rt::socket`.
 //!
-//! # How a node uses it
-//! One [`Registry`] a node. On each shard one [`link::Link`] for each other node, and one
+//! # Usage
+//! Each node has one [`Registry`]. Each shard has one [`link::Link`] per other node, and one
 //! [`listener::IncomingLinks`], fed by [`listener::listen`]. The shard's pump calls [`link::Link::try_send`]
-//! for each message of a turn; they leave in one vectored write when the pump yields. [`link::LinkEvent`]
-//! tells what raft and quiescence rest on.
+//! for each message of a shard step, and the messages are sent in one vectored write when the pump yields.
+//! [`link::LinkEvent`] reports the state changes that Raft and quiescence depend on.
 //!
-//! # Measured
-//! `tests::throughput` (release, both shards on one core of a machine with a load of 6): a frame without
-//! payload 0.65 µs, of 256 bytes 1.0 µs (CPU 0.47 on the sending, 0.49 on the receiving shard), of 64 KiB 45
-//! µs, which is 1.45 GB/s.
+//! # Measurements
+//! From `tests::throughput` (release build, both shards on one core of a machine with a load of 6):
+//! - A frame without payload: 0.65 µs.
+//! - 256 bytes: 1.0 µs (CPU time: 0.47 µs on the sending shard and 0.49 µs on the receiving shard).
+//! - 64 KiB: 45 µs, which is 1.45 GB/s.
 //!
 //! # Invariants
-//! - Frames of a link come out in the order they went in, across reconnects too; a lost one is lost with all
-//!   that were under way at that moment, and [`link::LinkEvent::Down`] says so.
-//! - Nothing from the network is believed before its checksum; no length before its bound; memory is bounded
-//!   by queue, frame and number of connections.
-//! - No borrow is held across an await; sending never blocks the pump.
+//! - A peer connection delivers frames in the order they were sent, also across reconnects. The exception is
+//!   that other groups' frames may overtake a large frame that is sent in pieces. If a frame is lost, so are
+//!   all frames in flight at that moment, and [`link::LinkEvent::Down`] reports it.
+//! - No data from the network is trusted before its checksum is verified, and no length before its bound is
+//!   checked. Memory is bounded by the limits on queue size, frame size and number of connections.
+//! - No borrow is held across an await, and sending never blocks the pump.
 
 pub mod backoff;
 pub mod frame;
@@ -60,52 +64,53 @@ pub use queue::{NotSent, NotSentReason};
 pub use registry::{Identity, Registry};
 pub use security::{IsForHost, LinkMode, LinkSecurity, LinkTls};
 
-/// The node on the other side, as it has said in its greeting.
+/// The remote node, as described by its handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
     /// Its node id.
     pub node: i32,
-    /// Its data directory.
+    /// Its data directory id.
     pub directory: Uuid,
-    /// Its number of shards: frames for it name a target below this.
+    /// Its number of shards. The target shard of a frame sent to it must be below this.
     pub shard_count: u16,
-    /// Its cluster; none while it is fresh.
+    /// Its cluster id, or `None` if it has not joined a cluster yet.
     pub cluster: Option<ClusterId>,
-    /// The shard whose link this is: ours when we dialled, theirs when they did.
+    /// The shard that opened this peer connection: a local shard if this node dialled, otherwise a remote
+    /// shard.
     pub source_shard: u16,
-    /// The protocol version agreed on.
+    /// The negotiated protocol version.
     pub version: u16,
-    /// Where it is reached, `host:port`, if it says so.
+    /// Its advertised address, `host:port`, if it sent one.
     pub address: Option<Arc<str>>,
 }
 
 impl PeerInfo {
-    /// Whether it runs an older chronik, which does not understand all that this one may send.
+    /// Whether the peer runs an older chronik, which does not understand everything that this node may send.
     #[must_use]
     pub fn is_older(&self) -> bool {
         self.version < handshake::VERSION_MAX
     }
 }
 
-/// Bounds and times of links. The same on every node of a cluster, or at least each keepalive below the
-/// others' time-out.
+/// Limits and timeouts of peer connections. Use the same values on every node of a cluster, or at least keep
+/// each node's keepalive interval below the other nodes' timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerConfig {
-    /// Frames that wait on one link.
+    /// Maximum number of frames queued on one peer connection.
     pub queue_frames_max: usize,
-    /// Bytes that wait on one link; a larger frame goes alone. Beyond it a slow node must be fed by Raft's
-    /// flow control.
+    /// Maximum bytes queued on one peer connection. A larger frame is queued alone. Beyond this limit, Raft's
+    /// flow control must pace the traffic to a slow node.
     pub queue_bytes_max: usize,
-    /// Waiting between tries.
+    /// Backoff between connection attempts.
     pub backoff: backoff::BackoffConfig,
-    /// Keepalives and silence.
+    /// Keepalive interval and liveness timeout.
     pub liveness: liveness::LivenessConfig,
-    /// For a connection to be made.
+    /// Timeout for establishing the TCP connection.
     pub connect_ms: u64,
-    /// For greetings to be exchanged, once connected, the TLS handshake included.
+    /// Timeout for the handshake after connecting, including the TLS handshake.
     pub handshake_ms: u64,
-    /// For one frame to arrive once it has begun, not counting the time in which we do not read: 34 MiB at 1
-    /// MiB/s.
+    /// Timeout for receiving the rest of a frame once it has begun, excluding time in which this node does
+    /// not read. Allows for 34 MiB at 1 MiB/s.
     pub frame_ms: u64,
 }
 
@@ -123,17 +128,17 @@ impl Default for PeerConfig {
     }
 }
 
-/// Why a link is not up.
+/// The reason that a peer connection is down.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DownReason {
-    /// No process listens at the address: the node is down.
-    #[error("connection refused: no process listens there")]
+    /// No process listens at the address, so the node is down.
+    #[error("connection refused: no process is listening at the address")]
     ConnectionRefused,
     /// The name cannot be resolved.
-    #[error("its address cannot be resolved")]
+    #[error("the node's address cannot be resolved")]
     Unresolved,
-    /// Connecting or greeting took too long.
-    #[error("no connection within the time allowed")]
+    /// Connecting or the handshake timed out.
+    #[error("connection attempt timed out")]
     ConnectTimeout,
     /// The socket failed.
     #[error("socket error: {0}")]
@@ -141,19 +146,19 @@ pub enum DownReason {
     /// The other side closed the connection.
     #[error("closed by the other side")]
     Closed,
-    /// Nothing has come for the liveness time-out.
-    #[error("silent for too long")]
+    /// Nothing was received within the liveness timeout.
+    #[error("nothing received within the liveness timeout")]
     Silent,
-    /// A frame began and did not end in time.
-    #[error("stalled within a frame")]
+    /// A partially received frame was not completed in time.
+    #[error("timed out receiving the rest of a frame")]
     Stalled,
-    /// The other side sent what is no frame of this protocol.
+    /// The other side sent an invalid frame.
     #[error(transparent)]
     Frame(#[from] frame::FrameError),
-    /// A frame came that may not come here.
+    /// A frame arrived that is not allowed at this point.
     #[error("protocol violation: {0}")]
     Protocol(&'static str),
-    /// The connection could not be secured.
+    /// TLS could not be established.
     #[error("{0}")]
     Security(String),
     /// The other side refused us.
@@ -162,7 +167,7 @@ pub enum DownReason {
     /// We refused the other side.
     #[error("refused: {0}")]
     RefusedByUs(Refusal),
-    /// The node has a newer connection, or is no longer a member.
+    /// The node has a newer connection, or is no longer a cluster member.
     #[error("superseded by a newer connection, or no longer a member")]
     Superseded,
     /// This side was stopped.

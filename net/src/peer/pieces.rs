@@ -1,11 +1,12 @@
-//! A long frame in pieces, so that heartbeats and other groups' frames go on beside it. Pure.
+//! Splits a large frame into pieces, so that heartbeats and other Raft groups' frames can be interleaved with
+//! it. Pure.
 //!
 //! ```text
 //! first piece   fields and group of the frame; one part: kind u8, zero u8, part count u16, body bytes u32 (little-endian)
-//! the others    its body (see `frame.rs`), cut wherever it suits
+//! the others    the frame's body (see `frame.rs`), split at arbitrary positions
 //! ```
-//! One frame at a time on a link. What follows it for the same group waits: an append that overtakes another
-//! would have all sent again.
+//! A peer connection sends one split frame at a time. Later frames of the same group wait, because an append
+//! that overtakes another would cause all of them to be sent again.
 
 use std::collections::VecDeque;
 
@@ -15,17 +16,17 @@ use super::frame::{
     BODY_BYTES_MAX, FIRST_STEP_BYTES, Frame, FrameError, KIND_MAX, KIND_PIECE, cut, table_of,
 };
 
-/// A body above this is sent in pieces, of about this size.
+/// Approximate size of a piece. A frame larger than two pieces is split.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 const HEAD_BYTES: usize = 8;
 
-/// Whether a frame is to be sent in pieces.
+/// Whether a frame must be sent in pieces.
 pub(super) fn is_long(frame: &Frame) -> bool {
-    // Raft packs up to 1 MiB into a message: that leaves as it is.
+    // Raft packs up to 1 MiB into a message, and such a message should not be split.
     frame.wire_bytes() > 2 * PIECE_BYTES
 }
 
-/// What is left to send of a long frame.
+/// The unsent pieces of a large frame.
 #[derive(Debug)]
 pub(super) struct Pieces {
     like: Frame,
@@ -33,7 +34,7 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// The first piece, and the others.
+    /// Splits a frame. Returns the first piece and the remaining pieces.
     pub(super) fn of(frame: Frame) -> (Frame, Self) {
         let table = table_of(&frame.parts);
         let body_bytes = table.len() + frame.parts.iter().map(Bytes::len).sum::<usize>();
@@ -51,12 +52,12 @@ impl Pieces {
         (first, Self { like, rest })
     }
 
-    /// Whose frame it is.
+    /// Returns the frame's Raft group.
     pub(super) fn group(&self) -> u64 {
         self.like.group
     }
 
-    /// The next piece; none after the last one.
+    /// Returns the next piece, or `None` after the last one.
     pub(super) fn next(&mut self) -> Option<Frame> {
         let mut parts = Vec::new();
         let mut room = PIECE_BYTES;
@@ -74,7 +75,7 @@ impl Pieces {
     }
 }
 
-/// Puts pieces together again. One a connection.
+/// Reassembles a frame from its pieces. One per connection.
 #[derive(Debug, Default)]
 pub(super) struct Joiner {
     partial: Option<Partial>,
@@ -85,15 +86,15 @@ struct Partial {
     frame: Frame,
     part_count: usize,
     body_bytes: usize,
-    /// A vector, because unlike `BytesMut` it grows by exactly what is asked for.
+    /// A `Vec`, because unlike `BytesMut` it can grow by exactly the requested amount.
     body: Vec<u8>,
 }
 
 impl Joiner {
-    /// Takes a piece; the frame, when that was the last one.
+    /// Adds a piece. Returns the frame if this was its last piece.
     ///
     /// # Errors
-    /// When the pieces are no frame. The stream cannot be read on.
+    /// If the pieces do not form a valid frame. The rest of the stream is then unreadable.
     pub(super) fn take(&mut self, piece: Frame) -> Result<Option<Frame>, FrameError> {
         let Some(partial) = &mut self.partial else {
             self.partial = Some(Partial::begin(piece)?);
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_comes_back_from_its_pieces() {
+    fn frame_is_reassembled_from_its_pieces() {
         for sizes in [&[5_000_000][..], &[0, 3_000_000, 0, 17, 1 << 20], &[10; 1_000]] {
             let sent = long(sizes);
             let (first, mut rest) = Pieces::of(sent.clone());
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_refused_before_memory_is_taken() {
+    fn invalid_pieces_are_rejected_before_allocating() {
         let head = |kind: u8, count: u16, bytes: u32| {
             let mut head = BytesMut::new();
             head.put_slice(&[kind, 0]);

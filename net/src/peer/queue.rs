@@ -1,34 +1,36 @@
-//! What a link still has to send, bounded in frames and bytes. Pure; in order, nothing overtakes.
+//! The send queue of a peer connection, bounded in frames and bytes. Pure. Frames are taken in order, except
+//! by `pop_beside`.
 
 use std::collections::VecDeque;
 
 use super::frame::{Frame, FrameError};
 use super::pieces::is_long;
 
-/// Why a frame was not taken. The frame comes back: the shard decides what to drop.
+/// A frame that was not queued. It is returned so that the shard can decide what to drop.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NotSent {
-    /// The frame, as it was given.
+    /// The frame, unchanged.
     pub frame: Frame,
-    /// Why.
+    /// The reason.
     pub reason: NotSentReason,
 }
 
-/// Why a frame was not taken.
+/// The reason that a frame was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotSentReason {
-    /// The link's queue is full.
-    #[error("the link's queue is full")]
+    /// The send queue is full.
+    #[error("the peer connection's send queue is full")]
     Full,
-    /// The link is not up: what waits for a connection would be stale when it comes.
-    #[error("the link is down")]
+    /// The peer connection is down. Frames are not queued, because they would be stale by the time it
+    /// reconnects.
+    #[error("the peer connection is down")]
     Down,
-    /// No such frame can be sent, ever.
+    /// The frame is invalid and can never be sent.
     #[error(transparent)]
     Invalid(FrameError),
 }
 
-/// The frames that wait.
+/// The frames waiting to be sent.
 #[derive(Debug)]
 pub struct SendQueue {
     frames: VecDeque<Frame>,
@@ -38,17 +40,17 @@ pub struct SendQueue {
 }
 
 impl SendQueue {
-    /// An empty queue with its bounds.
+    /// Creates an empty queue with the given limits.
     #[must_use]
     pub fn new(frames_max: usize, bytes_max: usize) -> Self {
         Self { frames: VecDeque::new(), bytes: 0, frames_max, bytes_max }
     }
 
-    /// Adds a frame at the end, for a node with which this protocol version was agreed on. A frame larger
-    /// than the whole bound is taken when nothing else waits, so that every legal frame can be sent.
+    /// Appends a frame for a peer that negotiated protocol `version`. A frame larger than the byte limit is
+    /// accepted if the queue is empty, so that every valid frame can be sent.
     ///
     /// # Errors
-    /// The frame, when there is no room or it is out of bounds itself.
+    /// Returns the frame if the queue is full or the frame is invalid.
     pub fn push(&mut self, frame: Frame, version: u16) -> Result<(), NotSent> {
         if let Err(error) = frame.check(version) {
             return Err(NotSent { frame, reason: NotSentReason::Invalid(error) });
@@ -70,8 +72,8 @@ impl SendQueue {
         Some(frame)
     }
 
-    /// Takes the oldest frame that may go beside a long one of this group: no other long one, and none of the
-    /// same group.
+    /// Takes the oldest frame that may be interleaved with a large frame of `group`: one that is not large
+    /// itself and belongs to another group.
     pub fn pop_beside(&mut self, group: u64) -> Option<Frame> {
         let place = self.frames.iter().position(|frame| frame.group != group && !is_long(frame))?;
         let frame = self.frames.remove(place)?;
@@ -79,7 +81,7 @@ impl SendQueue {
         Some(frame)
     }
 
-    /// Forgets everything; the number of frames forgotten.
+    /// Discards all frames and returns how many there were.
     pub fn clear(&mut self) -> usize {
         self.bytes = 0;
         let count = self.frames.len();
@@ -87,19 +89,19 @@ impl SendQueue {
         count
     }
 
-    /// Frames that wait.
+    /// Returns the number of queued frames.
     #[must_use]
     pub fn len(&self) -> usize {
         self.frames.len()
     }
 
-    /// Whether nothing waits.
+    /// Whether the queue is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
 
-    /// Bytes that wait, headers included.
+    /// Returns the queued bytes, including headers.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         self.bytes
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn others_go_beside_a_long_frame_in_order() {
+    fn other_groups_interleave_with_a_large_frame_in_order() {
         let mut queue = SendQueue::new(10, 100 << 20);
         for (group, bytes) in [(1, 10), (2, 20), (3, 9 << 20), (4, 30), (2, 40)] {
             queue.push(frame(group, bytes), 2).unwrap();
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_over_the_bound_goes_alone_and_an_illegal_one_never() {
+    fn oversized_frame_is_queued_alone_and_invalid_frame_is_rejected() {
         let mut queue = SendQueue::new(10, 100);
         queue.push(frame(1, 5_000), 1).unwrap();
         assert_eq!(queue.push(frame(2, 0), 1).unwrap_err().reason, NotSentReason::Full);

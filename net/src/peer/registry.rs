@@ -1,11 +1,12 @@
-//! What all links of a node share: its identity, the members of its cluster, the open connections, the
-//! refusals logged.
+//! The state that all peer connections of a node share: the node's identity, the cluster members, the open
+//! connections, and the refusals that have been logged.
 //!
-//! One a node, behind a mutex that is taken at handshakes, a few times a second at most, never for a frame.
-//! [`Claims`] is pure; [`Registry`] is the lock around it.
+//! One per node, behind a mutex that is taken during handshakes (a few times per second at most), never per
+//! frame. [`Claims`] is pure, and [`Registry`] wraps it in the lock.
 //!
-//! Invariant: of the connections of one link (node, source shard, direction) at most one delivers frames: a
-//! newer one is admitted only when the one before has ended, so that frames stay in order across a reconnect.
+//! Invariant: for each peer connection (node, source shard, direction), at most one TCP connection delivers
+//! frames. A newer one is admitted only after the previous one has closed, so that frames stay in order
+//! across a reconnect.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,35 +18,36 @@ use super::handshake::{ClusterId, Greeting, Members, Refusal, RefusalCode, VERSI
 use super::security::LinkSecurity;
 use crate::rt::transport::Transport;
 
-/// Refusals remembered as logged: beyond, they are forgotten and may be logged again. Bounds the memory that
-/// unknown nodes can use up.
+/// Maximum number of logged refusals to remember. Beyond this they are forgotten and may be logged again.
+/// Bounds the memory that unknown nodes can consume.
 const SAID_MAX: usize = 256;
 
-/// A second node with an id in use is mentioned when it has been there for so long: right after a restart it
-/// is the one before, whose connections have not ended yet.
+/// Time for which a duplicate node id must persist before it is logged. Right after a restart, the apparent
+/// duplicate is the previous process, whose connections have not closed yet.
 const DUPLICATE_AFTER_MS: u64 = 5_000;
 
-/// A connection that was heard from for so long has held: what was logged of the node before may be logged
-/// again.
+/// Time for which a connection must receive data to count as established. After that, earlier refusals for
+/// the node may be logged again.
 const HELD_MS: u64 = 1_000;
 
 /// Which side dialled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
-    /// We did.
+    /// This node dialled.
     Out,
-    /// They did.
+    /// The peer dialled.
     In,
 }
 
-/// The right of a connection to stand for its link, while it lives.
+/// Marks a TCP connection as the only active one for its node, direction and source shard, until it is
+/// released.
 #[derive(Clone, Debug)]
 pub struct Claim {
     key: (i32, Direction, u16),
     id: u64,
     directory: Uuid,
     incarnation: u64,
-    /// It named no cluster when it greeted: it may still have to register.
+    /// Whether the peer's handshake had no cluster id, in which case it may not have registered yet.
     was_fresh: bool,
     admitted_ms: u64,
     heard_ms: Arc<AtomicU64>,
@@ -53,38 +55,38 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// The other side has been heard.
+    /// Records that data was received from the peer.
     pub fn heard(&self, now_ms: u64) {
         self.heard_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Whether the connection has to end: the node has a newer one, or is no longer a member.
+    /// Whether the connection must close, because the node has a newer one or is no longer a member.
     #[must_use]
     pub fn is_superseded(&self) -> bool {
         self.superseded.load(Ordering::Relaxed)
     }
 }
 
-/// The connections of a node. Pure but for the flags that it shares with them.
+/// The open connections of a node. Pure, except for the flags that it shares with them.
 #[derive(Debug, Default)]
 pub struct Claims {
     live: BTreeMap<(i32, Direction, u16), Claim>,
     last_id: u64,
 }
 
-/// What becomes of a new connection.
+/// The admission decision for a new connection.
 #[derive(Debug)]
 pub enum Admission {
-    /// It stands for its link now.
+    /// The connection is the active one for its node, direction and source shard.
     Admitted(Claim),
-    /// The connection before it has been told to end: ask again.
+    /// The previous connection has been signalled to close. Try again.
     Wait,
     /// Another node claims the same id.
     Refused(Refusal),
 }
 
 impl Claims {
-    /// Asks for a place for a connection with `theirs`, whose link is that of shard `shard`.
+    /// Decides whether to admit a connection from source shard `shard`, given the peer's handshake `theirs`.
     pub fn admit(
         &mut self,
         direction: Direction,
@@ -101,8 +103,8 @@ impl Claims {
         });
         if let Some(rival) = rival {
             let text = format!(
-                "node {} with data directory {} is connected already as node {} with {}: give each node its own id and \
-                 directory (right after a restart this passes by itself)",
+                "node {} with data directory {} is already connected as node {} with directory {}: give \
+                 each node its own id and directory (right after a restart, this resolves itself)",
                 theirs.node, theirs.directory, rival.key.0, rival.directory
             );
             return Admission::Refused(Refusal::new(RefusalCode::DuplicateNode, text));
@@ -127,14 +129,14 @@ impl Claims {
         Admission::Admitted(claim)
     }
 
-    /// A connection has ended.
+    /// Releases the claim of a connection that has closed.
     pub fn release(&mut self, claim: &Claim) {
         if self.live.get(&claim.key).is_some_and(|live| live.id == claim.id) {
             self.live.remove(&claim.key);
         }
     }
 
-    /// Ends the connections whose node is no longer to be talked to.
+    /// Signals the connections of nodes that are no longer allowed to close.
     fn enforce(&self, before: &Members, members: &Members) {
         for claim in self.live.values() {
             let node = claim.key.0;
@@ -151,20 +153,20 @@ impl Claims {
     }
 }
 
-/// What a node knows of itself when it starts.
+/// A node's identity at start-up.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// Its node id.
     pub node: i32,
-    /// Its data directory.
+    /// Its data directory id.
     pub directory: Uuid,
-    /// A number drawn anew at each start of the process.
+    /// A random number, chosen at each start of the process.
     pub incarnation: u64,
     /// Its number of shards.
     pub shard_count: u16,
-    /// Its cluster; none while it is fresh.
+    /// Its cluster id, or `None` if it has not joined a cluster yet.
     pub cluster: Option<ClusterId>,
-    /// Where other nodes reach it, `host:port`.
+    /// The address at which other nodes reach it, `host:port`.
     pub address: Option<Arc<str>>,
 }
 
@@ -176,7 +178,7 @@ struct State {
     said: BTreeMap<(i32, Direction, RefusalCode), Said>,
 }
 
-/// When a refusal was first met, and whether it has been logged.
+/// When a refusal first occurred, and whether it has been logged.
 #[derive(Clone, Copy, Debug)]
 struct Said {
     first_ms: u64,
@@ -191,13 +193,13 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// The registry of a node that starts, with plain links.
+    /// Creates the registry of a node whose peer connections use plaintext.
     #[must_use]
     pub fn new(identity: &Identity, members: Members) -> Arc<Self> {
         Self::secured(identity, members, LinkSecurity::default())
     }
 
-    /// As [`Self::new`], with links that are secured.
+    /// Like [`Self::new`], with the given security settings for peer connections.
     #[must_use]
     pub fn secured(identity: &Identity, members: Members, security: LinkSecurity) -> Arc<Self> {
         let ours = Greeting {
@@ -215,38 +217,39 @@ impl Registry {
         Arc::new(Self { state: Mutex::new(state), security })
     }
 
-    /// How the links are secured.
+    /// Returns the security settings of the peer connections.
     #[must_use]
     pub fn security(&self) -> &LinkSecurity {
         &self.security
     }
 
-    /// The cluster is known now: later handshakes say so.
+    /// Sets the cluster id that later handshakes include.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.lock().ours.cluster = Some(cluster);
     }
 
-    /// From now on nodes that do not speak this version are refused: they could not read what there is.
+    /// Refuses, from now on, nodes that do not support this protocol version, because they could not read the
+    /// cluster's data.
     pub fn refuse_below(&self, version: u16) {
         self.lock().ours.versions.0 = version;
     }
 
-    /// The members have changed. Connections with nodes that are none any more, or that have another
-    /// directory, end.
+    /// Updates the cluster members. Connections close if their node is no longer a member or has a different
+    /// data directory.
     pub fn set_members(&self, members: Members) {
         let mut state = self.lock();
         state.claims.enforce(&state.members, &members);
         state.members = members;
     }
 
-    /// What this node says of itself, on the listening side.
+    /// Returns this node's handshake, as the listening side sends it.
     #[must_use]
     pub fn greeting(&self) -> Greeting {
         self.lock().ours.clone()
     }
 
-    /// Whether the other side of a secured connection is the node that it says to be. `dialled` is the host that
-    /// we have dialled, none on the listening side.
+    /// Verifies that the peer of a TLS connection is the node that it claims to be. `dialled` is the host
+    /// that this node dialled, or `None` on the listening side.
     pub(super) fn recognise(
         &self,
         transport: &Transport,
@@ -284,8 +287,8 @@ impl Registry {
     pub(super) fn release(&self, claim: &Claim) {
         let mut state = self.lock();
         state.claims.release(claim);
-        // A connection that was refused right after its greeting was none, and the refusal is not to be said
-        // again.
+        // A connection that was refused right after its handshake does not count as established, so its
+        // refusal is not logged again.
         let held_ms = claim.heard_ms.load(Ordering::Relaxed).saturating_sub(claim.admitted_ms);
         if held_ms >= HELD_MS {
             let (node, direction, _) = claim.key;
@@ -293,14 +296,14 @@ impl Registry {
         }
     }
 
-    /// Whether this refusal has not been logged since a link with the node last held: each is said once, not
-    /// once a try and shard.
+    /// Whether to log this refusal, which is the case if it has not been logged since the last established
+    /// connection with the node. Each refusal is logged once, not once per attempt and shard.
     pub(super) fn is_news(&self, node: i32, direction: Direction, code: RefusalCode, now_ms: u64) -> bool {
         let wait_ms = if code == RefusalCode::DuplicateNode { DUPLICATE_AFTER_MS } else { 0 };
         self.is_news_after(wait_ms, node, direction, code, now_ms)
     }
 
-    /// The same for what is worth a line only when it has gone on for so long.
+    /// Like `is_news`, for a refusal that is logged only after it has persisted for `wait_ms`.
     pub(super) fn is_news_after(
         &self,
         wait_ms: u64,
@@ -361,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_node_is_refused_once_it_could_not_read_what_there_is() {
+    fn older_node_is_refused_after_the_minimum_version_is_raised() {
         let registry = open_registry();
         let older = Greeting { versions: (VERSION_MIN, VERSION_MAX - 1), ..greeting(2, 20, 7) };
         assert_eq!(registry.judge(None, &older), Ok(VERSION_MAX - 1));
@@ -377,7 +380,7 @@ mod tests {
         let mut claims = Claims::default();
         let node = greeting(2, 20, 7);
         let Admission::Admitted(first) = admit(&mut claims, 0, &node, 0) else { panic!() };
-        assert!(matches!(admit(&mut claims, 1, &node, 0), Admission::Admitted(_)), "another shard's link");
+        assert!(matches!(admit(&mut claims, 1, &node, 0), Admission::Admitted(_)), "a connection from another shard");
         assert!(!first.is_superseded());
         assert!(matches!(admit(&mut claims, 0, &node, 10), Admission::Wait));
         assert!(first.is_superseded());
@@ -386,7 +389,7 @@ mod tests {
         claims.release(&first);
         assert!(
             matches!(admit(&mut claims, 0, &node, 12), Admission::Wait),
-            "a late release freed another's place"
+            "a late release freed another connection's claim"
         );
         assert!(second.is_superseded());
     }
@@ -404,7 +407,7 @@ mod tests {
         assert!(matches!(admit(&mut claims, 0, &greeting(2, 20, 8), 998), Admission::Refused(_)));
         assert!(
             matches!(admit(&mut claims, 0, &greeting(2, 20, 8), 999), Admission::Wait),
-            "it is silent: replaced"
+            "the silent connection is replaced"
         );
     }
 
@@ -424,11 +427,11 @@ mod tests {
         assert_eq!(ended(), [false, true, true]);
         let removed = [Uuid::from_u128(20)].into();
         registry.set_members(Members { nodes, removed, ..Members::default() });
-        assert_eq!(ended(), [true, true, true], "though the list names it");
+        assert_eq!(ended(), [true, true, true], "a removed directory is cut off even if its node is listed");
     }
 
     #[test]
-    fn a_refusal_is_news_once_until_the_node_has_been_connected() {
+    fn refusal_is_logged_once_until_a_connection_is_established() {
         let registry = open_registry();
         let is_news = |code| registry.is_news(2, Direction::Out, code, 0);
         assert!(is_news(RefusalCode::Cluster));

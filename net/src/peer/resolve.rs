@@ -1,7 +1,8 @@
-//! From `host:port` to its addresses, off the shard.
+//! Resolves `host:port` to socket addresses without blocking the shard.
 //!
-//! The system's resolver blocks for as long as it likes, so a name is looked up by a thread of its own, at
-//! each try anew because containers change their addresses. A link has one lookup at a time and waits for it.
+//! The system resolver can block indefinitely, so each lookup runs on its own thread. The name is resolved
+//! again for every attempt, because container addresses change. A peer connection runs one lookup at a time
+//! and waits for it.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::thread;
@@ -9,10 +10,10 @@ use std::thread;
 use crate::rt::mailbox::mailbox;
 use crate::rt::safety;
 
-/// Addresses of one name that are tried: each may take a whole connect timeout.
+/// Maximum number of addresses tried per name. Each may take a full connect timeout.
 const ADDRESSES_MAX: usize = 8;
 
-/// The addresses of `address`, in the resolver's order; none when it has none now.
+/// Returns the addresses of `address` in the resolver's order, or `None` if the lookup fails.
 pub(super) async fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
     if let Ok(literal) = address.parse() {
         return Some(vec![literal]);
@@ -27,7 +28,7 @@ pub(super) async fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
     let name = address.to_owned();
     let lookup = move || {
         let found = name.to_socket_addrs().ok().map(|found| found.take(ADDRESSES_MAX).collect());
-        // The mailbox has room for the one answer.
+        // The mailbox has capacity for the single result.
         let _ = sender.try_send(found);
     };
     thread::Builder::new().name("resolve".to_owned()).spawn(lookup).ok()?;

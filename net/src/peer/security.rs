@@ -1,13 +1,14 @@
-//! How the links of a node are secured: what is spoken on them, and whose certificate proves which node.
+//! Security of a node's peer connections: plaintext or TLS, and which certificate authenticates which node.
 //!
-//! One [`LinkSecurity`] a node, in its [`super::Registry`], shared by all shards. Its lock is taken once a
-//! connection. A cluster goes from plain links to secured ones node by node, through all [`LinkMode`]s in
-//! their order: neighbours in that order understand each other.
+//! Each node has one [`LinkSecurity`] in its [`super::Registry`], shared by all shards. Its lock is taken
+//! once per connection. A cluster migrates from plaintext to TLS node by node, through all [`LinkMode`]s in
+//! order. Adjacent modes are compatible.
 //!
-//! Invariants: a dialling side never falls back to plain text; a certificate of the right authority is not
-//! enough, as clients and other nodes have one too: it must be for the host of the node that its owner says to
-//! be ([`LinkSecurity::judge`]), and a new node must be where nodes are expected
-//! ([`LinkSecurity::judge_newcomer`]).
+//! Invariants:
+//! - The dialling side never falls back to plaintext.
+//! - A certificate from the trusted CA is not enough, because clients and other nodes have one too. It must
+//!   be valid for the host of the node that the peer claims to be ([`LinkSecurity::judge`]).
+//! - A new node must be on a host where nodes are expected ([`LinkSecurity::judge_newcomer`]).
 
 use std::fmt;
 use std::io;
@@ -25,40 +26,41 @@ use crate::rt::seldom::Seldom;
 use crate::rt::socket::Socket;
 use crate::rt::transport::{HANDSHAKE_RECORD, TlsFailure, Transport};
 
-/// What a node speaks on its links.
+/// Whether a node uses plaintext or TLS on its peer connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LinkMode {
-    /// Plain text alone.
+    /// Plaintext only.
     #[default]
     Plain,
-    /// It dials in plain text and takes both.
+    /// Dials in plaintext, and accepts both plaintext and TLS.
     Accept,
-    /// It dials with TLS and takes both.
+    /// Dials with TLS, and accepts both plaintext and TLS.
     Dial,
-    /// TLS alone.
+    /// TLS only.
     Require,
 }
 
-/// What a node's connections with others are secured with. Both directions show its certificate, and ask for
-/// the other's.
+/// The TLS configurations of a node's peer connections. In both directions, the node presents its certificate
+/// and requires the peer's.
 #[derive(Clone)]
 pub struct LinkTls {
-    /// For the listening side. Must demand a certificate.
+    /// For the listening side. Must require a client certificate.
     pub server: Arc<ServerConfig>,
-    /// For the dialling side. Must have a certificate to show.
+    /// For the dialling side. Must have a client certificate.
     pub client: Arc<ClientConfig>,
 }
 
-/// Whether a certificate is that of a node at this host, a name or an IP address. Its chain has been verified.
+/// Checks whether a certificate is valid for a node at this host (a name or an IP address). The chain has
+/// already been verified.
 pub type IsForHost = fn(&CertificateDer<'_>, &str) -> bool;
 
-/// How the links of a node are secured. By default they are not.
+/// The security settings of a node's peer connections. The default is plaintext.
 #[derive(Default)]
 pub struct LinkSecurity {
     secured: Option<Secured>,
-    /// Peers that are turned away before they have said who they are.
+    /// Rate limit for logging peers that are rejected before they have identified themselves.
     strangers: Seldom,
-    /// Hosts from which new nodes may come.
+    /// Hosts from which new nodes may join.
     joining: Vec<String>,
 }
 
@@ -75,45 +77,46 @@ impl fmt::Debug for LinkSecurity {
 }
 
 impl LinkSecurity {
-    /// Links that are secured as `mode` says.
+    /// Creates security settings for `mode`.
     #[must_use]
     pub fn new(mode: LinkMode, tls: LinkTls, is_for_host: IsForHost) -> Self {
         let secured = Some(Secured { mode, tls: Mutex::new(tls), is_for_host });
         Self { secured, ..Self::default() }
     }
 
-    /// The same, and new nodes may come from these hosts. A `*` at the front stands for any beginning.
+    /// Allows new nodes to join from these hosts. A leading `*` matches any prefix.
     #[must_use]
     pub fn with_joining(self, hosts: &[String]) -> Self {
         Self { joining: hosts.iter().map(|host| host.to_ascii_lowercase()).collect(), ..self }
     }
 
-    /// What is spoken.
+    /// Returns the mode.
     #[must_use]
     pub fn mode(&self) -> LinkMode {
         self.secured.as_ref().map_or(LinkMode::Plain, |secured| secured.mode)
     }
 
-    /// New certificates: connections that are made from now on use them, the others go on. Without effect on
-    /// a node that was started without any.
+    /// Replaces the certificates. New connections use them, and existing connections are unaffected. Has no
+    /// effect on a node that was started without certificates.
     pub fn replace(&self, tls: LinkTls) {
         if let Some(secured) = &self.secured {
             *secured.tls.lock().unwrap_or_else(PoisonError::into_inner) = tls;
         }
     }
 
-    /// The present certificates, when the mode is `from` or a later one.
+    /// Returns the current TLS configurations if the mode is `from` or a later one.
     fn tls(&self, from: LinkMode) -> Option<LinkTls> {
         let secured = self.secured.as_ref().filter(|secured| secured.mode >= from)?;
         Some(secured.tls.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
-    /// Whether to log now that a peer was turned away that has not said who it is.
+    /// Whether the rate limit allows logging the rejection of an unidentified peer.
     pub(super) fn tells_of_strangers(&self) -> bool {
         self.strangers.is_due()
     }
 
-    /// What the listening side goes on with, when this is the first byte: none for plain text.
+    /// Selects the listening side's TLS configuration based on the connection's first byte, or `None` for
+    /// plaintext.
     fn choose(&self, first: u8) -> Result<Option<Arc<ServerConfig>>, DownReason> {
         if first == HANDSHAKE_RECORD {
             let tls = self.tls(LinkMode::Accept).ok_or_else(|| DownReason::Security(TLS_TO_PLAIN.to_owned()));
@@ -126,9 +129,9 @@ impl LinkSecurity {
         Ok(None)
     }
 
-    /// Whether the node that greets us is the one whose certificate we were shown. `known` is the host under
-    /// which the cluster knows it; where it does not, the one that it gives counts, and then the one that we
-    /// have dialled.
+    /// Verifies that the peer's certificate belongs to the node that its handshake claims. The certificate is
+    /// checked against `known`, the host that the cluster has for the node. Without that, the host in the
+    /// handshake is used, and otherwise the dialled host.
     pub(super) fn judge(
         &self,
         shown: Option<&CertificateDer<'_>>,
@@ -140,24 +143,24 @@ impl LinkSecurity {
         let node = theirs.node;
         let refuse = |text| Err(Refusal::new(RefusalCode::Untrusted, text));
         let Some(certificate) = shown else {
-            return refuse(format!("node {node} has shown no certificate: configure one there"));
+            return refuse(format!("node {node} presented no certificate: configure one on that node"));
         };
         let Some(host) = known.or_else(|| theirs.address.as_deref().map(host_of)).or(dialled) else {
             return refuse(format!(
-                "node {node} is unknown and gives no address to check its certificate by"
+                "node {node} is unknown and sent no address to verify its certificate against"
             ));
         };
         if (secured.is_for_host)(certificate, host) {
             return Ok(());
         }
         refuse(format!(
-            "whoever says to be node {node} has shown a certificate that is not for {host}, where that node is: \
-             have one issued with -addext subjectAltName=DNS:{host}, or IP:{host}"
+            "a peer claiming to be node {node} presented a certificate that is not for {host}, the host of \
+             that node: have one issued with -addext subjectAltName=DNS:{host}, or IP:{host}"
         ))
     }
 
-    /// Whether a node that nobody knows, and that has proven its host, may come from there. An authority may give
-    /// applications certificates for their hosts as well, and a node may do everything.
+    /// Checks that an unknown node, whose certificate is valid for its host, may join from that host. The CA
+    /// may also issue host certificates to applications, and a node has unrestricted access.
     pub(super) fn judge_newcomer<'a>(
         &self,
         theirs: &Greeting,
@@ -170,13 +173,14 @@ impl LinkSecurity {
             return Ok(());
         }
         let text = format!(
-            "node {} is new, and none is expected at {host}: add that host to tls.joining of the other nodes",
+            "node {} is new, and new nodes are not allowed from {host}: add that host to tls.joining on the \
+             other nodes",
             theirs.node
         );
         Err(Refusal::new(RefusalCode::Untrusted, text))
     }
 
-    /// The listening side: looks at the first byte, which tells whether the other side speaks TLS.
+    /// On the listening side, reads the first byte to detect whether the peer uses TLS.
     pub(super) async fn accept(
         &self,
         session: &mut Session,
@@ -196,18 +200,18 @@ impl LinkSecurity {
             }
             Err(reason) => {
                 if matches!(reason, DownReason::RefusedByUs(_)) && self.tells_of_strangers() {
-                    tracing::error!(%peer, %reason, "link between nodes refused");
+                    tracing::error!(%peer, %reason, "peer connection refused");
                 }
                 Err(reason)
             }
         }
     }
 
-    /// The dialling side: shakes hands with whoever is at `host`, where the mode wants it.
+    /// On the dialling side, performs the TLS handshake with `host` if the mode requires it.
     pub(super) async fn dial(&self, socket: Socket, host: &str) -> Result<Transport, DownReason> {
         let Some(tls) = self.tls(LinkMode::Dial) else { return Ok(Transport::plain(socket)) };
         let Ok(name) = ServerName::try_from(host.to_owned()) else {
-            return Err(DownReason::Security(format!("{host:?} is no host that a certificate can be for")));
+            return Err(DownReason::Security(format!("{host:?} is not a valid host name for a certificate")));
         };
         let transport = Transport::client(socket, tls.client, name).map_err(|failure| failed(&failure))?;
         match poll_fn(|context| transport.poll_open(context)).await {
@@ -222,18 +226,19 @@ impl LinkSecurity {
     }
 }
 
-const TLS_TO_PLAIN: &str = "the dialling node speaks TLS, and the links of this one are plain: \
-    set links = \"accept\" here before any node dials with TLS";
-const PLAIN_TO_TLS: &str = "the dialling node speaks plain text, and the listening node takes TLS alone: \
-    set links = \"dial\" on both until every node speaks TLS";
-pub(super) const BROKEN_OFF: &str = "the other node broke off the TLS handshake: \
-    if its links are plain, set links = \"accept\" there first";
+const TLS_TO_PLAIN: &str = "the dialling node uses TLS, but this node accepts only plaintext peer connections: set links = \
+     \"accept\" on this node before any node dials with TLS";
+const PLAIN_TO_TLS: &str = "the dialling node uses plaintext, but the listening node accepts only TLS: set links = \"dial\" on \
+     both until every node uses TLS";
+pub(super) const BROKEN_OFF: &str = "the other node aborted the TLS handshake: if its peer connections use plaintext, set links = \
+     \"accept\" on that node first";
 
 pub(super) fn failed(failure: &TlsFailure) -> DownReason {
     DownReason::Security(failure.to_string())
 }
 
-/// The host of `host:port`, an IPv6 address without its brackets: as certificates have it.
+/// Returns the host of `host:port`. An IPv6 address is returned without brackets, as it appears in
+/// certificates.
 #[must_use]
 pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

@@ -1,7 +1,8 @@
-//! What both ends of a connection do: receive frames, send bytes, keep alive, notice silence.
+//! The logic that both ends of a peer connection share: receiving frames, sending bytes, keepalives and the
+//! liveness timeout.
 //!
-//! One session a connection, within one task of one shard: its parts run side by side by `or` and share
-//! cells.
+//! There is one session per TCP connection, owned by one task of one shard. Its parts run concurrently
+//! through `or` and share state in cells.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -33,16 +34,17 @@ pub(super) struct Session {
     encoder: RefCell<Encoder>,
     liveness: RefCell<Liveness>,
     keepalive_due: Cell<bool>,
-    /// Since when the frame that is being received has been under way.
+    /// Time at which the partially received frame began to arrive.
     within_since_ms: Cell<Option<u64>>,
-    /// The shard has no room for frames; silence then says nothing.
+    /// Whether reading is paused because the shard cannot accept frames. The liveness timeout does not apply
+    /// meanwhile.
     pub(super) paused: Cell<bool>,
     /// Wakes the sending part.
     pub(super) wake_sender: Event,
     pub(super) sent_bytes: Cell<u64>,
     pub(super) received_bytes: Cell<u64>,
-    /// Probes that wait for an answer, by number. They are dropped with the session, which ends the callers'
-    /// waits as well.
+    /// Probes that await a reply, by number. They are dropped with the session, which also ends the callers'
+    /// waits.
     probes: RefCell<VecDeque<(u64, OneShotSender<()>)>>,
     last_probe: Cell<u64>,
 }
@@ -66,14 +68,13 @@ impl Session {
         }
     }
 
-    /// Asks the other side for a sign of life. The receiver gets nothing when the session ends before it
-    /// comes.
+    /// Sends a liveness probe. The receiver gets no value if the session ends before the reply arrives.
     pub(super) fn probe(&self) -> OneShotReceiver<()> {
         let number = self.last_probe.get() + 1;
         self.last_probe.set(number);
         let (sender, receiver) = oneshot();
         let mut probes = self.probes.borrow_mut();
-        // Removes the probes whose callers have given up.
+        // Removes the probes whose callers have stopped waiting.
         probes.retain(|(_, sender)| !sender.is_abandoned());
         probes.push_back((number, sender));
         self.enqueue_control(Frame::new(KIND_PROBE, 0, number));
@@ -81,7 +82,7 @@ impl Session {
         receiver
     }
 
-    /// The answer to a probe: it answers those before it as well.
+    /// Handles the reply to a probe, which also completes all earlier probes.
     pub(super) fn probe_answered(&self, number: u64) {
         loop {
             let mut probes = self.probes.borrow_mut();
@@ -89,7 +90,8 @@ impl Session {
                 return;
             }
             let answered = probes.pop_front();
-            // Given back before the waiter is woken: waking may run code that asks again.
+            // Release the borrow before waking the waiter, because waking may run code that sends another
+            // probe.
             drop(probes);
             if let Some((_, sender)) = answered {
                 sender.send(());
@@ -97,13 +99,13 @@ impl Session {
         }
     }
 
-    /// Sends a probe back.
+    /// Echoes a probe.
     pub(super) fn answer_probe(&self, number: u64) {
         self.enqueue_control(Frame::new(KIND_PROBE, 0, number));
         self.wake_sender.notify();
     }
 
-    /// Puts a frame behind what waits to be sent.
+    /// Encodes a frame and appends it to the send buffer.
     pub(super) fn enqueue(&self, frame: Frame, version: u16) {
         let mut out = self.out.borrow_mut();
         self.encoder.borrow_mut().encode(frame, version, |slice| out.push(slice));
@@ -113,19 +115,19 @@ impl Session {
         self.enqueue(frame, CONTROL_VERSION);
     }
 
-    /// Bytes encoded and not yet taken by the socket.
+    /// Returns the bytes that are encoded but not yet written to the socket.
     pub(super) fn unsent_bytes(&self) -> usize {
         self.out.borrow().len_bytes()
     }
 
-    /// Queues a keepalive when one is due and nothing else says that we are here.
+    /// Queues a keepalive if one is due and nothing else is waiting to be sent.
     pub(super) fn enqueue_keepalive(&self) {
         if self.keepalive_due.take() && self.unsent_bytes() == 0 {
             self.enqueue_control(Frame::new(KIND_KEEPALIVE, 0, 0));
         }
     }
 
-    /// Sends what the socket takes of what waits; waits for it when it takes nothing.
+    /// Sends as much of the send buffer as the socket accepts, and waits if the socket is full.
     pub(super) async fn send(&self) -> io::Result<()> {
         let (sent, outcome) = self.socket.send(&mut self.out.borrow_mut())?;
         self.note_sent(sent);
@@ -142,7 +144,7 @@ impl Session {
         Ok(())
     }
 
-    /// Sends everything that waits.
+    /// Sends the whole send buffer.
     pub(super) async fn flush(&self) -> io::Result<()> {
         while self.unsent_bytes() > 0 || self.socket.has_unsent() {
             self.send().await?;
@@ -150,10 +152,10 @@ impl Session {
         Ok(())
     }
 
-    /// Tells the other side why it is refused, as far as the socket takes it at once, and closes.
+    /// Sends the refusal if the socket accepts it without waiting, and closes the connection.
     pub(super) fn refuse(self, refusal: &Refusal) {
         self.enqueue_control(refusal.to_frame());
-        // A peer that does not take one small frame learns nothing; the connection closes all the same.
+        // Best effort: the connection closes even if the peer does not accept this small frame.
         let _ = self.socket.send(&mut self.out.borrow_mut());
         self.socket.finish();
     }
@@ -176,7 +178,7 @@ impl Session {
         }
     }
 
-    /// The shard takes frames again.
+    /// Restarts the timeouts when the shard accepts frames again.
     pub(super) fn resume(&self) {
         self.paused.set(false);
         let now_ms = clock::monotonic_ms();
@@ -186,7 +188,8 @@ impl Session {
         }
     }
 
-    /// Asks for keepalives and ends when the other side is silent, stalls, or has a newer connection.
+    /// Schedules keepalives. Returns when the peer times out, stalls within a frame, or has a newer
+    /// connection.
     pub(super) async fn watch(&self, claim: &Claim) -> DownReason {
         loop {
             let pause_ms = self.liveness.borrow_mut().pause_ms(clock::monotonic_ms());
@@ -219,12 +222,12 @@ impl Session {
 #[derive(Default)]
 pub(super) struct FrameReceiver {
     pub(super) decoder: Decoder,
-    /// Frames of the last receive that have not been taken: at most what [`SCRATCH_BYTES`] hold.
+    /// Frames from the last receive that have not been taken. They total at most [`SCRATCH_BYTES`].
     ready: VecDeque<Frame>,
 }
 
 impl FrameReceiver {
-    /// The next frame, waited for.
+    /// Waits for the next frame.
     pub(super) async fn next(&mut self, session: &Session, scratch: &Scratch) -> Result<Frame, DownReason> {
         loop {
             if let Some(frame) = self.ready.pop_front() {
@@ -234,7 +237,7 @@ impl FrameReceiver {
         }
     }
 
-    /// Whether [`Self::next`] would give a frame without a receive.
+    /// Whether [`Self::next`] would return a frame without receiving.
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -263,7 +266,7 @@ impl FrameReceiver {
         })
     }
 
-    /// Receives into the frame that is being received, when it is large; true when anything came.
+    /// Receives directly into the current frame if it is large. Returns true if any bytes arrived.
     fn receive_direct(&mut self, session: &Session) -> Result<bool, DownReason> {
         let Some(space) = self.decoder.direct_space() else {
             return Ok(false);
@@ -282,7 +285,7 @@ impl FrameReceiver {
     }
 }
 
-/// The end that an error of the socket means.
+/// Converts a socket error into the reason that the connection is down.
 pub(super) fn down(error: &io::Error) -> DownReason {
     if let Some(failure) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
         return failed(failure);
@@ -302,7 +305,7 @@ fn socket_error(error: &io::Error) -> Result<(), DownReason> {
     }
 }
 
-/// Runs `future` for at most so long.
+/// Runs `future` with a timeout of `timeout_ms`.
 pub(super) async fn within<T>(
     timeout_ms: u64,
     future: impl Future<Output = Result<T, DownReason>>,

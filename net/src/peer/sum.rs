@@ -1,15 +1,15 @@
-//! The checksum of two slices in a row from the checksums of each, so that bytes whose checksum is known are
-//! not summed again. Pure.
+//! Computes the checksum of two concatenated slices from their individual checksums, so that bytes with a
+//! known checksum are not checksummed again. Pure.
 //!
-//! A CRC is a remainder: bytes that follow multiply it by a power of x, modulo the polynomial. Powers for
-//! each power of two are a table, so joining takes some hundred nanoseconds whatever the length; summing 64
-//! KiB takes ten times as long.
+//! A CRC is a polynomial remainder, and appending bytes multiplies it by a power of x modulo the polynomial.
+//! A table holds the multiplier for each power-of-two length, so combining takes a few hundred nanoseconds
+//! for any length. Checksumming 64 KiB takes ten times as long.
 
-/// The polynomial of CRC-32C. Bit 31 is the power 0, as in the checksum itself.
+/// The CRC-32C polynomial. Bit 31 is the coefficient of x^0, as in the checksum itself.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 const ONE: u32 = 1 << 31;
 
-/// What 2^n bytes that follow multiply a checksum by.
+/// Entry n is the factor by which appending 2^n bytes multiplies a checksum.
 const AFTER_BYTES: [u32; 32] = {
     // x^8: one byte.
     let mut powers = [ONE >> 8; 32];
@@ -29,7 +29,7 @@ const fn product(a: u32, mut b: u32) -> u32 {
         if a & power != 0 {
             sum ^= b;
         }
-        // Times x.
+        // Multiply by x.
         b = (b >> 1) ^ (POLYNOMIAL & (b & 1).wrapping_neg());
         power >>= 1;
     }
@@ -49,7 +49,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn joined_sums_are_those_of_the_whole(bytes in prop::collection::vec(any::<u8>(), 0..3_000), at in 0_usize..3_000) {
+        fn combined_checksum_equals_checksum_of_concatenation(bytes in prop::collection::vec(any::<u8>(), 0..3_000), at in 0_usize..3_000) {
             let (front, rest) = bytes.split_at(at.min(bytes.len()));
             let sum = joined(crc32c::crc32c(front), crc32c::crc32c(rest), u32::try_from(rest.len()).unwrap());
             prop_assert_eq!(sum, crc32c::crc32c(&bytes));
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn long_slices_too() {
+    fn combines_checksums_of_long_slices() {
         for bytes in [65_536, 1 << 20, 5_000_001] {
             let rest = vec![7; bytes];
             let sum = joined(crc32c::crc32c(b"front"), crc32c::crc32c(&rest), u32::try_from(bytes).unwrap());

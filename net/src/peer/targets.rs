@@ -1,23 +1,25 @@
-//! The addresses at which a link looks for its node, in order, and the warning when none of them works. Pure;
-//! owned by the link.
+//! Orders the addresses that a peer connection tries, and decides when to warn that none of them works. Pure;
+//! owned by the peer connection.
 //!
-//! Invariant: the address that worked last is tried first, so its failure is known without waiting for others.
+//! Invariant: the address that worked last is tried first, so its failure is known without waiting for
+//! others.
 
 use std::net::SocketAddr;
 
 use super::DownReason;
 
-/// A node that is unreachable for a shorter time is not logged: a restart or a start takes about so long.
+/// Time for which a node must be unreachable before a warning is logged. A start or restart takes about this
+/// long.
 const WARN_AFTER_MS: u64 = 3_000;
 /// Time between two warnings about the same node.
 const WARN_EVERY_MS: u64 = 60_000;
 
-/// Where a node is looked for.
+/// The candidate addresses of a node.
 #[derive(Debug)]
 pub(super) struct Targets {
-    /// `host:port` by the metadata, or as the node has given it.
+    /// `host:port` from the metadata, or as advertised by the node.
     pub(super) address: String,
-    /// `host:port` by the node file.
+    /// `host:port` from the node file.
     pub(super) alternative: Option<String>,
     worked: Option<(String, SocketAddr)>,
     /// When the next warning is due, and whether one was logged; none while the node is reachable.
@@ -29,7 +31,7 @@ impl Targets {
         Self { address: address.to_owned(), alternative: None, worked: None, outage: None }
     }
 
-    /// The names to try, each once.
+    /// Returns the names to try, without duplicates.
     pub(super) fn names(&self) -> Vec<String> {
         let alternative = self.alternative.iter().filter(|name| **name != self.address);
         let mut names: Vec<String> = [&self.address].into_iter().chain(alternative).cloned().collect();
@@ -42,13 +44,13 @@ impl Targets {
         addresses.sort_by_key(|address| self.worked.as_ref().is_none_or(|(_, worked)| worked != address));
     }
 
-    /// Notes a connection. Returns whether a warning has said that the node is unreachable.
+    /// Records a successful connection. Returns whether the node had been logged as unreachable.
     pub(super) fn reached(&mut self, name: String, address: SocketAddr) -> bool {
         self.worked = Some((name, address));
         self.outage.take().is_some_and(|(_, has_warned)| has_warned)
     }
 
-    /// Notes that every address has failed. Returns whether a warning is due.
+    /// Records that every address has failed. Returns whether a warning is due.
     pub(super) fn missed(&mut self, now_ms: u64) -> bool {
         let (due_ms, _) = *self.outage.get_or_insert((now_ms + WARN_AFTER_MS, false));
         if due_ms <= now_ms {

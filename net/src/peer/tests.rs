@@ -1,5 +1,5 @@
-//! Links over real sockets: two nodes of one shard each, and plain threads that play a broken or hostile
-//! node.
+//! Tests of peer connections over real sockets: two nodes with one shard each, and ordinary threads that
+//! simulate a broken or hostile node.
 
 mod secured;
 
@@ -38,7 +38,8 @@ fn config() -> PeerConfig {
     }
 }
 
-/// Does not take a pause of the machine, or a fake that sends no keepalives, for silence.
+/// Uses a long liveness timeout, so that a stalled machine, or a fake node that sends no keepalives, does not
+/// trigger it.
 fn patient_config() -> PeerConfig {
     PeerConfig { liveness: LivenessConfig { keepalive_ms: 60, timeout_ms: 5_000 }, ..config() }
 }
@@ -49,7 +50,7 @@ type TakeFrame = Box<dyn FnMut(&Frame)>;
 struct TestSink {
     full: Cell<bool>,
     frames: RefCell<Vec<Frame>>,
-    /// Instead of keeping frames: what to do with each.
+    /// Optional callback that handles each frame instead of storing it.
     take: RefCell<Option<TakeFrame>>,
     ends: RefCell<Vec<(i32, DownReason)>>,
 }
@@ -183,7 +184,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // The port is closed first, so that no connection is accepted and then not greeted.
+        // Close the port first, so that no connection is accepted and then left without a handshake.
         self.acceptor.stop();
         let _ = self.commands.try_send(None);
         if let Some(shards) = self.shards.take() {
@@ -212,7 +213,7 @@ fn down(events: &mpsc::Receiver<LinkEvent>) -> DownReason {
     }
 }
 
-/// A node played by a thread.
+/// A fake node, driven by the test thread.
 struct Fake {
     stream: TcpStream,
     decoder: Decoder,
@@ -238,7 +239,7 @@ impl Fake {
         self.receive().expect("an answer")
     }
 
-    /// The next frame but keepalives; none when the connection ends.
+    /// Returns the next frame other than a keepalive, or `None` when the connection closes.
     fn receive(&mut self) -> Option<Frame> {
         loop {
             let mut byte = [0];
@@ -274,8 +275,8 @@ fn greeting(node: i32) -> Greeting {
     }
 }
 
-/// Sends `count` frames whose payload is cut from `pattern`, a hundred a turn, waiting while the link is
-/// full.
+/// Sends `count` frames with payloads sliced from `pattern`. Yields after every hundred frames, and waits
+/// while the send queue is full.
 async fn send_many(link: Link, pattern: Bytes, count: u64, length: impl Fn(u64) -> usize) {
     for number in 0..count {
         let bytes = length(number);
@@ -298,7 +299,7 @@ fn pattern(bytes: usize) -> Bytes {
     Bytes::from((0..bytes as u64 + 1_000).map(|index| ((index * index) >> 3) as u8).collect::<Vec<_>>())
 }
 
-/// The number of the one frame that travels in pieces.
+/// The number of the only frame that is sent in pieces.
 const LONG: u64 = 50_000;
 
 /// Mostly small, a few hundred up to 1 MiB, one of 32 MiB.
@@ -311,11 +312,11 @@ fn mixed_length(number: u64) -> usize {
     }
 }
 
-/// All are of different groups, so the others go on beside the long one.
+/// All frames belong to different groups, so the others are interleaved with the large frame.
 #[test]
 fn a_hundred_thousand_frames_in_order() {
     const COUNT: u64 = 100_000;
-    // A debug build needs its time for the checksum of 32 MiB, on a machine that others use as well.
+    // A debug build on a shared machine is slow to checksum 32 MiB.
     let patient = patient_config();
     let (one, two) = (Node::start(&identity(1), patient), Node::start(&identity(2), patient));
     let pattern = pattern(32 << 20);
@@ -354,30 +355,30 @@ fn a_hundred_thousand_frames_in_order() {
 }
 
 #[test]
-fn a_node_that_goes_is_noticed_at_once_and_found_again() {
+fn stopped_node_is_detected_immediately_and_reconnected() {
     let one = Node::start(&identity(1), config());
     let two = Node::start(&identity(2), config());
     let address = two.address;
-    // By name, so that the lookup is tried as well.
+    // Dial by name, to test the lookup as well.
     let events = one.dial(2, &format!("localhost:{}", address.port()));
     up(&events);
     one.run(|shard| shard.link.as_ref().unwrap().try_send(Frame::new(1, 0, 1)).unwrap());
     two.wait_for("the frame arrives", |shard| shard.sink.frames.borrow().len() == 1);
     drop(two);
-    // Not by silence, which would be told as `Silent`.
+    // Detected by the closed socket. The liveness timeout would report `Silent`.
     assert_eq!(down(&events), DownReason::Closed);
     assert_eq!(down(&events), DownReason::ConnectionRefused);
     let refused = one.run(|shard| shard.link.as_ref().unwrap().try_send(Frame::new(1, 0, 1)).unwrap_err());
     assert_eq!(refused.reason, NotSentReason::Down);
     std::thread::sleep(Duration::from_millis(300));
-    assert!(events.try_recv().is_err(), "each try was told of");
+    assert!(events.try_recv().is_err(), "repeated failed attempts were each reported");
     let two = Node::start_at(&identity(2), config(), address);
     up(&events);
     one.run(|shard| shard.link.as_ref().unwrap().try_send(Frame::new(1, 0, 2)).unwrap());
     two.wait_for("a frame arrives again", |shard| shard.sink.frames.borrow().len() == 1);
     one.run(|shard| shard.link.as_ref().unwrap().stop());
     assert_eq!(down(&events), DownReason::Stopped);
-    two.wait_for("the link's end is told", |shard| {
+    two.wait_for("the closed connection is reported", |shard| {
         *shard.sink.ends.borrow() == [(1, DownReason::Closed)] && shard.incoming.stats().open == 0
     });
 }
@@ -397,7 +398,7 @@ fn every_address_of_a_name_and_the_alternative_address_are_tried() {
 }
 
 #[test]
-fn a_full_sink_is_felt_as_a_full_queue_and_never_as_death() {
+fn full_sink_causes_backpressure_but_no_liveness_timeout() {
     let small = PeerConfig { queue_frames_max: 1_000, queue_bytes_max: 4 << 20, ..config() };
     let (one, two) = (Node::start(&identity(1), small), Node::start(&identity(2), small));
     two.run(|shard| shard.sink.full.set(true));
@@ -405,7 +406,7 @@ fn a_full_sink_is_felt_as_a_full_queue_and_never_as_death() {
     up(&events);
     let payload = Bytes::from(vec![1; 100_000]);
     let (mut sent, mut full_since) = (0u64, None::<Instant>);
-    // Full, and full for longer than the liveness time-out.
+    // Continue until the queue has been full for longer than the liveness timeout.
     while full_since.is_none_or(|since| since.elapsed() < Duration::from_millis(1_500)) {
         let payload = payload.clone();
         let frame = Frame { parts: vec![payload], ..Frame::new(1, 0, sent) };
@@ -422,9 +423,9 @@ fn a_full_sink_is_felt_as_a_full_queue_and_never_as_death() {
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
-        assert!(sent < 2_000, "nothing bounds what is taken: {sent} frames");
+        assert!(sent < 2_000, "the send queue is unbounded: {sent} frames");
     }
-    assert!(events.try_recv().is_err(), "back-pressure was taken for death");
+    assert!(events.try_recv().is_err(), "backpressure triggered the liveness timeout");
     assert_eq!(two.run(|shard| shard.sink.frames.borrow().len()), 0);
     two.run(|shard| {
         shard.sink.full.set(false);
@@ -437,7 +438,7 @@ fn a_full_sink_is_felt_as_a_full_queue_and_never_as_death() {
 }
 
 #[test]
-fn refusals_are_told_to_both_sides() {
+fn refusals_are_reported_on_both_sides() {
     let one = identity(1);
     let cases: [(i32, Identity, RefusalCode); 5] = [
         (2, Identity { cluster: ClusterId::new("another"), ..identity(2) }, RefusalCode::Cluster),
@@ -457,7 +458,7 @@ fn refusals_are_told_to_both_sides() {
 }
 
 #[test]
-fn the_dialling_side_refuses_too_and_says_so() {
+fn dialling_side_can_refuse_and_sends_the_reason() {
     let (one, two) = (Node::start(&identity(1), config()), Node::start(&identity(2), config()));
     let registered =
         Members { nodes: BTreeMap::from([(2, Some(Uuid::from_u128(99)))]), ..Members::default() };
@@ -469,7 +470,8 @@ fn the_dialling_side_refuses_too_and_says_so() {
         let ends = shard.sink.ends.borrow();
         matches!(ends.first(), Some((1, DownReason::RefusedByPeer(r))) if r.code == RefusalCode::Directory)
     });
-    // Put right, it comes up by itself; and a node that is no member any more is cut off.
+    // Once the members are corrected, the connection comes up by itself. A node that is no longer a member is
+    // disconnected.
     one.registry.set_members(open_door());
     up(&events);
     one.registry.set_members(Members::default());
@@ -510,9 +512,9 @@ fn a_connection_that_breaks_the_protocol_is_closed_and_others_are_not_harmed() {
     *damaged.last_mut().unwrap() ^= 1;
     let breaches: [(Vec<u8>, &str); 4] = [
         (damaged, "fails its checksum"),
-        (wire(Frame { source_shard: 0, ..good.clone() }, 1), "another shard's link"),
+        (wire(Frame { source_shard: 0, ..good.clone() }, 1), "different source shard"),
         (wire(good.clone(), 2), "version 2"),
-        (wire(greeting(2).to_frame(KIND_HELLO), 0), "second greeting"),
+        (wire(greeting(2).to_frame(KIND_HELLO), 0), "second handshake"),
     ];
     for (bytes, expected) in breaches {
         let mut fake = Fake::dial(one.address);
@@ -531,7 +533,7 @@ fn a_connection_that_breaks_the_protocol_is_closed_and_others_are_not_harmed() {
 }
 
 #[test]
-fn garbage_and_half_greetings_are_closed_in_time() {
+fn garbage_and_incomplete_handshakes_are_closed_in_time() {
     let one = Node::start(&identity(1), config());
     let hello = wire(greeting(2).to_frame(KIND_HELLO), 0);
     let mut inputs: Vec<Vec<u8>> =
@@ -543,7 +545,7 @@ fn garbage_and_half_greetings_are_closed_in_time() {
     let mut fakes = Vec::new();
     for input in &inputs {
         let mut fake = Fake::dial(one.address);
-        // It may be closed while it still speaks.
+        // The connection may be closed while the fake node is still writing.
         let _ = fake.stream.write_all(input);
         fakes.push(fake);
     }
@@ -557,8 +559,8 @@ fn garbage_and_half_greetings_are_closed_in_time() {
 }
 
 #[test]
-fn a_connection_that_stalls_in_a_frame_is_closed_by_silence_or_by_slowness() {
-    // A trickle that pauses with the machine must not be taken for silence.
+fn connection_stalled_within_a_frame_hits_the_liveness_or_frame_timeout() {
+    // A long liveness timeout, so that a stalled machine does not make the slow sender look silent.
     let liveness = LivenessConfig { keepalive_ms: 60, timeout_ms: 2_000 };
     let one = Node::start(&identity(1), PeerConfig { frame_ms: 3_000, liveness, ..config() });
     let frame = Frame { source_shard: 1, parts: vec![vec![0; 5_000].into()], ..Frame::new(1, 0, 1) };
@@ -576,23 +578,23 @@ fn a_connection_that_stalls_in_a_frame_is_closed_by_silence_or_by_slowness() {
             break;
         }
         std::thread::sleep(Duration::from_millis(20));
-        assert!(began.elapsed() < PATIENCE, "a trickle is read for ever");
+        assert!(began.elapsed() < PATIENCE, "a slow sender is never timed out");
     }
     assert_eq!(one.run(|shard| shard.sink.ends.borrow_mut().pop().unwrap().1), DownReason::Stalled);
 }
 
 #[test]
-fn a_dialled_node_that_stalls_or_falls_silent_is_given_up() {
+fn dialled_node_that_stalls_or_falls_silent_times_out() {
     let one = Node::start(&identity(1), config());
     let port = TcpListener::bind("127.0.0.1:0").unwrap();
     let events = one.dial(2, &port.local_addr().unwrap().to_string());
     let _mute = port.accept().unwrap();
     assert_eq!(down(&events), DownReason::ConnectTimeout);
-    // The next one greets, then stands still as a stopped process does.
+    // The next node completes the handshake, then freezes like a stopped process.
     let mut fake = Fake::new(port.accept().unwrap().0);
     let hello = fake.receive().unwrap();
     assert_eq!(Greeting::from_frame(&hello).unwrap().dialled_node, 2);
-    // From before the greeting, as this thread may hear late that the link is up.
+    // Measure from before the handshake, because this thread may learn late that the connection is up.
     let since = Instant::now();
     fake.send(Greeting { source_shard: 0, dialled_node: 2, ..greeting(2) }.to_frame(KIND_WELCOME), 0);
     let peer = up(&events);
@@ -601,7 +603,7 @@ fn a_dialled_node_that_stalls_or_falls_silent_is_given_up() {
     assert!(since.elapsed() >= Duration::from_millis(500));
 }
 
-/// Probes the other side, waits, and tells what came of it.
+/// Probes the peer and returns a channel that receives the result.
 fn probe(node: &Node) -> mpsc::Receiver<Option<()>> {
     let (sender, receiver) = mpsc::channel();
     node.run(move |shard| {
@@ -612,7 +614,7 @@ fn probe(node: &Node) -> mpsc::Receiver<Option<()>> {
 }
 
 #[test]
-fn a_node_that_is_there_answers_a_probe_and_one_that_goes_ends_it() {
+fn live_node_answers_a_probe_and_disconnect_fails_it() {
     let one = Node::start(&identity(1), patient_config());
     let two = Node::start(&identity(2), patient_config());
     let events = one.dial(2, &two.address.to_string());
@@ -622,7 +624,7 @@ fn a_node_that_is_there_answers_a_probe_and_one_that_goes_ends_it() {
         assert_eq!(answer.recv_timeout(PATIENCE), Ok(Some(())));
     }
 
-    // This one greets and says nothing more.
+    // This node completes the handshake and then sends nothing.
     let port = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = port.local_addr().unwrap().to_string();
     one.run(|shard| shard.link.take().unwrap().stop());
@@ -636,7 +638,7 @@ fn a_node_that_is_there_answers_a_probe_and_one_that_goes_ends_it() {
     let answer = probe(&one);
     let asked = fake.receive().expect("the probe");
     assert_eq!((asked.kind, asked.group), (KIND_PROBE, 1));
-    // Another number than was asked answers nothing.
+    // A reply with the wrong probe number is ignored.
     fake.send(Frame::new(KIND_PROBE, 0, 0), 0);
     drop(fake);
     assert_eq!(answer.recv_timeout(PATIENCE), Ok(None));
@@ -667,7 +669,7 @@ fn throughput() {
         let seconds = began.elapsed().as_secs_f64();
         let cpu_us = |now: u64, before: u64| (now - before) as f64 / 1e3 / count as f64;
         let line = format!(
-            "{bytes} B: {:.2} us a frame, {:.2} GB/s, CPU a frame: sender {:.2} us, receiver {:.2} us\n",
+            "{bytes} B: {:.2} us per frame, {:.2} GB/s, CPU per frame: sender {:.2} us, receiver {:.2} us\n",
             seconds * 1e6 / count as f64,
             (bytes as u64 * count) as f64 / seconds / 1e9,
             cpu_us(cpu(&one), cpu_before.0),

@@ -1,7 +1,7 @@
-//! The clocks: the only place of this crate that reads them.
+//! The clocks. No other module of this crate reads them.
 //!
-//! Pure code never calls this; the edge reads a clock once a turn and passes the time in.
-//! Any thread may call; nothing here has state but the instant the process first asked.
+//! Pure code never calls these functions. The I/O layer reads a clock once per shard step and passes the time
+//! in. The functions are stateless, and any thread may call them.
 
 fn read(clock: libc::clockid_t) -> libc::timespec {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
@@ -16,21 +16,21 @@ fn nanoseconds(clock: libc::clockid_t) -> u64 {
     u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0)
 }
 
-/// Monotonic time in nanoseconds since some fixed instant of this boot; stands still while the machine
-/// sleeps.
+/// Returns monotonic time in nanoseconds since a fixed instant of this boot. It does not advance while the
+/// machine is suspended.
 #[must_use]
 pub fn monotonic_ns() -> u64 {
     nanoseconds(libc::CLOCK_MONOTONIC)
 }
 
-/// Monotonic time in milliseconds: what timers are reckoned in.
+/// Returns monotonic time in milliseconds, the unit that timers use.
 #[must_use]
 pub fn monotonic_ms() -> u64 {
     monotonic_ns() / 1_000_000
 }
 
-/// Time since boot in milliseconds, sleep included: tells how long the process or the machine was paused
-/// (core/docs/safety.md, rule 22).
+/// Returns the time since boot in milliseconds, including suspension. Used to measure how long the process or
+/// the machine was paused (core/docs/safety.md, rule 22).
 #[must_use]
 pub fn boottime_ms() -> u64 {
     nanoseconds(libc::CLOCK_BOOTTIME) / 1_000_000

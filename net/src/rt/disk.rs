@@ -1,7 +1,7 @@
-//! Files that a shard on the event loop writes by itself, past the page cache.
+//! Files that a shard on the event loop writes itself, bypassing the page cache.
 //!
-//! The kernel is asked at once, and the end of what was begun is waited for: so several files are written and
-//! synced side by side.
+//! An operation is submitted to the kernel immediately and awaited separately, so several files can be
+//! written and synced concurrently.
 
 use std::fs::File;
 use std::io;
@@ -17,7 +17,7 @@ use super::event_loop::file::{self, Durability};
 #[derive(Clone, Debug)]
 pub struct DirectFile(Arc<File>);
 
-/// Something that was begun on a file. Dropped before its end it is done all the same.
+/// An operation that was started on a file. It runs to completion even if it is dropped.
 #[must_use = "its end tells whether it succeeded"]
 pub struct Begun(Step);
 
@@ -27,41 +27,42 @@ enum Step {
 }
 
 impl DirectFile {
-    /// Opens a file that exists. The future is to run to its end.
+    /// Opens an existing file. The future must be polled to completion.
     ///
     /// # Errors
-    /// Of the system.
+    /// Any I/O error from the operating system.
     pub async fn open(path: &Path) -> io::Result<Self> {
         file::open(path).await.map(Self)
     }
 
-    /// Begins to write all of `bytes` at `position`. Address, length and position are aligned as the file
-    /// system asks.
+    /// Starts writing all of `bytes` at `position`. The address, length and position must be aligned as the
+    /// file system requires.
     pub fn write(&self, bytes: Bytes, position: u64) -> Begun {
         Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::None)))
     }
 
-    /// The same, and makes it durable.
+    /// Like `write`, followed by a sync that makes the write durable.
     pub fn write_durably(&self, bytes: Bytes, position: u64) -> Begun {
         Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::ThenSync)))
     }
 
-    /// Begins a write with `RWF_DSYNC`, which makes these bytes durable and no others.
+    /// Starts a write with `RWF_DSYNC`, which makes only these bytes durable.
     pub fn write_dsync(&self, bytes: Bytes, position: u64) -> Begun {
         Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::Dsync)))
     }
 
-    /// Begins to make durable what was written: all writes that have ended.
+    /// Starts a sync that makes all completed writes durable.
     pub fn sync(&self) -> Begun {
         Begun(Step::Sync(file::sync(&self.0)))
     }
 }
 
 impl Begun {
-    /// Waits for its end.
+    /// Waits for the operation to complete.
     ///
     /// # Errors
-    /// Of the disk, and whether it was the sync that failed: then nothing is known about what was written.
+    /// The I/O error, and whether the sync failed. After a failed sync, the state of the written data is
+    /// unknown.
     pub async fn end(self) -> Result<(), NotDurable> {
         match self.0 {
             Step::Write(writing) => writing.end().await,

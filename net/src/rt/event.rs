@@ -1,8 +1,8 @@
-//! Wake-ups between tasks of one shard: an event, a queue, a one-shot value.
+//! Wake-ups between tasks of one shard: an event, a queue and a one-shot value.
 //!
-//! All three live on one shard, hold no atomics and may be cloned freely among its tasks. Each has one
-//! waiting task at most; a second waiter takes the place of the first, which is then never woken.
-//! Invariant: a notification is never lost, because it is kept in a flag until a waiter takes it.
+//! All three are local to one shard, use no atomics and may be shared freely among its tasks. Each supports
+//! at most one waiting task. A second waiter replaces the first, which is then never woken. Invariant: a
+//! notification is never lost, because it is kept in a flag until a waiter takes it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -32,7 +32,7 @@ impl Event {
         if self.notified.replace(true) {
             return;
         }
-        // The waker leaves the cell before it is called: waking may run code that waits again.
+        // Take the waker out of the cell before calling it, because waking may run code that waits again.
         let waiter = self.waiter.borrow_mut().take();
         if let Some(waker) = waiter {
             waker.wake();
@@ -88,7 +88,7 @@ impl<T> LocalQueue<T> {
         Self { items: RefCell::new(VecDeque::new()), capacity, filled: Event::new() }
     }
 
-    /// Adds an item and wakes the reader; gives the item back when the queue is full.
+    /// Adds an item and wakes the reader. Returns the item if the queue is full.
     pub fn push(&self, item: T) -> Result<(), T> {
         let mut items = self.items.borrow_mut();
         if items.len() >= self.capacity {
@@ -105,7 +105,7 @@ impl<T> LocalQueue<T> {
         self.items.borrow_mut().pop_front()
     }
 
-    /// Takes the oldest item, waiting for one.
+    /// Takes the oldest item, waiting if the queue is empty.
     pub async fn pop(&self) -> T {
         loop {
             if let Some(item) = self.try_pop() {
@@ -115,13 +115,13 @@ impl<T> LocalQueue<T> {
         }
     }
 
-    /// Number of items that wait.
+    /// Returns the number of queued items.
     #[must_use]
     pub fn len(&self) -> usize {
         self.items.borrow().len()
     }
 
-    /// Whether nothing waits.
+    /// Whether the queue is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.items.borrow().is_empty()
@@ -136,27 +136,28 @@ enum OneShot<T> {
     SenderGone,
 }
 
-/// The half of a one-shot that gives the value.
+/// The sending half of a one-shot channel.
 #[derive(Debug)]
 pub struct OneShotSender<T> {
     cell: Rc<RefCell<OneShot<T>>>,
 }
 
-/// The half of a one-shot that awaits the value; `None` when the sender was dropped without giving one.
+/// The receiving half of a one-shot channel. Resolves to `None` if the sender was dropped without sending.
 #[derive(Debug)]
 #[must_use = "a future does nothing unless awaited"]
 pub struct OneShotReceiver<T> {
     cell: Rc<RefCell<OneShot<T>>>,
 }
 
-/// A value that one task gives and another of the same shard awaits: one allocation, no atomics.
+/// Creates a channel for a single value between two tasks of the same shard. Uses one allocation and no
+/// atomics.
 pub fn oneshot<T>() -> (OneShotSender<T>, OneShotReceiver<T>) {
     let cell = Rc::new(RefCell::new(OneShot::Empty));
     (OneShotSender { cell: cell.clone() }, OneShotReceiver { cell })
 }
 
 impl<T> OneShotSender<T> {
-    /// Gives the value and wakes the receiver. A receiver that is gone drops it.
+    /// Sends the value and wakes the receiver. If the receiver has been dropped, so is the value.
     pub fn send(self, value: T) {
         let before = self.cell.replace(OneShot::Full(value));
         if let OneShot::Waiting(waker) = before {
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn one_shot_gives_its_value_or_tells_that_the_sender_is_gone() {
+    fn oneshot_yields_the_value_or_none_when_the_sender_is_dropped() {
         let (sender, receiver) = oneshot();
         let (got, ()) = block_on(zip(receiver, async { sender.send(7) }));
         assert_eq!(got, Some(7));

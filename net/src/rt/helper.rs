@@ -1,9 +1,8 @@
-//! Helper threads: blocking work off the shard.
+//! Helper threads, which run blocking work for a shard.
 //!
-//! Each shard owns a pool of its own, whose threads run on any core. Jobs go in through a bounded queue,
-//! results come back through the shard's mailbox. Jobs run in the order given when the pool has one thread;
-//! with more threads only their start is in order. A job that panics ends the process, as a panic on a shard
-//! does.
+//! Each shard owns a pool whose threads may run on any core. Jobs are submitted through a bounded queue, and
+//! results return through the shard's mailbox. With one thread, jobs run in submission order. With more
+//! threads, they only start in that order. A job that panics aborts the process, as a panic on a shard does.
 
 use std::fmt;
 use std::io;
@@ -19,8 +18,8 @@ use super::panics::AbortOnPanic;
 /// Work for a helper thread, and the result that goes back to the shard.
 pub type Job<R> = Box<dyn FnOnce() -> R + Send>;
 
-/// How long a helper waits before it offers a result again to a mailbox that is full. The shard is then so
-/// busy that nothing hangs on this millisecond.
+/// Delay before a helper retries sending a result to a full mailbox. The shard is then so busy that this
+/// millisecond does not matter.
 const RESULT_RETRY: Duration = Duration::from_millis(1);
 
 /// The helper threads of one shard.
@@ -31,16 +30,16 @@ pub struct HelperPool<R> {
 
 impl<R> fmt::Debug for HelperPool<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HelperPool({} threads, {} jobs wait)", self.threads.len(), self.jobs.len())
+        write!(f, "HelperPool({} threads, {} jobs queued)", self.threads.len(), self.jobs.len())
     }
 }
 
 impl<R: Send + 'static> HelperPool<R> {
-    /// Starts `thread_count` threads named `NAME-0`, `NAME-1`, … whose results go to `results`.
-    /// At most `queue_capacity` jobs wait.
+    /// Starts `thread_count` threads named `NAME-0`, `NAME-1`, … whose results go to `results`. At most
+    /// `queue_capacity` jobs can be queued.
     ///
     /// # Errors
-    /// When a thread cannot be started.
+    /// If a thread cannot be started.
     pub fn start(
         name: &str,
         thread_count: usize,
@@ -63,7 +62,7 @@ impl<R: Send + 'static> HelperPool<R> {
     /// Queues a job. Never blocks.
     ///
     /// # Errors
-    /// The job, when the queue is full: keep it and try again after the next result.
+    /// Returns the job if the queue is full. Keep it and try again after the next result.
     pub fn try_submit(&self, job: Job<R>) -> Result<(), Job<R>> {
         self.jobs.try_send(job).map_err(channel::TrySendError::into_inner)
     }
@@ -74,9 +73,9 @@ impl<R: Send + 'static> HelperPool<R> {
         self.jobs.len()
     }
 
-    /// Runs every job that was queued, then ends the threads. Blocks: for the end of the process, once the
-    /// shard's executor no longer runs or for tests. The mailbox must be emptied meanwhile if results exceed
-    /// its room.
+    /// Runs every queued job, then stops the threads. This blocks, so use it only in tests, or at process
+    /// exit once the shard's executor has stopped. If the results exceed the mailbox's capacity, the mailbox
+    /// must be drained in the meantime.
     pub fn join(self) {
         drop(self.jobs);
         for thread in self.threads {

@@ -1,10 +1,17 @@
-//! What the shards run on: the only part of this crate that knows io_uring and glommio.
+//! The runtime that shards run on. This is the only part of the crate that uses io_uring and glommio.
 //!
-//! Reading order: [`executor`] starts the shards; `event_loop` runs them; [`disk`] writes for them;
-//! [`mailbox`] is the only way into one; [`safety`] bounds how late a wake-up can be; [`event`] wakes tasks
-//! within a shard; [`helper`] takes blocking work off it; [`writev`] sends without copying; [`clock`] tells
-//! the time; [`seldom`] keeps warnings few; [`preflight`] says before the start what is missing; [`signal`]
-//! asks for a clean end, [`panics`] ends the process on a panic.
+//! Reading order:
+//! - [`executor`] starts the shards, and `event_loop` runs them.
+//! - [`disk`] performs their file writes.
+//! - [`mailbox`] is the only way to send a message to a shard.
+//! - [`safety`] bounds how late a wake-up can be.
+//! - [`event`] wakes tasks within a shard.
+//! - [`helper`] runs blocking work on other threads.
+//! - [`writev`] sends without copying.
+//! - [`clock`] reads the clocks.
+//! - [`seldom`] rate-limits warnings.
+//! - [`preflight`] checks system requirements before start-up.
+//! - [`signal`] requests a clean shutdown, and [`panics`] aborts the process on a panic.
 
 pub mod clock;
 pub mod disk;

@@ -1,8 +1,8 @@
-//! The end of the whole process on the first panic, of any thread: a broken invariant must never leave a
-//! shard half alive. Release builds end by `panic = "abort"`; debug builds share their dependencies with the
-//! tests, which unwind, and end here.
+//! Aborts the whole process on the first panic of any thread, so that a broken invariant never leaves a shard
+//! partly running. Release builds use `panic = "abort"`. Debug builds share their dependencies with the
+//! tests, which unwind, so they rely on this module.
 
-/// From here on a panic ends the process with SIGABRT, after its message and backtrace are written.
+/// Installs a panic hook that aborts the process with SIGABRT after writing the message and backtrace.
 pub fn end_the_process() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -11,7 +11,7 @@ pub fn end_the_process() {
     }));
 }
 
-/// Ends the process when the thread that holds it panics, whatever the profile and whether
+/// Aborts the process if the thread that holds it panics, in any build profile and whether or not
 /// [`end_the_process`] was called.
 pub(super) struct AbortOnPanic;
 
@@ -35,7 +35,7 @@ mod tests {
         if std::env::var_os(CHILD).is_some() {
             super::end_the_process();
             let outcome = std::thread::spawn(|| panic!("an invariant is broken")).join();
-            unreachable!("the process goes on: {outcome:?}");
+            unreachable!("the process is still running: {outcome:?}");
         }
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args(["--exact", "--nocapture", "rt::panics::tests::a_panic_on_any_thread_ends_the_process"]);

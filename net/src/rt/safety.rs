@@ -1,10 +1,10 @@
-//! The safety timer of a shard on glommio: no wake-up is later than its interval. The event loop needs none,
-//! and counts only how late its timers are.
+//! The safety timer of a shard on glommio, which ensures that no wake-up is delayed by more than its
+//! interval. The event loop needs no such timer, and only measures how late its own timers fire.
 //!
-//! glommio can park although tasks are runnable (core/docs/design.md, Runtime). A timer of the shard ends any
-//! such sleep: it runs every [`ACTIVE_INTERVAL_MS`] while something is outstanding or was a moment ago, and
-//! every [`QUIET_INTERVAL_MS`] otherwise, so that an idle shard costs nothing and yet never hangs for ever.
-//! Lives on each shard started by [`super::executor::run_shards`]; all state is the shard's own.
+//! glommio can park although tasks are runnable (core/docs/design.md, Runtime). This timer ends any such
+//! sleep. It fires every [`ACTIVE_INTERVAL_MS`] while work is outstanding or recently was, and every
+//! [`QUIET_INTERVAL_MS`] otherwise, so that an idle shard costs nothing but never hangs forever. It runs on
+//! each shard started by [`super::executor::run_shards`], and all its state is shard-local.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -17,14 +17,15 @@ use super::event::Event;
 use super::event_loop;
 use super::executor::{sleep, spawn};
 
-/// Interval while something is outstanding: half of the 20 ms that no wake-up may exceed.
+/// Interval while work is outstanding: half of the maximum wake-up delay of 20 ms.
 pub const ACTIVE_INTERVAL_MS: u64 = 10;
-/// Interval on a shard at rest: a backstop against unforeseen faults.
+/// Interval on an idle shard, as a backstop against unforeseen faults.
 pub const QUIET_INTERVAL_MS: u64 = 1_000;
-/// Active intervals without anything outstanding before the timer slows down: starting it again costs a task
-/// run, which a busy shard should not pay for each request.
+/// Number of active intervals without outstanding work before the timer slows down. Speeding it up again
+/// costs a task run, which a busy shard should not pay for each request.
 const CALM_INTERVALS: u32 = 10;
-/// A wake-up later than this, past a tick of the timer, counts as a rescue by the timer.
+/// A mailbox wake-up counts as a rescue by the timer if it was signalled more than this long before a tick
+/// and delivered only after it.
 const PROMPT_NS: u64 = 1_000_000;
 
 #[derive(Default)]
@@ -33,7 +34,7 @@ struct Timekeeper {
     /// Set by any activity since the last tick.
     touched: Cell<bool>,
     quiet: Cell<bool>,
-    /// When the timer that runs now is due, monotonic nanoseconds.
+    /// Deadline of the current timer, in monotonic nanoseconds.
     due_ns: Cell<u64>,
     rescues: Cell<u64>,
     ticks: Cell<u64>,
@@ -54,12 +55,12 @@ fn with<R>(act: impl FnOnce(&Rc<Timekeeper>) -> R) -> Option<R> {
 pub struct SafetyStats {
     /// Ticks of the timer.
     pub ticks: u64,
-    /// Wake-ups of a mailbox that came only after a tick although the bell had rung over a millisecond before
-    /// it. An upper bound of the wake-ups that the runtime lost: a shard that gets no CPU counts here as
-    /// well.
+    /// Mailbox wake-ups that were delivered only after a tick, although they were signalled more than a
+    /// millisecond before it. This is an upper bound on the wake-ups that the runtime lost, because it also
+    /// counts a shard that got no CPU.
     pub rescues: u64,
-    /// The latest tick, in nanoseconds past its time: how long the shard was kept from its loop, by a task
-    /// that did not yield or by a machine that gave it no CPU.
+    /// Maximum delay of a tick in nanoseconds. It shows how long the shard's loop was blocked, by a task that
+    /// did not yield or by lack of CPU.
     pub worst_tick_late_ns: u64,
 }
 
@@ -77,13 +78,14 @@ pub fn stats() -> SafetyStats {
     .unwrap_or_default()
 }
 
-/// While it lives, the shard's safety timer runs at its short interval.
+/// Guard that keeps the shard's safety timer at its short interval.
 #[derive(Debug)]
 pub struct Outstanding {
     _private: (),
 }
 
-/// Says that something of this shard is outstanding: a request, an IO, an answer of another shard.
+/// Marks work as outstanding on this shard, such as a request, an I/O operation or a reply from another
+/// shard.
 #[must_use]
 pub fn outstanding() -> Outstanding {
     with(|keeper| {
@@ -108,7 +110,7 @@ impl Timekeeper {
     }
 }
 
-/// A mailbox woke: its bell had been rung at `rung_ns`, and it is `now_ns`.
+/// Records that a mailbox woke at `now_ns` after being signalled at `rung_ns`.
 pub(super) fn note_wake(rung_ns: u64, now_ns: u64) {
     with(|keeper| {
         keeper.touch();

@@ -1,11 +1,11 @@
-//! The receive buffer that all sockets of a shard share, so that an idle one owns none.
+//! The receive buffer that all sockets of a shard share, so that an idle socket needs no buffer.
 
 use std::cell::Cell;
 
 /// Size of the buffer.
 const SCRATCH_BYTES: usize = 64 << 10;
 
-/// The receive buffer of a shard. Taken for the length of one poll.
+/// The receive buffer of a shard. Borrowed for the duration of one poll.
 #[derive(Default)]
 pub(crate) struct Scratch(Cell<Vec<u8>>);
 

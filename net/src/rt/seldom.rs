@@ -1,18 +1,18 @@
-//! Limits how often a warning is logged: one about a lasting condition would otherwise fill the log.
+//! Rate-limits a warning, so that a persistent condition does not fill the server log.
 //!
-//! Any thread may ask; of several that ask at once, one is told to log.
+//! Thread-safe. If several threads check at once, only one of them logs.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::clock;
 
-/// Pause after a warning.
+/// Minimum interval between two warnings.
 const SILENCE_MS: u64 = 10_000;
 
-/// The time of the last warning.
+/// The rate limit for one warning.
 #[derive(Debug, Default)]
 pub struct Seldom {
-    /// Not before this time again, monotonic ms.
+    /// Earliest time of the next warning, in monotonic milliseconds.
     next_ms: AtomicU64,
 }
 
@@ -22,7 +22,7 @@ impl Seldom {
         self.is_due_at(clock::monotonic_ms())
     }
 
-    /// As [`Self::is_due`], for code that is given the monotonic time.
+    /// Like [`Self::is_due`], for code that is given the monotonic time.
     pub fn is_due_at(&self, now_ms: u64) -> bool {
         let next_ms = self.next_ms.load(Ordering::Relaxed);
         let later_ms = now_ms + SILENCE_MS;
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_speaks_at_once_and_then_seldom() {
+    fn allows_the_first_warning_and_then_one_per_interval() {
         let seldom = Seldom::default();
         let spoken = (5..30_005).filter(|now_ms| seldom.is_due_at(*now_ms));
         assert_eq!(spoken.collect::<Vec<u64>>(), [5, 10_005, 20_005]);

@@ -1,8 +1,8 @@
-//! SIGTERM and SIGINT ask for a clean end; a second one ends the process at once. SIGHUP asks for the files of
-//! certificates to be read again.
+//! Signal handling. SIGTERM and SIGINT request a clean shutdown, and a second signal exits immediately.
+//! SIGHUP requests a reload of the certificate files.
 //!
-//! A plain thread named `signals` takes them and hands the first to a callback, which typically puts a
-//! message into the shards' mailboxes (those may be rung from any thread).
+//! An OS thread named `signals` receives the signals and passes the first one to a callback. The callback
+//! typically sends a message to the shards' mailboxes, which any thread may do.
 
 use std::io;
 use std::thread;
@@ -10,23 +10,24 @@ use std::thread;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
-/// The thread that waits for signals; once it is dropped no signal is handled, so keep it until the end.
+/// The thread that waits for signals. Keep it until the process exits, because no signal is handled after it
+/// is dropped.
 #[derive(Debug)]
 pub struct SignalThread {
     handle: Handle,
     thread: Option<thread::JoinHandle<()>>,
 }
 
-/// Exit code of a process that was told a second time: as a shell reports a death by that signal.
+/// Returns the exit code after a second signal, which matches how a shell reports death by that signal.
 fn exit_code(signal: i32) -> i32 {
     128 + signal
 }
 
-/// Starts to listen. `on_first` runs on the signal thread, once, with the name of the signal that asks for the
-/// end; `on_hangup` at each SIGHUP.
+/// Starts handling signals. `on_first` runs once on the signal thread, with the name of the signal that
+/// requested the shutdown. `on_hangup` runs for each SIGHUP.
 ///
 /// # Errors
-/// When the handlers cannot be registered or the thread cannot be started.
+/// If the handlers cannot be registered or the thread cannot be started.
 pub fn listen(
     on_first: impl FnOnce(&'static str) + Send + 'static,
     on_hangup: impl Fn() + Send + 'static,
@@ -44,7 +45,7 @@ pub fn listen(
             match on_first.take() {
                 Some(first) => first(name),
                 None => {
-                    tracing::warn!(signal = name, "second signal: leaving at once");
+                    tracing::warn!(signal = name, "second signal received: exiting immediately");
                     std::process::exit(exit_code(signal));
                 }
             }
@@ -76,7 +77,7 @@ mod tests {
         assert_eq!(unsafe { libc::kill(libc::getpid(), libc::SIGTERM) }, 0);
     }
 
-    /// Runs only in the child: signals concern a whole process.
+    /// Runs only in the child process, because signals affect the whole process.
     #[test]
     fn child_takes_one_signal_and_dies_of_the_second() {
         if std::env::var_os(CHILD).is_none() {
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_signal_is_told_and_the_second_ends_the_process() {
+    fn first_signal_calls_the_callback_and_second_exits() {
         let status = Command::new(std::env::current_exe().unwrap())
             .args(["child_takes_one_signal_and_dies_of_the_second", "--nocapture"])
             .env(CHILD, "1")

@@ -1,8 +1,8 @@
-//! A connected socket on its shard: a client's connection or a link between nodes, used by all parts of the
-//! task that owns it.
+//! A connected socket on its shard: a client connection or a peer connection, used by all parts of the task
+//! that owns it.
 //!
-//! Closed with that task, even while requests that are still under way keep the rest alive. A cell is
-//! borrowed for the length of one call and never across an await.
+//! The socket closes with that task, even while in-flight requests keep the connection's other state alive. A
+//! cell is borrowed only for the duration of one call, never across an await.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -23,23 +23,24 @@ use rustix::net::{
 use super::event_loop::ready::{Direction, Readiness};
 use super::executor::{Runtime, sleep};
 
-/// Reads of unread input at the end: 1 MiB, more than a socket usually holds, and a client cannot prolong it.
+/// Maximum number of reads that discard unread input on close. They total 1 MiB, more than a socket usually
+/// holds, and the limit stops a client from delaying the close.
 const FINISH_READS_MAX: usize = 64;
 const FINISH_READ_BYTES: usize = 16 << 10;
 
 pub(crate) enum Socket {
-    /// On the event loop: read and written by plain calls, which the loop says when to make.
+    /// On the event loop: uses ordinary non-blocking system calls when the loop reports readiness.
     Plain(PlainSocket),
     /// On glommio.
     Glommio(RefCell<TcpStream>),
 }
 
-/// A socket and what the loop is asked about it.
+/// A socket and its readiness registrations with the event loop.
 pub(crate) struct PlainSocket {
-    // Before the descriptor: what the loop is asked ends first.
+    // Declared before the descriptor, so that the registrations are dropped first.
     readable: Readiness,
     writable: Readiness,
-    /// The last read took all there was, so that the next one waits first.
+    /// Whether the last read drained the socket, in which case the next read first waits for readiness.
     is_drained: Cell<bool>,
     is_full: Cell<bool>,
     descriptor: OwnedFd,
@@ -105,12 +106,12 @@ impl PlainSocket {
 }
 
 impl Socket {
-    /// Takes a connected socket to the calling shard.
+    /// Adopts a connected socket on the calling shard.
     pub(crate) fn adopt(socket: OwnedFd) -> Self {
         match Runtime::current() {
             Runtime::Ring | Runtime::Epoll => Self::Plain(PlainSocket::new(socket)),
             Runtime::Glommio => {
-                // SAFETY: the descriptor is owned here and is given away.
+                // SAFETY: this function owns the descriptor and transfers ownership to the stream.
                 let stream = unsafe { TcpStream::from_raw_fd(socket.into_raw_fd()) };
                 Self::Glommio(RefCell::new(stream))
             }
@@ -137,7 +138,7 @@ impl Socket {
         Ok(socket)
     }
 
-    /// Reads what is there; waits when the last read had taken everything.
+    /// Reads the available bytes. Waits first if the last read drained the socket.
     pub(crate) fn poll_read(&self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         match self {
             Self::Plain(socket) => socket.poll_read(context, buffer),
@@ -152,7 +153,7 @@ impl Socket {
         }
     }
 
-    /// Whether nothing is there to be read now, not even the end.
+    /// Whether there is currently nothing to read, not even end-of-file.
     pub(crate) fn is_dry(&self) -> bool {
         let mut byte = [0u8];
         let peeked =
@@ -173,18 +174,18 @@ impl Socket {
         }
     }
 
-    /// A descriptor of the same socket that outlives this one, for another shard.
+    /// Returns a duplicate descriptor that outlives this one, for another shard.
     ///
-    /// glommio's stream does not give up its own. Dropping that one ends its polls on this shard's ring and
-    /// nothing else, as long as [`Self::finish`] is not called: both descriptors are of one socket.
+    /// glommio's stream cannot release its own descriptor. Dropping the stream only cancels its polls on this
+    /// shard's ring. Do not call [`Self::finish`] on it, because both descriptors refer to the same socket.
     pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
         self.with_descriptor(|socket| Ok(rustix::io::fcntl_dupfd_cloexec(socket, 3)?))
     }
 
-    /// Closes in an orderly way: what was sent arrives even when the client had sent more than was read.
+    /// Closes gracefully, so that sent data arrives even if the client sent more than was read.
     pub(crate) fn finish(self) {
-        // Closing with unread input makes the kernel send a reset, which can overtake the last answers: read
-        // it away.
+        // Closing with unread input makes the kernel send a reset, which can overtake the last responses.
+        // Discard the input first.
         self.with_descriptor(|socket| {
             // The peer may be gone; an error then does no harm.
             let _ = shutdown(socket, Shutdown::Write);

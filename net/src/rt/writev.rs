@@ -1,9 +1,9 @@
-//! Vectored writes to a socket, which glommio lacks: many slices, one system call, no copy.
+//! Vectored writes to a socket, which glommio lacks: many slices in one system call, without copying.
 //!
-//! [`OutQueue`] holds the bytes that a connection still has to send, [`send_some`] offers them to the kernel.
-//! The call never blocks the shard; a socket that takes nothing is reported, and the caller waits for it by
-//! glommio's own `poll_write`. A long slice of a mapped file goes by `sendfile`, which copies nothing; the slice
-//! stays in the queue, and so mapped, until the socket has taken it.
+//! [`OutQueue`] holds the bytes that a connection still has to send, and [`send_some`] passes them to the
+//! kernel. The call never blocks the shard. It reports a full socket, and the caller then waits with the
+//! socket's `poll_write`. A long slice of a mapped file is sent with `sendfile`, which copies nothing. The
+//! slice stays in the queue, and therefore mapped, until the socket has accepted it.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -16,8 +16,8 @@ use bytes::{Buf, Bytes};
 use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendFlags, send, sendmsg};
 
-/// Slices of one call. The kernel's own limit (IOV_MAX) is 1,024; beyond a hundred a call is as long as its
-/// copying.
+/// Maximum number of slices per system call. The kernel's limit (IOV_MAX) is 1,024, but beyond about a
+/// hundred slices, copying dominates the cost of a call.
 pub const SLICES_PER_CALL: usize = 128;
 
 /// Longest slice that [`OutQueue::detach`] copies. The copy of a longer one would hold up the shard.
@@ -34,8 +34,9 @@ pub type FindOrigin = fn(&[u8]) -> Option<(Arc<File>, u64)>;
 
 static FIND_ORIGIN: OnceLock<FindOrigin> = OnceLock::new();
 
-/// Turns `sendfile` on for all plain connections of the process. Only the first call counts. The process must ignore
-/// SIGPIPE, as Rust programs do by default: `sendfile` has no flag against it.
+/// Enables `sendfile` for all plaintext connections of the process. Only the first call has an effect. The
+/// process must ignore SIGPIPE, as Rust programs do by default, because `sendfile` has no flag to suppress
+/// it.
 pub fn send_from_files(find: FindOrigin) {
     FIND_ORIGIN.get_or_init(|| find);
 }
@@ -81,8 +82,8 @@ impl OutQueue {
         self.slices.push_back(slice);
     }
 
-    /// Replaces slices by copies, up to about `bytes_max`. A slice keeps the whole buffer alive that it is
-    /// part of, such as a produce request for many partitions. Returns whether slices remain.
+    /// Replaces up to about `bytes_max` bytes of slices with copies. A slice keeps its whole parent buffer
+    /// alive, such as a produce request for many partitions. Returns whether slices remain to be copied.
     pub fn detach(&mut self, bytes_max: usize) -> bool {
         let mut copied = 0;
         while let Some(slice) = self.slices.get_mut(self.detached).filter(|_| copied < bytes_max) {
@@ -95,13 +96,13 @@ impl OutQueue {
         self.detached < self.slices.len()
     }
 
-    /// Bytes that wait.
+    /// Returns the number of queued bytes.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether nothing waits.
+    /// Whether the queue is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slices.is_empty()
@@ -113,14 +114,15 @@ impl OutQueue {
         self.slices.front().map_or(&[], |slice| slice)
     }
 
-    /// The bytes to offer to a full socket: the oldest slice, or a little of one that is sent from its file.
+    /// Returns the bytes to offer to a full socket: the oldest slice, or only its beginning if it would be
+    /// sent from its file.
     pub(super) fn probe(&self) -> &[u8] {
         let first = self.first();
         if self.origin(first).is_some() { &first[..PROBE_BYTES] } else { first }
     }
 
-    /// Shows the next bytes in one piece: a slice of at least `joined_bytes` as it is, up to `max`, or smaller
-    /// ones joined up to that length.
+    /// Calls `act` with the next bytes as one contiguous slice. A slice of at least `joined_bytes` is passed
+    /// without copying, limited to `max` bytes. Smaller slices are concatenated up to `joined_bytes`.
     pub(super) fn with_next<R>(&self, joined_bytes: usize, max: usize, act: impl FnOnce(&[u8]) -> R) -> R {
         let first = self.first();
         if first.len() >= joined_bytes || self.slices.len() == 1 {
@@ -137,10 +139,10 @@ impl OutQueue {
         act(&joined)
     }
 
-    /// Forgets `sent` bytes at the front and drops the slices that are done.
+    /// Removes `sent` bytes from the front and drops the fully sent slices.
     ///
     /// # Panics
-    /// When more were sent than waited.
+    /// If `sent` exceeds the number of queued bytes.
     pub fn advance(&mut self, mut sent: usize) {
         assert!(sent <= self.bytes, "{sent} bytes sent of {}", self.bytes);
         self.bytes -= sent;
@@ -156,12 +158,13 @@ impl OutQueue {
     }
 }
 
-/// Sends as much of the queue as the socket takes now, in as few calls as it needs, and forgets it.
+/// Sends as much of the queue as the socket accepts without blocking, in as few system calls as possible, and
+/// removes it from the queue.
 ///
-/// Returns the number of bytes sent; the queue is not empty afterwards when the socket is full.
+/// Returns the number of bytes sent. If the socket is full, the queue is not empty afterwards.
 ///
 /// # Errors
-/// What the socket says; "would block" is not an error.
+/// Any socket error other than "would block".
 pub fn send_some(socket: BorrowedFd<'_>, queue: &mut OutQueue) -> io::Result<usize> {
     let mut total = 0;
     while !queue.is_empty() {
@@ -181,14 +184,15 @@ pub fn send_some(socket: BorrowedFd<'_>, queue: &mut OutQueue) -> io::Result<usi
     Ok(total)
 }
 
-/// One call to the kernel: how many bytes it was offered, and how many it took.
+/// Makes one system call. Returns how many bytes were offered and how many the kernel accepted.
 fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result<usize>) {
     let mut flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
     let first = queue.first();
     if let Some(outcome) = offer_from_file(socket, queue) {
         return (first.len(), outcome);
     }
-    // Most answers are one small slice, and a list costs more than their bytes.
+    // Most responses are a single small slice, for which a vectored write costs more than the bytes
+    // themselves.
     if queue.slices.len() == 1 {
         return (first.len(), send(socket, first, flags));
     }
@@ -206,11 +210,11 @@ fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result
     )
 }
 
-/// Sends a slice from its file. Returns none if it has to be copied instead.
+/// Sends the first slice from its file. Returns `None` if it has to be copied instead.
 fn offer_from_file(socket: BorrowedFd<'_>, queue: &OutQueue) -> Option<rustix::io::Result<usize>> {
     let slice = queue.first();
     let (file, mut position) = queue.origin(slice)?;
-    // `sendfile` has no flag for this.
+    // `sendfile` has no non-blocking flag, so make the socket non-blocking.
     rustix::io::ioctl_fionbio(socket, true).ok()?;
     match rustix::fs::sendfile(socket, &file, Some(&mut position), slice.len()) {
         // The file system does not support it, or a seccomp filter forbids it.
@@ -246,15 +250,16 @@ mod tests {
             got.extend_from_slice(&chunk);
             stalls += 1;
         }
-        assert!(stalls > 1, "the socket took everything at once: partial writes were not tried");
+        assert!(stalls > 1, "the socket accepted everything at once, so partial writes were not tested");
         assert_eq!(got, expected);
     }
 
     #[test]
-    fn long_slices_of_a_file_are_sent_from_it_between_copied_ones() {
+    fn sends_long_file_slices_with_sendfile_between_copied_slices() {
         static MAPPED: [u8; 1 << 20] = [0; 1 << 20];
         static FILE: OnceLock<Arc<File>> = OnceLock::new();
-        // The file differs from the memory that stands for its mapping, so the bytes show which way they took.
+        // The file's contents differ from the memory that simulates its mapping, so the received bytes show
+        // which path was used.
         let contents: Vec<u8> = (0..MAPPED.len()).map(|at| (at % 251) as u8).collect();
         let mut file = tempfile::tempfile().unwrap();
         std::io::Write::write_all(&mut file, &contents).unwrap();
@@ -274,7 +279,7 @@ mod tests {
             receiver.read_exact(&mut chunk).unwrap();
             got.extend(chunk);
         }
-        // A rest that is shorter than the limit is copied.
+        // A remainder shorter than the limit is copied.
         let from_file = 900_000 - SENDFILE_BYTES_MIN;
         assert_eq!(got[..4 + from_file], [b"head", &contents[7..7 + from_file]].concat());
         assert_eq!(got[900_004..], [&[0; 9][..], b"tail"].concat());
@@ -284,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_peer_is_an_error_and_no_signal() {
+    fn closed_peer_gives_an_error_instead_of_a_signal() {
         let (sender, receiver) = UnixStream::pair().unwrap();
         drop(receiver);
         let mut queue = OutQueue::new();
@@ -295,7 +300,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "bytes sent of")]
-    fn more_sent_than_waited_is_a_broken_invariant() {
+    fn advancing_past_the_queued_bytes_panics() {
         let mut queue = OutQueue::new();
         queue.push(Bytes::from_static(b"ab"));
         queue.advance(3);

@@ -1,8 +1,9 @@
-//! The one reader for text files that users save: node files, properties, PEM, passwords, key sets, scenarios.
+//! The single reader for user-written text files: node files, properties, PEM, passwords, key sets and
+//! scenarios.
 //!
-//! Invariant: a file means the same with or without a byte order mark, in UTF-8 or UTF-16 (which Windows
-//! PowerShell writes), and with LF, CRLF or CR line endings. Other bytes are never guessed at where they could
-//! change a value.
+//! Invariant: a file has the same meaning with or without a byte order mark, in UTF-8 or UTF-16 (which
+//! Windows PowerShell writes), and with LF, CRLF or CR line endings. The encoding of other bytes is never
+//! guessed where that could change a value.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -10,13 +11,14 @@ use std::path::Path;
 
 use crate::path::expand_home;
 
-/// Revocation lists grow to some megabytes. A larger file is not one of ours.
+/// Maximum file size. Revocation lists grow to a few megabytes, so a file above this limit must be the wrong
+/// file.
 pub const BYTES_MAX: u64 = 64 << 20;
 
 /// The byte order mark in UTF-8.
 pub const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
 
-/// Where a file that is not UTF-8 is read as Latin-1.
+/// Where invalid UTF-8 is decoded as Latin-1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Latin1 {
     /// Everywhere: the encoding of Java properties.
@@ -27,10 +29,10 @@ pub enum Latin1 {
     Nowhere,
 }
 
-/// Reads a text file; its lines end with LF.
+/// Reads a text file and normalises its line endings to LF.
 ///
 /// # Errors
-/// Those of the file system, or what is wrong with the text and how to fix it.
+/// A file system error, or an error that describes the problem with the text and its fix.
 pub fn read(path: impl AsRef<Path>, latin1: Latin1) -> io::Result<String> {
     decode(&read_bytes(File::open(expand_home(path))?)?, latin1)
 }
@@ -38,7 +40,7 @@ pub fn read(path: impl AsRef<Path>, latin1: Latin1) -> io::Result<String> {
 /// Reads at most [`BYTES_MAX`] bytes.
 ///
 /// # Errors
-/// Those of the reader, or that there is more.
+/// If the reader fails or has more bytes than the limit.
 pub fn read_bytes(file: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
@@ -51,10 +53,11 @@ pub fn read_bytes(file: impl Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The text of a file's bytes; its lines end with LF.
+/// Decodes a file's bytes and normalises the line endings to LF.
 ///
 /// # Errors
-/// What is wrong with the text and how to fix it. The message has nothing of the text, which may be a secret.
+/// An error that describes the problem with the text and its fix. The message never quotes the text, which
+/// may be a secret.
 pub fn decode(bytes: &[u8], latin1: Latin1) -> io::Result<String> {
     let text = match Utf16::of(bytes) {
         Some(order) => order.decode(&bytes[2..])?,
@@ -92,14 +95,14 @@ fn from_utf8(bytes: &[u8], latin1: Latin1) -> io::Result<String> {
 /// The byte order of UTF-16 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Utf16 {
-    /// What Windows writes.
+    /// Little-endian, as written by Windows.
     LittleEndian,
-    /// The other one.
+    /// Big-endian.
     BigEndian,
 }
 
 impl Utf16 {
-    /// The order that the byte order mark at the start of `bytes` names, if there is one.
+    /// Returns the byte order if `bytes` starts with a UTF-16 byte order mark.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Option<Self> {
         match bytes {
@@ -129,7 +132,7 @@ mod tests {
     const TEXT: &str = "# für alle 🙂\nname = \"Zoë\"\n";
 
     #[test]
-    fn every_way_of_saving_gives_the_same_text() {
+    fn all_encodings_and_line_endings_give_the_same_text() {
         for ending in ["\n", "\r\n", "\r"] {
             let text = TEXT.replace('\n', ending);
             let marked = format!("\u{feff}{text}");
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_plain_text_is_named() {
+    fn errors_identify_files_that_are_not_plain_text() {
         for (bytes, problem) in [
             (&b"{\\rtf1\\ansi a=1}"[..], "rich text"),
             (b"a\0=\0", "NUL bytes"),

@@ -1,5 +1,6 @@
-//! Text that comes from outside the program: [`mod@file`] reads the files that users save, [`path`] their paths,
-//! and [`terminal`] makes text from clients safe to print. Used by both programs; depends on nothing.
+//! Handles text from outside the program: [`mod@file`] reads user-written files, [`path`] expands their
+//! paths, and [`terminal`] makes text from clients safe to print. Used by both chronik programs, and has no
+//! dependencies.
 
 pub mod file;
 pub mod path;

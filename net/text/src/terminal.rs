@@ -10,13 +10,14 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     escape(text, is_control)
 }
 
-/// As [`printable`], but line breaks stay: for output whose parts were made printable one by one.
+/// Like [`printable`], but keeps line breaks. For output whose parts were already escaped individually.
 #[must_use]
 pub fn printable_lines(text: &str) -> Cow<'_, str> {
     escape(text, |c| c != '\n' && is_control(c))
 }
 
-/// JSON with the same meaning, and with `\uXXXX` for the control characters that JSON allows in strings.
+/// Returns equivalent JSON in which the control characters that JSON allows in strings are escaped as
+/// `\uXXXX`.
 #[must_use]
 pub fn printable_json(json: &str) -> Cow<'_, str> {
     replace(json, |c| c > '~' && is_control(c), |c| format!("\\u{:04x}", u32::from(c)))

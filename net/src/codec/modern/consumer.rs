@@ -1,18 +1,20 @@
-//! ConsumerGroupHeartbeat and ConsumerGroupDescribe, and what the other kinds of groups have in common with them.
+//! ConsumerGroupHeartbeat and ConsumerGroupDescribe, and the types that they share with the other group
+//! protocols.
 
 use super::Name;
 use crate::codec::{Fault, Uuid};
 use crate::flexible;
 
 flexible! {
-    /// Partitions of a topic, or tasks of a subtopology. Records have the epoch at which each was assigned.
+    /// Partitions of a topic, or tasks of a subtopology. Coordinator records also store the epoch at which
+    /// each was assigned.
     struct Partitions<K> {
         of: K,
         partitions: Vec<i32>,
         0 => epochs: Option<Vec<i32>>,
     }
 
-    /// ConsumerGroupHeartbeat. Null, and a timeout of −1, mean "as before".
+    /// ConsumerGroupHeartbeat. Null, and a timeout of −1, mean "unchanged".
     struct ConsumerHeartbeat {
         group_id: Name,
         member_id: Name,
@@ -26,7 +28,7 @@ flexible! {
         owned: Option<Vec<Partitions<Uuid>>>,
     }
 
-    /// The answer to ConsumerGroupHeartbeat and to ShareGroupHeartbeat.
+    /// The response to ConsumerGroupHeartbeat and ShareGroupHeartbeat.
     struct HeartbeatAnswer {
         throttle_time_ms: i32,
         fault: Fault,
@@ -36,12 +38,12 @@ flexible! {
         assignment: Option<Assignment<Partitions<Uuid>>>,
     }
 
-    /// What a member may read, by topic.
+    /// A member's assignment, by topic.
     struct Assignment<T> {
         topics: Vec<T>,
     }
 
-    /// Partitions of a topic that is named both ways.
+    /// Partitions of a topic that is identified by both id and name.
     struct TopicPartitions {
         topic_id: Uuid,
         topic_name: Name,
@@ -54,7 +56,7 @@ flexible! {
         include_authorized_operations: bool,
     }
 
-    /// An answer about several groups.
+    /// A response that covers several groups.
     struct Described<G> {
         throttle_time_ms: i32,
         groups: Vec<G>,
@@ -84,7 +86,7 @@ flexible! {
         topic_regex: Option<Name>,
         assignment: Assignment<TopicPartitions>,
         target: Assignment<TopicPartitions>,
-        /// 0 where it speaks the classic protocol, else 1.
+        /// 0 if the member uses the classic protocol, otherwise 1.
         member_type: i8 [since 1],
     }
 }

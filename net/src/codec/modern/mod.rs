@@ -1,7 +1,8 @@
-//! The messages of the groups whose work the broker assigns: consumer groups (KIP-848), share groups (KIP-932) and
-//! streams groups (KIP-1071). "Modern" is Kafka's word for them, beside "classic".
+//! The messages of the group protocols with broker-side assignment: consumer groups (KIP-848), share groups
+//! (KIP-932) and streams groups (KIP-1071). Kafka calls these groups "modern", as opposed to "classic".
 //!
-//! The general codec has some of them, and not in all versions; here all are of one make. Pure.
+//! `kafka_protocol` supports only some of these messages and versions, so all of them are declared here in
+//! the same way. Pure.
 
 mod consumer;
 mod share;
@@ -13,19 +14,19 @@ pub use streams::*;
 
 use super::{ApiKey, Fault, OPERATIONS_NOT_ASKED, Reader, Wire, WireError, Writer};
 
-/// The name of a group, a member, a topic.
+/// The name of a group, member or topic.
 pub type Name = std::sync::Arc<str>;
 
 macro_rules! messages {
     ($($api:ident($request:ty, $response:ty),)*) => {
         /// A request of one of these APIs.
         #[derive(Clone, Debug, PartialEq)]
-        #[allow(missing_docs, clippy::large_enum_variant)] // It travels in a box.
+        #[allow(missing_docs, clippy::large_enum_variant)] // The enum is passed in a `Box`.
         pub enum ModernRequest {
             $($api($request),)*
         }
 
-        /// Its answer.
+        /// A response of one of these APIs.
         #[derive(Clone, Debug, PartialEq)]
         #[allow(missing_docs)]
         pub enum ModernResponse {
@@ -51,7 +52,7 @@ macro_rules! messages {
             }
         }
 
-        /// The pattern of these APIs.
+        /// A match pattern that covers these APIs.
         macro_rules! modern_api {
             () => { $(ApiKey::$api)|* };
         }
@@ -59,7 +60,7 @@ macro_rules! messages {
     };
     (@coded $name:ident $($api:ident)*) => {
         impl $name {
-            /// Its API.
+            /// Returns the API of this message.
             #[must_use]
             pub fn api(&self) -> ApiKey {
                 match self {
@@ -74,7 +75,7 @@ macro_rules! messages {
             pub fn read(api: ApiKey, reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
                 match api {
                     $(ApiKey::$api => Wire::read(reader, version).map(Self::$api),)*
-                    _ => panic!("{} is no API of modern groups", api.name()),
+                    _ => panic!("{} is not a modern group API", api.name()),
                 }
             }
 
@@ -103,7 +104,7 @@ messages! {
 }
 
 impl ModernRequest {
-    /// The groups that it is about.
+    /// Returns the ids of the groups that the request refers to.
     #[must_use]
     pub fn groups(&self) -> Vec<Name> {
         match self {
@@ -123,7 +124,7 @@ impl ModernRequest {
         }
     }
 
-    /// The whole request refused.
+    /// Creates a response that fails the whole request with `fault`.
     #[must_use]
     pub fn refused(&self, fault: impl Into<Fault>) -> ModernResponse {
         self.empty_response().refusal(self.groups(), &fault.into())
@@ -131,7 +132,7 @@ impl ModernRequest {
 }
 
 impl ModernResponse {
-    /// The same answer as a failure: nothing is left of what it said.
+    /// Creates an error response for the same API and groups, discarding all other content.
     #[must_use]
     pub fn failed(&self, fault: impl Into<Fault>) -> Self {
         let groups = match self {
@@ -146,7 +147,7 @@ impl ModernResponse {
         self.refusal(groups, &fault.into())
     }
 
-    /// Adds the groups of another answer to the same API.
+    /// Appends the groups of another response of the same API.
     pub fn extend(&mut self, more: Self) {
         match (self, more) {
             (Self::ConsumerGroupDescribe(all), Self::ConsumerGroupDescribe(more)) => {

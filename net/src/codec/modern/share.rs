@@ -14,7 +14,7 @@ flexible! {
         topic_names: Option<Vec<Name>>,
     }
 
-    /// A member, as ShareGroupDescribe shows it.
+    /// A member in a ShareGroupDescribe response.
     struct ShareMember {
         member_id: Name,
         rack_id: Option<Name>,
@@ -51,27 +51,27 @@ flexible! {
         topics: Vec<ShareTopic<Acknowledged>>,
     }
 
-    /// A topic in either of them, or in their answers.
+    /// A topic in a ShareFetch or ShareAcknowledge request or response.
     struct ShareTopic<P> {
         topic_id: Uuid,
         partitions: Vec<P>,
     }
 
-    /// A partition of either request.
+    /// A partition in a ShareFetch or ShareAcknowledge request.
     struct Acknowledged {
         partition: i32,
         batches: Vec<Acknowledgement>,
     }
 
-    /// What has become of some records.
+    /// The acknowledgement of a range of records.
     struct Acknowledgement {
         first_offset: i64,
         last_offset: i64,
-        /// One for all, or one for each: 0 gap, 1 accept, 2 release, 3 reject, 4 renew.
+        /// One type for the whole range, or one per record: 0 gap, 1 accept, 2 release, 3 reject, 4 renew.
         types: Vec<i8>,
     }
 
-    /// The answer to ShareFetch.
+    /// The ShareFetch response.
     struct ShareFetchAnswer {
         throttle_time_ms: i32,
         fault: Fault,
@@ -80,7 +80,7 @@ flexible! {
         nodes: Vec<LeaderNode>,
     }
 
-    /// A partition of it. The batches may hold more records than were acquired.
+    /// A partition in a ShareFetch response. The batches may hold more records than were acquired.
     struct Delivery {
         partition: i32,
         fault: Fault,
@@ -97,7 +97,7 @@ flexible! {
         delivery_count: i16,
     }
 
-    /// The answer to ShareAcknowledge.
+    /// The ShareAcknowledge response.
     struct ShareAcknowledgeAnswer {
         throttle_time_ms: i32,
         fault: Fault,
@@ -106,20 +106,20 @@ flexible! {
         nodes: Vec<LeaderNode>,
     }
 
-    /// A partition of it.
+    /// A partition in a ShareAcknowledge response.
     struct Receipt {
         partition: i32,
         fault: Fault,
         leader: PartitionLeader,
     }
 
-    /// Who leads a partition instead; −1 for not known.
+    /// The current leader of a partition; −1 if unknown.
     struct PartitionLeader {
         node_id: i32,
         epoch: i32,
     }
 
-    /// Where such a leader is.
+    /// The endpoint of a partition leader.
     struct LeaderNode {
         node_id: i32,
         host: Name,
@@ -132,27 +132,27 @@ flexible! {
         groups: Vec<AskedStarts>,
     }
 
-    /// A group of it; null asks for all its topics.
+    /// A group in a DescribeShareGroupOffsets request. Null topics request all of the group's topics.
     struct AskedStarts {
         group_id: Name,
         topics: Option<Vec<Partitions<Name>>>,
     }
 
-    /// A group of its answer.
+    /// A group in a DescribeShareGroupOffsets response.
     struct GroupStarts {
         group_id: Name,
         topics: Vec<TopicRows<Start>>,
         fault: Fault,
     }
 
-    /// A topic in the answers about start offsets.
+    /// A topic in a response that describes or alters share group start offsets.
     struct TopicRows<P> {
         topic_name: Name,
         topic_id: Uuid,
         partitions: Vec<P>,
     }
 
-    /// Where a group stands in a partition; −1 for what is not known.
+    /// A group's start offset and lag in a partition. Unknown values are −1.
     struct Start {
         partition: i32,
         start_offset: i64,
@@ -167,19 +167,19 @@ flexible! {
         topics: Vec<NewStarts>,
     }
 
-    /// A topic of it.
+    /// A topic in an AlterShareGroupOffsets request.
     struct NewStarts {
         topic_name: Name,
         partitions: Vec<NewStart>,
     }
 
-    /// A partition of it.
+    /// A partition in an AlterShareGroupOffsets request.
     struct NewStart {
         partition: i32,
         start_offset: i64,
     }
 
-    /// A partition of its answer.
+    /// A partition in an AlterShareGroupOffsets response.
     struct AlteredStart {
         partition: i32,
         fault: Fault,
@@ -191,19 +191,19 @@ flexible! {
         topics: Vec<NamedTopic>,
     }
 
-    /// A topic of it.
+    /// A topic in a DeleteShareGroupOffsets request.
     struct NamedTopic {
         topic_name: Name,
     }
 
-    /// A topic of its answer.
+    /// A topic in a DeleteShareGroupOffsets response.
     struct DeletedStarts {
         topic_name: Name,
         topic_id: Uuid,
         fault: Fault,
     }
 
-    /// The answer to AlterShareGroupOffsets and to DeleteShareGroupOffsets.
+    /// The response to AlterShareGroupOffsets and DeleteShareGroupOffsets.
     struct ChangedOffsets<T> {
         throttle_time_ms: i32,
         fault: Fault,
@@ -212,25 +212,26 @@ flexible! {
 }
 
 impl PartitionLeader {
-    /// Nobody is named.
+    /// An unknown leader.
     pub const UNKNOWN: Self = Self { node_id: -1, epoch: -1 };
 }
 
 impl Delivery {
-    /// All is well, and there are no records.
+    /// Creates an entry with no error and no records.
     #[must_use]
     pub fn empty() -> Self {
         Self { leader: PartitionLeader::UNKNOWN, ..Self::default() }
     }
 
-    /// The fetch of a partition and its acknowledgements fail, as far as there were any.
+    /// Creates an entry that fails the partition's fetch and its acknowledgements, whichever of them were
+    /// requested.
     #[must_use]
     pub fn refused(error: ErrorCode, is_fetched: bool, acknowledges: bool) -> Self {
         let told = |is_asked: bool| if is_asked { error.into() } else { Fault::default() };
         Self { fault: told(is_fetched), acknowledge_fault: told(acknowledges), ..Self::empty() }
     }
 
-    /// Whether it has records or an error.
+    /// Whether the entry has records or an error.
     #[must_use]
     pub fn has_news(&self) -> bool {
         !(self.acquired.is_empty() && self.fault.is_none() && self.acknowledge_fault.is_none())

@@ -4,11 +4,11 @@ use super::{Name, Partitions};
 use crate::codec::{Fault, Unsent};
 use crate::flexible;
 
-/// Tasks by their subtopologies.
+/// Tasks, grouped by subtopology.
 pub type TaskIds = Vec<Partitions<Name>>;
 
 flexible! {
-    /// StreamsGroupHeartbeat. Null, and a timeout of −1, mean "as before".
+    /// StreamsGroupHeartbeat. Null, and a timeout of −1, mean "unchanged".
     struct StreamsHeartbeat {
         group_id: Name,
         member_id: Name,
@@ -29,13 +29,13 @@ flexible! {
         shutdown_application: bool,
     }
 
-    /// What an application reads and writes. Its record has the same form.
+    /// The topics that an application reads and writes. The coordinator record uses the same layout.
     struct Topology {
         epoch: i32,
         subtopologies: Vec<Subtopology>,
     }
 
-    /// A part of it, with a task for each partition of its sources.
+    /// A part of a topology, with one task per partition of its source topics.
     struct Subtopology {
         id: Name,
         sources: Vec<Name>,
@@ -46,7 +46,7 @@ flexible! {
         copartitions: Vec<Copartition>,
     }
 
-    /// A topic that the broker makes for the application; 0 leaves a number to the broker.
+    /// A topic that the broker creates for the application. A value of 0 lets the broker choose the number.
     struct InternalTopic {
         name: Name,
         partitions: i32,
@@ -54,7 +54,7 @@ flexible! {
         configs: Vec<KeyValue>,
     }
 
-    /// Topics that need equally many partitions, by their places in the lists of the subtopology.
+    /// Topics that must have the same number of partitions, given as indexes into the subtopology's lists.
     struct Copartition {
         sources: Vec<i16>,
         source_regexes: Vec<i16>,
@@ -67,21 +67,21 @@ flexible! {
         value: Name,
     }
 
-    /// Where an instance answers interactive queries.
+    /// The endpoint at which an instance serves interactive queries.
     struct UserEndpoint {
         host: Name,
-        /// The bits of an unsigned number.
+        /// An unsigned 16-bit port, stored as `i16`.
         port: i16,
     }
 
-    /// How far a task's state has come.
+    /// The offset that a task's state has reached.
     struct TaskOffset {
         subtopology_id: Name,
         partition: i32,
         offset: i64,
     }
 
-    /// The answer to StreamsGroupHeartbeat.
+    /// The StreamsGroupHeartbeat response.
     struct StreamsAnswer {
         throttle_time_ms: i32,
         fault: Fault,
@@ -96,24 +96,24 @@ flexible! {
         warmup: Option<TaskIds>,
         endpoint_epoch: i32,
         endpoints: Option<Vec<EndpointPartitions>>,
-        /// What the node is to make, with the client's rights.
+        /// Internal topics that the node must create, subject to the client's ACLs.
         missing_topics: Unsent<Vec<InternalTopic>>,
     }
 
-    /// Why an application does not run as it might.
+    /// A condition that keeps an application from running normally.
     struct Status {
         code: i8,
         detail: Name,
     }
 
-    /// The partitions whose state an instance has.
+    /// The partitions whose state an instance hosts.
     struct EndpointPartitions {
         endpoint: UserEndpoint,
         active: Vec<Partitions<Name>>,
         standby: Vec<Partitions<Name>>,
     }
 
-    /// A group, as StreamsGroupDescribe shows it.
+    /// A group in a StreamsGroupDescribe response.
     struct DescribedStreamsGroup {
         fault: Fault,
         group_id: Name,
@@ -125,13 +125,13 @@ flexible! {
         authorized_operations: i32,
     }
 
-    /// Its topology.
+    /// A topology in a StreamsGroupDescribe response.
     struct DescribedTopology {
         epoch: i32,
         subtopologies: Option<Vec<DescribedSubtopology>>,
     }
 
-    /// A part of that.
+    /// A subtopology in a StreamsGroupDescribe response.
     struct DescribedSubtopology {
         id: Name,
         sources: Vec<Name>,
@@ -140,7 +140,7 @@ flexible! {
         repartition_sources: Vec<InternalTopic>,
     }
 
-    /// One of its members.
+    /// A member in a StreamsGroupDescribe response.
     struct StreamsMember {
         member_id: Name,
         member_epoch: i32,
@@ -159,7 +159,7 @@ flexible! {
         is_classic: bool,
     }
 
-    /// Tasks by their roles.
+    /// Tasks, grouped by role.
     struct Tasks {
         active: TaskIds,
         standby: TaskIds,
@@ -168,15 +168,15 @@ flexible! {
 }
 
 impl Status {
-    /// The member has an older topology than the group; it goes on.
+    /// The member has an older topology than the group. The client continues.
     pub const STALE_TOPOLOGY: i8 = 0;
-    /// The client stops after two heartbeat intervals.
+    /// Source topics are missing. The client stops after two heartbeat intervals.
     pub const MISSING_SOURCE_TOPICS: i8 = 1;
-    /// The client stops at once.
+    /// Topics are incorrectly partitioned. The client stops immediately.
     pub const INCORRECTLY_PARTITIONED_TOPICS: i8 = 2;
-    /// The client waits.
+    /// Internal topics are missing. The client waits.
     pub const MISSING_INTERNAL_TOPICS: i8 = 3;
-    /// A member has asked that all stop.
+    /// A member has requested that the whole application shut down.
     pub const SHUTDOWN_APPLICATION: i8 = 4;
     /// The group waits for more members.
     pub const ASSIGNMENT_DELAYED: i8 = 5;
@@ -190,7 +190,7 @@ impl Subtopology {
 }
 
 impl Topology {
-    /// Every topic that it names, some of them twice.
+    /// Returns every topic that the topology refers to, possibly with duplicates.
     pub fn topics(&self) -> impl Iterator<Item = &Name> {
         self.subtopologies.iter().flat_map(|part| {
             part.inputs()

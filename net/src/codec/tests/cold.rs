@@ -1,5 +1,5 @@
-//! The shape guard against the general codec: bodies made at random from the shapes, for every served
-//! version.
+//! Tests shape validation against `kafka_protocol`, with random bodies generated from the shapes for every
+//! supported version.
 
 use super::super::newer::general_version;
 use super::super::shape::{Field, Kind, request_shape};
@@ -7,7 +7,7 @@ use super::super::*;
 use super::*;
 use bytes::BufMut;
 
-/// A small generator with a seed (SplitMix64), so that a failure can be repeated.
+/// A small seeded random number generator (SplitMix64), so that a failure can be reproduced.
 pub(super) struct Seeded(pub u64);
 
 impl Seeded {
@@ -52,7 +52,7 @@ impl Generator {
     fn value(&mut self, kind: &Kind, nullable: bool) {
         let is_null = nullable && self.random.below(4) == 0;
         match kind {
-            // Booleans among them: any other byte would be written back as 1.
+            // One-byte fields include booleans, for which any other value would be re-encoded as 1.
             Kind::Fixed(1) => self.out.put_u8(self.random.below(2) as u8),
             Kind::Fixed(bytes) => {
                 for _ in 0..*bytes {
@@ -97,7 +97,7 @@ impl Generator {
     }
 }
 
-/// A body of a cold request, made at random from its shape.
+/// Generates a random request body from the API's shape.
 pub(super) fn random_body(api: ApiKey, version: i16, seed: u64) -> BytesMut {
     let flexible = api.flexible(version);
     let mut generator = Generator { random: Seeded(seed), version, flexible, out: BytesMut::new() };
@@ -105,7 +105,7 @@ pub(super) fn random_body(api: ApiKey, version: i16, seed: u64) -> BytesMut {
     generator.out
 }
 
-/// A whole frame (without its length) around `body`.
+/// Wraps `body` in a frame with a header but no length prefix.
 pub(super) fn frame_of(header: &RequestHeader, body: &[u8]) -> BytesMut {
     let mut writer = Writer::new(false, 0);
     header.encode(&mut writer);
@@ -114,7 +114,7 @@ pub(super) fn frame_of(header: &RequestHeader, body: &[u8]) -> BytesMut {
     frame
 }
 
-/// Every cold API with every version served.
+/// Returns every supported version of every API that has a shape.
 pub(super) fn cold_versions() -> impl Iterator<Item = (ApiKey, i16)> {
     let cold = SUPPORTED.iter().filter(|range| request_shape(range.api).is_some());
     cold.flat_map(|range| (range.served_min..=range.max).map(|version| (range.api, version)))
@@ -144,7 +144,7 @@ fn encode_cold_request(request: &Request, version: i16) -> BytesMut {
         CreateDelegationToken RenewDelegationToken ExpireDelegationToken DescribeDelegationToken)
 }
 
-/// Whether the general codec cannot write this request.
+/// Whether `kafka_protocol` cannot encode this request.
 fn lacks_encoder(api: ApiKey, version: i16) -> bool {
     match api {
         ApiKey::CreateTopics => version < 2,
@@ -155,7 +155,7 @@ fn lacks_encoder(api: ApiKey, version: i16) -> bool {
 }
 
 #[test]
-fn the_guard_and_the_general_codec_agree_on_every_version() {
+fn shape_validation_agrees_with_kafka_protocol_on_every_version() {
     for (api, version) in cold_versions() {
         let header = header(api, version);
         for seed in 0..60 {

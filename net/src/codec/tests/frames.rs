@@ -1,5 +1,5 @@
-//! Whole frames: headers, versions that are not served, and the messages whose layout differs from the
-//! general codec's.
+//! Tests of whole frames: headers, unsupported versions, and messages whose layout `kafka_protocol` does not
+//! support.
 
 use super::super::*;
 use super::cold::frame_of;
@@ -14,7 +14,8 @@ fn hex(text: &str) -> Vec<u8> {
     (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
 }
 
-/// Key 18, the version, correlation id 7, client id "x", then what a newer client may send.
+/// Builds a frame with key 18, the version, correlation id 7, client id "x", and a body that a newer client
+/// might send.
 fn api_versions_frame(version: i16) -> BytesMut {
     let mut frame = hex("0012");
     frame.extend(version.to_be_bytes());
@@ -22,7 +23,7 @@ fn api_versions_frame(version: i16) -> BytesMut {
     BytesMut::from(&frame[..])
 }
 
-/// The very bytes that Kafka 4.1.0 answered to versions 5 and 127 (KIP-511).
+/// Expects the exact bytes that Kafka 4.1.0 returned for versions 5 and 127 (KIP-511).
 #[test]
 fn api_versions_of_an_unknown_version_is_answered_in_version_0() {
     for version in [5, 127, -1] {
@@ -128,7 +129,7 @@ fn a_response_that_does_not_fit_its_request_is_an_error_not_a_frame() {
     assert_eq!(wrong, Err(EncodeError::StringTooLong(40_000)));
 }
 
-/// Laid out by hand from the schemas of Kafka 2.x, the last that had versions 0 and 1.
+/// Encoded by hand from the schemas of Kafka 2.x, the last releases that had versions 0 and 1.
 #[test]
 fn create_topics_0_and_1() {
     let topics =

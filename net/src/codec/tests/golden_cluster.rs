@@ -1,5 +1,6 @@
-//! Golden bytes of the cluster APIs, printed by `GoldenCluster.java` from Kafka's own classes: the general
-//! codec writes them byte for byte, reads them back whole, and the guard before it lets the requests pass.
+//! Golden tests of the cluster APIs, against bytes that `GoldenCluster.java` generated from Kafka's own
+//! classes. `kafka_protocol` must encode them byte for byte and decode them completely, and the requests must
+//! pass shape validation.
 
 use super::super::{SUPPORTED, check_request};
 use super::golden::unhex;
@@ -211,7 +212,7 @@ where
 }
 
 #[test]
-fn the_cluster_apis_are_byte_for_byte_kafkas() {
+fn cluster_apis_match_kafka_byte_for_byte() {
     let mut checked = 0;
     for line in include_str!("golden_cluster.txt").lines() {
         let [message, version, digits] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };

@@ -1,5 +1,5 @@
-//! Golden bytes of the versions that the general codec lacks, printed by `GoldenNewer.java` from Kafka's own
-//! classes: the requests are read whole, the responses written byte for byte.
+//! Golden tests of the versions that `kafka_protocol` lacks, against bytes that `GoldenNewer.java` generated
+//! from Kafka's own classes. Requests must decode completely, and responses must encode byte for byte.
 
 use super::cold::frame_of;
 use super::golden::unhex;
@@ -111,7 +111,7 @@ fn markers_response() -> Response {
 }
 
 #[test]
-fn the_newest_versions_are_byte_for_byte_kafkas() {
+fn newest_versions_match_kafka_byte_for_byte() {
     let samples = [
         (list_offsets_request(), list_offsets_response()),
         (log_dirs_request(), log_dirs_response()),

@@ -1,4 +1,4 @@
-//! Hostile input: no panic, and no memory claimed beyond what the frame itself justifies.
+//! Hostile input must cause no panic, and no allocation out of proportion to the frame's size.
 
 use super::super::*;
 use super::cold::{Seeded, cold_versions, frame_of, random_body};
@@ -6,8 +6,8 @@ use super::*;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-/// Counts what this thread holds and held at most since it was last reset; other tests' threads do not
-/// disturb it.
+/// Counts each thread's current and peak allocation since the last reset, so that other tests' threads do not
+/// interfere.
 struct CountingAllocator;
 
 thread_local! {
@@ -16,14 +16,14 @@ thread_local! {
 }
 
 fn count(change: isize) {
-    // The thread-local is gone while a thread ends; allocations from then on are not counted.
+    // The thread-local is unavailable while a thread exits, so allocations at that point are not counted.
     let _ = HELD.try_with(|held| {
         held.set(held.get() + change);
         let _ = PEAK.try_with(|peak| peak.set(peak.get().max(held.get())));
     });
 }
 
-// SAFETY: forwards every call unchanged to the system's allocator, and only counts beside it.
+// SAFETY: forwards every call unchanged to the system allocator, and only adds counting.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size() as isize);
@@ -41,7 +41,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// The most bytes held at one time while `work` ran, over what was held before.
+/// Returns the peak allocation while `work` ran, relative to the allocation before.
 fn peak_bytes<T>(work: impl FnOnce() -> T) -> usize {
     let before = HELD.get();
     PEAK.set(before);
@@ -51,7 +51,8 @@ fn peak_bytes<T>(work: impl FnOnce() -> T) -> usize {
     usize::try_from(peak).unwrap()
 }
 
-/// A struct of up to about 200 bytes for a few bytes on the wire, and the frame's own copy.
+/// Returns the allowed allocation for a frame. A few encoded bytes can become a struct of up to about 200
+/// bytes, and the frame itself is copied.
 fn allowed_bytes(frame: usize) -> usize {
     64 * 1024 + 128 * frame
 }
@@ -114,7 +115,7 @@ fn hot_bodies() -> Vec<(ApiKey, i16, BytesMut)> {
     bodies
 }
 
-/// One good frame of every API and version.
+/// One valid frame of every API and version.
 fn good_frames() -> Vec<BytesMut> {
     let cold =
         cold_versions().map(|(api, version)| frame_of(&header(api, version), &random_body(api, version, 11)));
@@ -140,8 +141,8 @@ fn frames_cut_at_every_byte() {
     }
 }
 
-/// Wherever a length may stand, put those that broke other brokers: −1, −2, INT_MIN, INT_MAX, and varints of
-/// 2^31, 2^32−1 and beyond their five bytes.
+/// At every position that could hold a length, tries the values that broke other brokers: −1, −2, INT_MIN,
+/// INT_MAX, and varints of 2^31, 2^32−1 and more than five bytes.
 #[test]
 fn bad_lengths_at_every_byte() {
     let bad: [&[u8]; 10] = [
@@ -174,7 +175,7 @@ fn random_bodies_of_every_version() {
     for range in SUPPORTED {
         for version in range.served_min..=range.max {
             for _ in 0..200 {
-                // Small bytes make plausible lengths, so that the walk gets deep.
+                // Small byte values form plausible lengths, so that decoding gets deep into the message.
                 let largest = if random.below(2) == 0 { 4 } else { 256 };
                 let body: Vec<u8> = (0..random.below(80)).map(|_| random.below(largest) as u8).collect();
                 decode_within_bounds(&frame_of(&header(range.api, version), &body));
@@ -183,7 +184,7 @@ fn random_bodies_of_every_version() {
     }
 }
 
-/// Responses are read by our own clients: the same rules.
+/// The same rules apply to responses, which chronik's own clients decode.
 #[test]
 fn random_responses() {
     let mut random = Seeded(43);
@@ -202,7 +203,7 @@ fn random_responses() {
     }
 }
 
-/// The densest frames there are: as many of the smallest elements as the bytes allow.
+/// Uses the densest possible frames: as many of the smallest elements as fit.
 #[test]
 fn elements_and_tags_are_limited_over_the_whole_frame() {
     // ListGroups 5: one array of empty strings of a byte each, more than a frame may hold.
@@ -233,9 +234,10 @@ fn elements_and_tags_are_limited_over_the_whole_frame() {
     assert_eq!(refused, Err(ShapeError { field: "Heartbeat", cause: WireError::TooManyElements }));
 }
 
-/// CreateTopics makes the largest structs of the fewest bytes: what a full frame of them takes has a bound.
+/// CreateTopics produces the largest structs from the fewest bytes. The memory for a full frame of them must
+/// be bounded.
 #[test]
-fn the_worst_honest_shape_stays_within_its_bound() {
+fn worst_case_valid_request_stays_within_the_memory_bound() {
     let mut writer = Writer::new(true, 1 << 22);
     writer.length(ELEMENTS_MAX);
     for _ in 0..ELEMENTS_MAX {

@@ -1,5 +1,5 @@
-//! Tests of the codecs as a whole: against a second codec (`kafka_protocol`), against bytes of Kafka's own
-//! classes, and against hostile input.
+//! End-to-end tests of the codecs: against a reference codec (`kafka_protocol`, the oracle), against bytes
+//! from Kafka's own classes, and against hostile input.
 
 mod cold;
 mod frames;
@@ -29,7 +29,7 @@ pub(super) fn text(value: &str) -> StrBytes {
     StrBytes::from_string(value.to_owned())
 }
 
-/// The frame of a request as the second codec writes it.
+/// Encodes a request frame with `kafka_protocol`.
 pub(super) fn oracle_request<M: Encodable>(header: &RequestHeader, body: &M) -> Vec<u8> {
     let oracle_header = messages::RequestHeader::default()
         .with_request_api_key(header.api.key())
@@ -43,7 +43,7 @@ pub(super) fn oracle_request<M: Encodable>(header: &RequestHeader, body: &M) -> 
     with_length(&frame)
 }
 
-/// The frame of a response as the second codec writes it.
+/// Encodes a response frame with `kafka_protocol`.
 pub(super) fn oracle_response<M: Encodable>(header: &RequestHeader, body: &M) -> Vec<u8> {
     let oracle_header = ResponseHeader::default().with_correlation_id(header.correlation_id);
     let header_version = header.api.response_header_version(header.api_version);
@@ -58,7 +58,7 @@ fn with_length(frame: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes()[..], frame].concat()
 }
 
-/// Bytes of a frame behind its length, whose truth is checked.
+/// Checks a frame's length prefix and returns the bytes that follow it.
 pub(super) fn payload(frame: &ResponseFrame) -> BytesMut {
     let mut whole = BytesMut::from(&frame.to_contiguous()[..]);
     assert_eq!(whole.len(), frame.length());
@@ -68,21 +68,21 @@ pub(super) fn payload(frame: &ResponseFrame) -> BytesMut {
     whole
 }
 
-/// The body of a response frame, its header read as a client does.
+/// Reads the header of a response frame as a client does, and returns a reader for the body.
 pub(super) fn response_body(header: &RequestHeader, frame: &ResponseFrame) -> FrameReader {
     let mut reader = FrameReader::new(payload(frame), false);
     assert_eq!(header.decode_response_header(&mut reader), Ok(header.correlation_id));
     reader
 }
 
-/// The second codec reads all of `frame`.
+/// Decodes `frame` with `kafka_protocol`, and checks that no bytes are left.
 pub(super) fn oracle_decodes<M: Decodable>(header: &RequestHeader, frame: &ResponseFrame) -> M {
     let mut bytes = payload(frame).freeze();
     let header_version = header.api.response_header_version(header.api_version);
     let oracle_header = ResponseHeader::decode(&mut bytes, header_version).unwrap();
     assert_eq!(oracle_header.correlation_id, header.correlation_id);
     let body = M::decode(&mut bytes, header.api_version).unwrap();
-    assert!(bytes.is_empty(), "the second codec leaves {} bytes", bytes.len());
+    assert!(bytes.is_empty(), "kafka_protocol left {} bytes unread", bytes.len());
     body
 }
 

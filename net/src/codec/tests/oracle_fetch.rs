@@ -1,4 +1,4 @@
-//! Fetch against the second codec, every version.
+//! Tests every version of Fetch against `kafka_protocol`.
 
 use super::super::*;
 use super::oracle_produce::{any_endpoints, any_error, any_leader, any_topic};
@@ -219,7 +219,7 @@ fn oracle_of_response(response: &FetchResponse) -> OracleResponse {
         .with_node_endpoints(endpoints.collect())
 }
 
-/// The response as a reader sees it: the slices of a partition in one.
+/// Returns the response as a client decodes it, with each partition's slices concatenated.
 fn with_joined_records(mut response: FetchResponse) -> FetchResponse {
     for partition in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         let joined = Bytes::from(partition.records.concat());
@@ -255,7 +255,7 @@ proptest! {
 }
 
 #[test]
-fn records_go_out_as_the_slices_that_came_in() {
+fn record_slices_are_sent_without_copying() {
     let slices = [Bytes::from(vec![1; 100]), Bytes::new(), Bytes::from(vec![2; 50])];
     let mut partition = FetchPartitionResponse::refused(0, ErrorCode::None);
     partition.records = slices.to_vec();

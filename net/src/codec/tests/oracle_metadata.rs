@@ -1,4 +1,4 @@
-//! Metadata and ApiVersions against the second codec, every version.
+//! Tests every version of Metadata and ApiVersions against `kafka_protocol`.
 
 use super::super::*;
 use super::oracle_produce::any_error;
@@ -24,7 +24,7 @@ fn any_request() -> impl Strategy<Value = (i16, MetadataRequest)> {
         (topics, any::<bool>(), any::<bool>(), any::<bool>()).prop_map(
             move |(topics, create, cluster, topic)| {
                 let request = MetadataRequest {
-                    // Version 0 has no way to ask for no topic at all.
+                    // Version 0 cannot request an empty list of topics.
                     topics: topics.filter(|topics| version > 0 || !topics.is_empty()),
                     allow_auto_topic_creation: create || version < 4,
                     include_cluster_authorized_operations: cluster && (8..=10).contains(&version),
@@ -294,7 +294,7 @@ proptest! {
     fn api_versions_responses((version, mut response) in any_api_versions()) {
         let header = header(ApiKey::ApiVersions, version);
         let frame = encode_response(&header, Response::ApiVersions(response.clone())).unwrap();
-        // What older clients cannot read is not written.
+        // Features that older clients cannot read are omitted.
         response.supported_features.retain(|feature| version >= 4 || feature.min_version > 0);
         prop_assert_eq!(&frame.to_contiguous()[..], &oracle_response(&header, &oracle_of_api_versions(&response))[..]);
 
@@ -305,7 +305,7 @@ proptest! {
 }
 
 #[test]
-fn a_null_topic_name_before_version_12_is_an_error_of_ours() {
+fn null_topic_name_before_version_12_is_an_encode_error() {
     let topic = TopicListing {
         error: ErrorCode::UnknownTopicId,
         name: None,

@@ -1,4 +1,4 @@
-//! Produce against the second codec, every version.
+//! Tests every version of Produce against `kafka_protocol`.
 
 use super::super::*;
 use super::*;
@@ -189,7 +189,7 @@ fn records_are_split_off_the_frame_uncopied() {
 }
 
 #[test]
-fn a_topic_named_in_the_wrong_way_is_an_error_of_ours() {
+fn wrong_kind_of_topic_reference_is_an_encode_error() {
     let topic = ProduceTopicResponse { topic: TopicRef::Name(text("t")), partitions: Vec::new() };
     let response = ProduceResponse { topics: vec![topic], ..ProduceResponse::default() };
     let refused = response.encode(&header(ApiKey::Produce, 13));

@@ -1,5 +1,5 @@
-//! Figures, not checks: `cargo test -p chronik-net --release codec::tests::speed -- --ignored --nocapture
-//! --test-threads 1`.
+//! Benchmarks without assertions: `cargo test -p chronik-net --release codec::tests::speed -- --ignored
+//! --nocapture --test-threads 1`.
 
 use super::super::*;
 use super::*;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 const BATCHES: usize = 400;
 const CALLS_A_BATCH: usize = 500;
 
-/// Prints nanoseconds for one call of `work` on what `prepare` makes, and for the drop of its result.
+/// Prints the nanoseconds per call of `work` on an input from `prepare`, including dropping the result.
 fn measure<I, O>(what: &str, mut prepare: impl FnMut() -> I, mut work: impl FnMut(I) -> O) {
     let mut spent = Duration::ZERO;
     for _ in 0..BATCHES {

@@ -1,9 +1,10 @@
-//! What is offered against what Apache Kafka 4.3.1 offers: a client that judges a broker by its versions
-//! finds that release.
+//! Compares the advertised API versions with those of Apache Kafka 4.3.1, so that a client that infers the
+//! broker's release from them detects that release.
 
 use super::super::SUPPORTED;
 
-/// Key, name, least and greatest version, as a node of Kafka 4.3.1 with its defaults answers ApiVersions.
+/// Key, name, minimum and maximum version, from the ApiVersions response of a Kafka 4.3.1 node with default
+/// settings.
 const KAFKA: &[(i16, &str, i16, i16)] = &[
     (0, "Produce", 0, 13),
     (1, "Fetch", 4, 18),
@@ -82,15 +83,15 @@ const KAFKA: &[(i16, &str, i16, i16)] = &[
     (92, "DeleteShareGroupOffsets", 0, 0),
 ];
 
-/// Where an offered range is not Kafka's.
+/// Advertised ranges that differ from Kafka's.
 const DIFFERENT: &[(&str, i16, i16)] = &[
-    // Clients of old releases create topics with these.
+    // Old clients use the additional versions to create topics.
     ("CreateTopics", 0, 7),
 ];
 
-/// What a default node of Kafka offers and chronik does not, because it has no such thing.
+/// APIs that a default Kafka node advertises but chronik does not implement.
 const ABSENT: &[&str] = &[
-    // Between brokers: nodes say these things over their own links.
+    // Inter-broker APIs. chronik's nodes use their own peer connections instead.
     "InitializeShareGroupState",
     "ReadShareGroupState",
     "WriteShareGroupState",
@@ -99,7 +100,7 @@ const ABSENT: &[&str] = &[
 ];
 
 #[test]
-fn ranges_are_kafkas_own() {
+fn advertised_ranges_match_kafka() {
     let ours =
         SUPPORTED.iter().map(|range| (range.api.key(), range.api.name(), range.advertised_min, range.max));
     let expected = KAFKA.iter().filter(|row| !ABSENT.contains(&row.1)).map(|&(key, name, min, max)| {

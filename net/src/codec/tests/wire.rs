@@ -1,4 +1,4 @@
-//! The primitives: what is written reads back, and each limit is refused at its edge.
+//! Tests of the primitives: values round-trip, and each limit is enforced at its boundary.
 
 use super::super::*;
 use super::payload;
@@ -40,7 +40,7 @@ proptest! {
 }
 
 #[test]
-fn varints_at_their_edges() {
+fn varint_boundaries() {
     let varint = |bytes: &[u8]| Reader::new(bytes, true).unsigned_varint();
     assert_eq!(varint(&[0xff, 0xff, 0xff, 0xff, 0x0f]), Ok(u32::MAX));
     assert_eq!(varint(&[0x80, 0x80, 0x80, 0x80, 0x10]), Err(WireError::OverlongVarint));
@@ -59,7 +59,7 @@ fn varints_at_their_edges() {
 }
 
 #[test]
-fn lengths_at_their_edges() {
+fn length_boundaries() {
     let plain = |bytes: &'static [u8]| Reader::new(bytes, false);
     assert_eq!(plain(&[0xff, 0xff]).nullable_string(), Ok(None));
     assert_eq!(plain(&[0xff, 0xff]).string(), Err(WireError::UnexpectedNull));

@@ -1,4 +1,4 @@
-//! A connection leaves its shard to the other tasks again and again, however much its client has to say.
+//! A connection regularly yields to the other tasks of its shard, however much its client sends.
 
 use super::*;
 use crate::rt::executor::yield_now;
@@ -6,7 +6,7 @@ use crate::rt::transport::BYTES_PER_TURN;
 
 const TOTAL_BYTES: usize = 64 << 20;
 
-/// The most that the shard receives between two turns of this task, until all is there.
+/// Returns the most bytes that the shard received between two runs of this task, once all bytes have arrived.
 pub(super) async fn longest_turn(stats: impl Fn() -> ConnectionStats) -> usize {
     let (mut received, mut longest) = (0, 0);
     while received < TOTAL_BYTES {
@@ -27,7 +27,8 @@ fn other_tasks_run_while_frames_of_any_length_pour_in() {
         let mut client = server.client();
         client.write_all(&response(&vec![kind::NO_REPLY; length]).repeat(TOTAL_BYTES / length)).unwrap();
         let longest = longest.recv_timeout(Duration::from_secs(60)).unwrap();
-        // A turn ends with the receive that fills it, and the order of the two tasks may change.
+        // A task yields only after the receive that reaches its limit, and the order of the two tasks may
+        // change.
         assert!(longest < 4 * BYTES_PER_TURN, "{longest} bytes in a row, in frames of {length}");
     }
 }

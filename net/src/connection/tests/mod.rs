@@ -1,5 +1,5 @@
-//! Connections over real sockets on a real shard, with a service whose requests say how they want to be
-//! treated.
+//! Tests of connections over real sockets on a real shard. Each request tells the test service how to handle
+//! it.
 
 mod fairness;
 mod moving;
@@ -22,42 +22,41 @@ use crate::acceptor::{Accepted, Acceptor, ConnectionLimits, ListenerConfig, bind
 use crate::rt::executor::{ShardContext, Shards, ShardsConfig, run_shards, sleep};
 use crate::rt::mailbox::{Sender, Unbound, mailbox};
 
-/// The first byte of a request says what is done with it; the second is a number.
+/// The first byte of a request selects its handling. The second byte is a numeric argument, N.
 pub(super) mod kind {
     /// Echo at once, not pipelined.
     pub const ECHO: u8 = b'e';
-    /// Echo after so many milliseconds, pipelined.
+    /// Echo after N milliseconds, pipelined.
     pub const LATER: u8 = b'l';
-    /// Echo after so many milliseconds, not pipelined.
+    /// Echo after N milliseconds, not pipelined.
     pub const ALONE: u8 = b'a';
     /// Pipelined, answered by the next `RELEASE`, newest first.
     pub const DEFER: u8 = b'd';
     pub const RELEASE: u8 = b'r';
-    /// Echo once the test lets go of it, whether or not the server still takes requests; pipelined.
+    /// Echo once the test releases it, whether or not the server still accepts requests; pipelined.
     pub const HELD: u8 = b'o';
     pub const NO_REPLY: u8 = b'n';
     pub const CLOSE: u8 = b'c';
     /// Echo, then close.
     pub const LEAVE: u8 = b'w';
     pub const ABANDON: u8 = b'x';
-    /// So many times 64 KiB, in slices.
+    /// Respond with N slices of 64 KiB.
     pub const BIG: u8 = b'b';
-    /// Echo, then mute for ten times so many milliseconds.
+    /// Echo, then mute for ten times N milliseconds.
     pub const MUTE: u8 = b'm';
-    /// The number of requests under way when it started.
+    /// Respond with the number of requests in flight when this one started.
     pub const COUNT: u8 = b'?';
-    /// Pipelined: moves the connection to the shard that the second byte says, and is answered as the third
-    /// says.
+    /// Pipelined. Moves the connection to shard N. The third byte selects the response, which is an echo by
+    /// default.
     pub const MOVE: u8 = b'>';
-    /// Echo. What else the third byte of [`MOVE`] may be: no answer, or an answer that mutes for 100 ms.
+    /// Values for the third byte of [`MOVE`]: no response, or a response that mutes for 100 ms.
     pub const MOVE_SILENT: u8 = b'n';
     pub const MOVE_MUTE: u8 = b'm';
-    /// The shard, and what the service keeps of the connection: its requests, its arrivals, its failed
-    /// departures.
+    /// Respond with the shard and the connection's counts of requests, arrivals and cancelled moves.
     pub const WHERE: u8 = b'h';
 }
 
-/// What the test's service keeps of a connection.
+/// The test service's per-connection state.
 #[derive(Debug, Default)]
 pub(super) struct Visitor {
     requests: u8,
@@ -65,7 +64,7 @@ pub(super) struct Visitor {
     stays: u8,
     /// Set between leaving one shard and arriving on another.
     packed: bool,
-    /// Its handshake has ended, where the listener is secured.
+    /// Whether the TLS handshake has completed, on a TLS listener.
     known: bool,
 }
 
@@ -118,7 +117,7 @@ impl Service for TestService {
         visitor: &mut Visitor,
         _: Option<Vec<CertificateDer<'static>>>,
     ) -> Result<(), CloseReason> {
-        assert!(!std::mem::replace(&mut visitor.known, true), "told twice");
+        assert!(!std::mem::replace(&mut visitor.known, true), "secured was called twice");
         Ok(())
     }
 
@@ -226,7 +225,7 @@ enum Command {
     Block(mpsc::Sender<()>, mpsc::Receiver<()>),
 }
 
-/// What one shard of a test's server is given.
+/// The initial state of one shard of a test server.
 struct Seed {
     accepted: Unbound<Accepted>,
     moved: Unbound<Moved<Visitor>>,
@@ -284,8 +283,8 @@ impl Server {
         Self::start_on(1, 1, config)
     }
 
-    /// Several shards; every client comes to the first. As many connections as said may be on their way to a
-    /// shard.
+    /// Starts several shards. Every client connects to the first. At most `moved_max` connections may be in
+    /// transit to a shard.
     pub(super) fn start_on(shard_count: usize, moved_max: usize, config: ConnectionConfig) -> Self {
         Self::start_secured(shard_count, moved_max, config, None)
     }
@@ -352,17 +351,17 @@ impl Server {
         receiver
     }
 
-    /// Whether a shard is at the last command or beyond it.
+    /// Whether a shard has received all commands.
     pub(super) fn has_taken_commands(&self, shard: usize) -> bool {
         self.commands[shard].is_empty()
     }
 
-    /// Lets every held request be answered, those to come as well.
+    /// Releases all held requests, including future ones.
     pub(super) fn let_go(&self) {
         self.let_go.store(true, Ordering::Release);
     }
 
-    /// Keeps a shard from doing anything until what this returns is dropped.
+    /// Blocks a shard until the returned value is dropped.
     pub(super) fn block(&self, shard: usize) -> mpsc::Sender<()> {
         let ((there, is_there), (until, blocks)) = (mpsc::channel(), mpsc::channel());
         self.commands[shard].try_send(Command::Block(there, blocks)).ok().unwrap();
@@ -398,7 +397,7 @@ impl Drop for Server {
         for shard in 0..self.commands.len() {
             if !self.commands[shard].is_closed() {
                 let drained = self.start_drain_of(shard, Duration::from_millis(100));
-                // A shard that was drained before may be about to end and hear no more.
+                // A shard that was already drained may be exiting and no longer receive commands.
                 self.wait_until("the shard ends", || {
                     self.commands[shard].is_closed() || drained.try_recv().is_ok()
                 });
@@ -422,7 +421,7 @@ pub(super) fn receive(client: &mut impl Read) -> Vec<u8> {
     payload
 }
 
-/// Nothing but an end comes: in order, or as a reset.
+/// Asserts that the next read reports a close, either orderly or as a reset.
 pub(super) fn assert_closed(client: &mut TcpStream) {
     let mut byte = [0];
     match client.read(&mut byte) {
@@ -474,7 +473,7 @@ fn large_frames_come_through_whole() {
 fn pipelined_requests_run_together_and_are_answered_in_order() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
-    // The later it came, the sooner it is done.
+    // Later requests complete sooner.
     let requests: Vec<Vec<u8>> =
         (0..10u8).map(|number| vec![kind::LATER, 100 - 10 * number, number]).collect();
     let wire: Vec<u8> = requests.iter().flat_map(|request| response(request).to_vec()).collect();
@@ -483,7 +482,7 @@ fn pipelined_requests_run_together_and_are_answered_in_order() {
         assert_eq!(&receive(&mut client), request);
     }
 
-    // The first ones are answered only by the last: they must all be under way at once.
+    // Only the last request completes the earlier ones, so they must all be in flight at once.
     for number in 0..50 {
         send(&mut client, &[kind::DEFER, number]);
     }
@@ -495,7 +494,7 @@ fn pipelined_requests_run_together_and_are_answered_in_order() {
 }
 
 #[test]
-fn a_request_that_is_not_pipelined_is_alone() {
+fn non_pipelined_request_runs_alone() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
     let sequence: [&[u8]; 5] =
@@ -507,7 +506,7 @@ fn a_request_that_is_not_pipelined_is_alone() {
 }
 
 #[test]
-fn no_reply_leaves_no_gap() {
+fn request_without_response_does_not_block_later_responses() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
     for payload in [&b"n"[..], b"e1", b"n", b"n", b"e2"] {
@@ -517,7 +516,7 @@ fn no_reply_leaves_no_gap() {
 }
 
 #[test]
-fn the_last_answer_leaves_before_the_connection_closes() {
+fn last_response_is_sent_before_the_connection_closes() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
     for payload in [&b"w1"[..], b"e2"] {
@@ -541,7 +540,7 @@ fn close_answers_what_came_before_and_nothing_after() {
     let mut client = server.client();
     send(&mut client, b"x");
     assert_closed(&mut client);
-    assert!(server.reason().contains("without an answer"));
+    assert!(server.reason().contains("without a response"));
 }
 
 #[test]
@@ -577,7 +576,7 @@ fn a_client_that_does_not_read_is_not_read_from() {
     }
     std::thread::sleep(Duration::from_millis(200));
     let stats = server.stats();
-    assert!(stats.requests < 10, "{} requests started with nobody to take the answers", stats.requests);
+    assert!(stats.requests < 10, "{} requests started although the client reads no responses", stats.requests);
     let mut other = server.client();
     send(&mut other, b"e others go on");
     receive(&mut other);
@@ -613,7 +612,7 @@ fn requests_of_a_connection_are_bounded_in_number_and_bytes() {
 fn the_memory_of_the_shard_is_bounded_and_reading_resumes() {
     let config = ConnectionConfig { shard_request_bytes_max: 3 << 20, ..ConnectionConfig::default() };
     let server = Server::start(config);
-    // Half frames of eight clients would hold 16 MiB.
+    // The partial frames of eight clients would hold 16 MiB.
     let frame_bytes = 2 << 20;
     let mut payload = vec![kind::ECHO; frame_bytes];
     payload[1] = 1;
@@ -669,8 +668,8 @@ fn idle_connections_and_half_frames_are_closed_and_busy_ones_are_not() {
 fn mute_holds_the_next_request_back() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
-    // From before the first request, as this thread may see its answer late; the server counts whole
-    // milliseconds.
+    // Measure from before the first request, because this thread may see its response late. The server counts
+    // whole milliseconds.
     let asked = Instant::now();
     send(&mut client, &[kind::MUTE, 10]);
     send(&mut client, b"e next");
@@ -681,7 +680,7 @@ fn mute_holds_the_next_request_back() {
 }
 
 #[test]
-fn a_thousand_idle_connections_and_the_next_is_served() {
+fn serves_a_client_alongside_a_thousand_idle_connections() {
     let server = Server::start(ConnectionConfig::default());
     crate::rt::preflight::raise_open_files();
     let clients: Vec<_> = (0..1_000).map(|_| server.client()).collect();
@@ -715,7 +714,7 @@ fn a_reset_ends_only_its_own_connection() {
 }
 
 #[test]
-fn a_client_that_ends_its_input_still_gets_its_answers() {
+fn half_closed_client_still_gets_its_responses() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
     send(&mut client, &[kind::LATER, 50]);
@@ -726,7 +725,7 @@ fn a_client_that_ends_its_input_still_gets_its_answers() {
 }
 
 #[test]
-fn shutdown_answers_what_is_under_way() {
+fn shutdown_answers_in_flight_requests() {
     let server = Server::start(ConnectionConfig::default());
     let (mut busy, mut idle) = (server.client(), server.client());
     for number in 0..5 {
@@ -742,10 +741,10 @@ fn shutdown_answers_what_is_under_way() {
     assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap());
 }
 
-/// Requests that the server has not looked at when it is told to end, and one that waits for another before
-/// it.
+/// Covers requests that the server has not read when shutdown begins, and one that waits behind an earlier
+/// request.
 #[test]
-fn shutdown_answers_what_has_arrived() {
+fn shutdown_answers_requests_that_have_already_arrived() {
     let server = Server::start(ConnectionConfig::default());
     let (mut client, mut second) = (server.client(), server.client());
     let requests = [[kind::ECHO, 1], [kind::LATER, 50], [kind::ECHO, 2]];
@@ -763,12 +762,12 @@ fn shutdown_answers_what_has_arrived() {
     assert_closed(&mut client);
     assert_closed(&mut second);
     assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap());
-    assert_eq!(server.reason(), "the server shuts down");
+    assert_eq!(server.reason(), "the server is shutting down");
 }
 
-/// A client that never rests does not keep the server: it is answered, and closed.
+/// A client that is never idle does not block shutdown. It gets its responses and is then closed.
 #[test]
-fn shutdown_does_not_wait_for_a_restless_client() {
+fn shutdown_does_not_wait_for_a_client_that_is_never_idle() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
     let drained = server.start_drain(Duration::from_secs(30));
@@ -779,11 +778,11 @@ fn shutdown_does_not_wait_for_a_restless_client() {
 }
 
 #[test]
-fn shutdown_cuts_off_what_takes_too_long() {
+fn shutdown_aborts_connections_after_the_grace_period() {
     let server = Server::start(ConnectionConfig::default());
     let (mut stuck, mut deaf) = (server.client(), server.client());
     send(&mut stuck, &[kind::DEFER, 1]);
-    // It never reads: the server waits for room in its socket.
+    // This client never reads, so the server waits on its full socket.
     send(&mut deaf, &[kind::BIG, 255]);
     server.wait_for("under way", |stats| stats.requests == 2);
     let drained = server.start_drain(Duration::from_millis(100));

@@ -1,5 +1,5 @@
-//! Connections that move between the shards of a real server: nothing is lost, out of order, counted twice or
-//! left open.
+//! Tests of connections that move between the shards of a real server. Nothing may be lost, reordered,
+//! counted twice or left open.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -11,14 +11,14 @@ use socket2::SockRef;
 use super::super::ConnectionConfig;
 use super::{Server, assert_closed, kind, receive, response, send};
 
-/// Connections on their way to a shard, where a test does not care.
+/// Default limit on connections in transit to a shard, for tests that do not depend on it.
 const MOVED_MAX: usize = 64;
 
 fn two_shards() -> Server {
     Server::start_on(2, MOVED_MAX, ConnectionConfig::default())
 }
 
-/// Sends a request and gives its answer.
+/// Sends a request and returns its response.
 fn ask(client: &mut TcpStream, payload: &[u8]) -> Vec<u8> {
     send(client, payload);
     receive(client)
@@ -33,7 +33,7 @@ fn wire(requests: &[&[u8]]) -> Vec<u8> {
     requests.iter().flat_map(|request| response(request)).collect()
 }
 
-/// The server has no connection left, and neither has its limit.
+/// Asserts that the server has no connections left and has released all permits.
 fn assert_nothing_left(server: &Server) {
     server.wait_for_on(0, "gone", |stats| stats.open == 0 && stats.request_bytes == 0);
     server.wait_for_on(1, "gone", |stats| stats.open == 0 && stats.request_bytes == 0);
@@ -41,7 +41,7 @@ fn assert_nothing_left(server: &Server) {
 }
 
 #[test]
-fn what_was_received_moves_along_and_answers_stay_in_order() {
+fn buffered_bytes_move_with_the_connection_and_responses_stay_in_order() {
     let server = two_shards();
     let mut client = server.client();
     let long: Bytes = [b"e".repeat(40_000), vec![1]].concat().into();
@@ -58,11 +58,13 @@ fn what_was_received_moves_along_and_answers_stay_in_order() {
     ];
     let wire = wire(&requests);
     let moved_at = 4 * 4 + 1 + 2 + 2 + 2;
-    // Cut before, in and after the prefix of what follows the move, between frames, and within the long one.
+    // Split before, within and after the length prefix that follows the move, between frames, and within the
+    // long frame.
     let splits = [0, 1, 4, 5, 6, 9, 20, 30, 32, 35, 60, 10_000, 39_000].map(|after| moved_at + after);
     for (round, split) in splits.into_iter().enumerate() {
         client.write_all(&wire[..split]).unwrap();
-        // Where the socket is when the rest arrives is up to the machine: all of it must come through.
+        // Timing decides which shard has the socket when the rest arrives. All bytes must get through either
+        // way.
         std::thread::sleep(Duration::from_millis(round as u64 * 7 % 60));
         client.write_all(&wire[split..]).unwrap();
         let got: Vec<_> = (0..requests.len()).map(|_| receive(&mut client)).collect();
@@ -89,7 +91,7 @@ fn what_was_received_moves_along_and_answers_stay_in_order() {
 }
 
 #[test]
-fn a_move_waits_for_what_is_under_way_and_starts_nothing_more() {
+fn move_waits_for_in_flight_requests_and_starts_no_new_ones() {
     let server = two_shards();
     let (mut client, mut other) = (server.client(), server.client());
     let requests: [&[u8]; 4] = [&[kind::DEFER, 1], &[kind::DEFER, 2], &[kind::MOVE, 1], &[kind::DEFER, 3]];
@@ -108,7 +110,7 @@ fn a_move_waits_for_what_is_under_way_and_starts_nothing_more() {
 }
 
 #[test]
-fn a_request_without_an_answer_moves_too() {
+fn request_without_response_can_move_the_connection() {
     let server = two_shards();
     let mut client = server.client();
     for shard in [1, 0, 1] {
@@ -119,12 +121,12 @@ fn a_request_without_an_answer_moves_too() {
 }
 
 #[test]
-fn a_move_that_takes_too_long_is_given_up() {
+fn move_is_cancelled_after_a_timeout() {
     let server = two_shards();
     let (mut client, mut other) = (server.client(), server.client());
     let requests: [&[u8]; 3] = [&[kind::DEFER, 1], &[kind::MOVE, 1], &[kind::DEFER, 2]];
     client.write_all(&wire(&requests)).unwrap();
-    server.wait_for("it stays, and goes on", |stats| stats.requests == 3);
+    server.wait_for("the move is cancelled and the connection continues", |stats| stats.requests == 3);
     ask(&mut other, &[kind::RELEASE]);
     for request in requests {
         assert_eq!(receive(&mut client), request);
@@ -150,7 +152,7 @@ fn a_full_mailbox_leaves_a_connection_where_it_is() {
     assert_eq!(receive(&mut second), requests[1]);
     second.write_all(&bytes[split..]).unwrap();
     assert!(receive(&mut second) == requests[2]);
-    assert_eq!(receive(&mut second), [0, 4, 0, 1], "it could not leave, and goes on with what it had");
+    assert_eq!(receive(&mut second), [0, 4, 0, 1], "the move failed, and the connection continues with its buffered bytes");
     drop(unblock);
     assert_eq!(ask(&mut first, &[kind::WHERE]), [1, 2, 1, 0]);
     ask(&mut second, &[kind::MOVE, 1]);
@@ -158,7 +160,7 @@ fn a_full_mailbox_leaves_a_connection_where_it_is() {
 }
 
 #[test]
-fn a_shard_that_does_not_exist_or_has_ended_takes_nothing() {
+fn move_to_a_missing_or_stopped_shard_is_cancelled() {
     let server = two_shards();
     let mut client = server.client();
     ask(&mut client, &[kind::MOVE, 9]);
@@ -171,7 +173,7 @@ fn a_shard_that_does_not_exist_or_has_ended_takes_nothing() {
 }
 
 #[test]
-fn a_shutdown_while_a_connection_waits_to_move_answers_all_that_has_come() {
+fn shutdown_during_a_pending_move_answers_all_received_requests() {
     let server = two_shards();
     let mut client = server.client();
     let requests: [&[u8]; 3] = [&[kind::HELD, 1], &[kind::MOVE, 1], b"e has come"];
@@ -185,19 +187,19 @@ fn a_shutdown_while_a_connection_waits_to_move_answers_all_that_has_come() {
     assert_eq!(receive(&mut client), requests[2]);
     assert_closed(&mut client);
     assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap());
-    assert_eq!(server.reason(), "the server shuts down");
+    assert_eq!(server.reason(), "the server is shutting down");
     server.wait_until("the permit is back", || server.acceptor.open_connections() == 0);
     assert_eq!(server.stats_of(1).arrivals, 0);
 }
 
 #[test]
-fn a_connection_that_comes_to_a_shard_that_drains_is_answered_and_closed() {
+fn connection_arriving_at_a_draining_shard_is_answered_and_closed() {
     let server = two_shards();
     let (mut stuck, mut late) = (server.client(), server.client());
     ask(&mut stuck, &[kind::MOVE, 1]);
     send(&mut stuck, &[kind::HELD, 1]);
     server.wait_for_on(1, "under way", |stats| stats.requests == 1);
-    // The stuck request keeps the shard draining until it is let go.
+    // The stuck request keeps the shard draining until it is released.
     let drained = server.start_drain_of(1, Duration::from_secs(15));
     server.wait_until("it drains", || server.has_taken_commands(1));
     late.write_all(&wire(&[&[kind::MOVE, 1], b"e after the move"])).unwrap();
@@ -211,12 +213,12 @@ fn a_connection_that_comes_to_a_shard_that_drains_is_answered_and_closed() {
     server.wait_until("the permits are back", || server.acceptor.open_connections() == 0);
     assert_eq!(
         (server.reason(), server.reason()),
-        ("the server shuts down".into(), "the server shuts down".into())
+        ("the server is shutting down".into(), "the server is shutting down".into())
     );
 }
 
 #[test]
-fn idle_connections_and_half_frames_are_closed_where_they_have_moved() {
+fn idle_connections_and_partial_frames_are_closed_after_a_move() {
     let config = ConnectionConfig { idle_ms: 2_000, ..ConnectionConfig::default() };
     let server = Server::start_on(2, MOVED_MAX, config);
     let (mut idle, mut half) = (server.client(), server.client());
@@ -232,11 +234,11 @@ fn idle_connections_and_half_frames_are_closed_where_they_have_moved() {
 }
 
 #[test]
-fn a_muted_connection_is_still_muted_where_it_has_moved() {
+fn muted_connection_stays_muted_after_a_move() {
     let server = two_shards();
     let mut client = server.client();
-    // From before the first request, as this thread may see its answer late; the server counts whole
-    // milliseconds.
+    // Measure from before the first request, because this thread may see its response late. The server counts
+    // whole milliseconds.
     let asked = Instant::now();
     client.write_all(&wire(&[&[kind::MOVE, 1, kind::MOVE_MUTE], &[kind::WHERE]])).unwrap();
     receive(&mut client);
@@ -245,7 +247,7 @@ fn a_muted_connection_is_still_muted_where_it_has_moved() {
 }
 
 #[test]
-fn a_client_that_goes_while_its_connection_moves_leaves_nothing_behind() {
+fn client_disconnect_during_a_move_leaks_nothing() {
     let server = two_shards();
     let mut other = server.client();
     for round in 0..20 {
@@ -277,7 +279,7 @@ fn many_connections_move_to_and_fro_and_nothing_is_lost() {
                     .collect();
                 let bytes: Vec<u8> = requests.iter().flat_map(|request| response(request)).collect();
                 let writing = std::thread::spawn(move || {
-                    // Pieces that have nothing to do with frames.
+                    // Chunks that do not align with frame boundaries.
                     bytes.chunks(997).for_each(|piece| client.write_all(piece).unwrap());
                 });
                 for request in requests {

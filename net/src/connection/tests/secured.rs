@@ -1,4 +1,5 @@
-//! Connections of a secured listener: what holds for plain ones holds here, and what is not TLS harms nobody.
+//! Tests of connections on a TLS listener. They must behave like plaintext connections, and non-TLS input
+//! must not affect other clients.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -15,7 +16,7 @@ use crate::rt::transport::authority::{Authority, VERSIONS};
 
 type Client = StreamOwned<ClientConnection, TcpStream>;
 
-/// Both sides of one version.
+/// Creates server and client configurations for one TLS version.
 fn configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerConfig>, Arc<ClientConfig>) {
     let authority = Authority::new();
     let identity = authority.identity(&["localhost"]);
@@ -34,7 +35,7 @@ fn connect(server: &Server, config: &Arc<ClientConfig>) -> Client {
     StreamOwned::new(session(config), server.client())
 }
 
-/// The records of a request.
+/// Encrypts a request and returns its TLS records.
 fn sealed(client: &mut Client, request: &[u8]) -> Vec<u8> {
     let mut cipher = Vec::new();
     client.conn.writer().write_all(&response(request)).unwrap();
@@ -53,7 +54,7 @@ fn records_split_at_every_byte_are_answered() {
         send(&mut client, b"e0");
         assert_eq!(receive(&mut client), b"e0");
         let length = sealed(&mut client, b"e1").len() + sealed(&mut client, b"l\x01 two").len();
-        // They were not sent, so that connection is of no more use.
+        // Those records were never sent, so this connection is unusable.
         drop(client);
         let mut client = connect(&server, &config);
         send(&mut client, b"e0");
@@ -88,7 +89,7 @@ fn large_frames_and_answers_come_through_whole_while_keys_change() {
             client.write_all(rest).unwrap();
             assert!(receive(&mut client) == payload, "a frame of {length} bytes came back changed");
         }
-        // 16 MiB each, to a client that takes its time; others are served meanwhile.
+        // Responses of 16 MiB each to a slow client. Other clients are served meanwhile.
         let mut other = connect(&server, &config);
         for _ in 0..3 {
             send(&mut client, &[kind::BIG, 255]);
@@ -113,10 +114,10 @@ fn plain_text_on_a_secured_port_is_closed_and_others_are_not_harmed() {
     receive(&mut good);
     for garbage in [&response(b"e plain")[..], b"GET / HTTP/1.1\r\n\r\n", &[0xFF; 70_000]] {
         let mut plain = server.client();
-        // It may be closed while it still speaks.
+        // The connection may be closed while the client is still writing.
         let _ = plain.write_all(garbage);
         assert_closed(&mut plain);
-        assert!(server.reason().contains("speaks plain text"));
+        assert!(server.reason().contains("uses plaintext"));
     }
     send(&mut good, b"e goes on");
     assert_eq!(receive(&mut good), b"e goes on");
@@ -135,10 +136,10 @@ fn a_client_that_speaks_tls_to_a_plain_port_is_closed() {
 }
 
 #[test]
-fn a_refused_client_is_told_why() {
+fn tls_rejection_reports_the_reason() {
     let (security, _) = configs(&TLS13);
     let server = start(ConnectionConfig::default(), security);
-    // It trusts another authority, and says so.
+    // The client trusts a different CA, and sends an alert.
     let (_, config) = configs(&TLS13);
     assert!(connect(&server, &config).write_all(b"!").is_err());
     assert!(server.reason().starts_with("TLS: received fatal alert"));
@@ -153,7 +154,7 @@ fn a_refused_client_is_told_why() {
 }
 
 #[test]
-fn half_a_handshake_is_closed_in_time_and_a_client_that_is_known_stays() {
+fn incomplete_handshake_times_out_and_authenticated_client_stays_open() {
     let (security, config) = configs(&TLS13);
     let server = start(ConnectionConfig { stranger_ms: 1_500, ..ConnectionConfig::default() }, security);
     let mut good = connect(&server, &config);
@@ -180,7 +181,7 @@ fn half_a_handshake_is_closed_in_time_and_a_client_that_is_known_stays() {
 }
 
 #[test]
-fn both_sides_say_farewell() {
+fn close_notify_works_in_both_directions() {
     for version in VERSIONS {
         let (security, config) = configs(version);
         let server = start(ConnectionConfig::default(), security);
@@ -189,11 +190,11 @@ fn both_sides_say_farewell() {
             send(&mut client, payload);
         }
         assert_eq!(receive(&mut client), b"w1");
-        // Without the server's farewell this would be an error.
+        // Without the server's close_notify, this would be an error.
         assert_eq!(client.read(&mut [0]).map_err(|error| error.kind()), Ok::<_, ErrorKind>(0));
         assert_eq!(server.reason(), "gone elsewhere");
 
-        // It ends its own side and leaves the socket open: its answer still comes.
+        // The client sends close_notify and leaves the socket open. It still gets its response.
         let mut client = connect(&server, &config);
         send(&mut client, &[kind::LATER, 50]);
         client.conn.send_close_notify();
@@ -202,7 +203,7 @@ fn both_sides_say_farewell() {
         assert_eq!(client.read(&mut [0]).map_err(|error| error.kind()), Ok::<_, ErrorKind>(0));
         assert_eq!(server.reason(), "closed by the client");
 
-        // It goes without a word.
+        // The client disconnects without close_notify.
         let mut client = connect(&server, &config);
         send(&mut client, b"e");
         receive(&mut client);
@@ -211,7 +212,7 @@ fn both_sides_say_farewell() {
     }
 }
 
-/// Requests in windows, as this client does not read while it writes.
+/// Sends the requests in windows, because this client does not read while it writes.
 #[test]
 fn connections_move_to_and_fro_under_load_and_nothing_is_lost() {
     for version in VERSIONS {
@@ -235,7 +236,7 @@ fn connections_move_to_and_fro_under_load_and_nothing_is_lost() {
                             client.conn.refresh_traffic_keys().unwrap();
                         }
                         let bytes: Vec<u8> = requests.iter().flat_map(|request| response(request)).collect();
-                        // Pieces that have nothing to do with frames.
+                        // Chunks that do not align with frame boundaries.
                         bytes.chunks(997).for_each(|piece| client.write_all(piece).unwrap());
                         for request in requests {
                             assert!(receive(&mut client) == request);

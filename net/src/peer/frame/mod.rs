@@ -1,7 +1,7 @@
-//! The frames of a peer link: a fixed header, a table of part lengths, and the parts.
+//! The frames of a peer connection: a fixed header, a table of part lengths, and the parts.
 //!
-//! Pure. The sending side makes [`Bytes`] of header and table and hands the parts out as they are; the
-//! receiving side gets one buffer a frame, of exactly its size, and the parts are slices of it.
+//! Pure. The sender encodes the header and table into [`Bytes`] and passes the parts on without copying. The
+//! receiver allocates one buffer of the exact size per frame, and the parts are slices of it.
 //!
 //! ```text
 //!  0 magic u32   4 header crc u32   8 body crc u32   12 body bytes u32
@@ -10,14 +10,17 @@
 //! 64 part lengths: part count × u32, then the parts; together "body bytes"     (all little-endian)
 //! ```
 //!
-//! **Checksums** are CRC-32C. The header's covers bytes 8 to 63, hence the body's checksum and length too: no
-//! length is believed, and nothing allocated, before it verifies. The body's covers the table and every part,
-//! record batches included although they carry a CRC: Kafka's covers neither base offset, length, leader
-//! epoch nor magic, and a receiver of a verified frame need not check the batch again. The sender makes the
-//! body's from what it knows of the batches ([`KnownSum`]), so that each is summed once on each node.
+//! **Checksums** are CRC-32C. The header checksum covers bytes 8 to 63, which include the body's checksum and
+//! length. No length is trusted, and nothing is allocated, before it is verified. The body checksum covers
+//! the table and every part. That includes record batches, although they carry their own CRC, because Kafka's
+//! CRC does not cover the base offset, length, leader epoch or magic. The receiver of a verified frame need
+//! not check the batch again. The sender derives the body checksum from the batches' known checksums
+//! ([`KnownSum`]), so each batch is checksummed once per node.
 //!
-//! Invariants: a length is checked before anything is allocated for it; a peer that sends only a header gets
-//! at most [`FIRST_STEP_BYTES`] of memory, which then doubles only as bytes arrive.
+//! Invariants:
+//! - A length is validated before any memory is allocated for it.
+//! - A peer that sends only a header causes an allocation of at most [`FIRST_STEP_BYTES`], which doubles only
+//!   as bytes arrive.
 
 use std::mem::{MaybeUninit, offset_of, size_of};
 
@@ -31,34 +34,35 @@ use super::sum::joined;
 pub const MAGIC: [u8; 4] = *b"CHRK";
 /// Size of the header.
 pub const HEADER_BYTES: usize = 64;
-/// Size of the header's area for the caller.
+/// Size of the header area that is reserved for the caller.
 pub const SMALL_BYTES: usize = 24;
-/// Table and parts of one frame: a record batch as large as a client's request, the largest that a topic may
-/// allow (core/docs/safety.md, rule 24), and 2 MiB for what describes it. Raft packs more than one entry only
-/// up to 1 MiB. What is long travels in pieces.
+/// Maximum size of a frame's table and parts. It allows for a record batch as large as a client request,
+/// which is the largest that a topic may permit (core/docs/safety.md, rule 24), plus 2 MiB of metadata. Raft
+/// packs multiple entries only up to 1 MiB. Large frames are sent in pieces.
 pub const BODY_BYTES_MAX: usize = 102 << 20;
-/// The same for what travels in one piece, and for every frame to a node that speaks version 1 of the
-/// protocol.
+/// Maximum body size of a frame that is sent in one piece, and of every frame to a node that uses protocol
+/// version 1.
 pub const PIECE_BODY_BYTES_MAX: usize = 34 << 20;
-/// The protocol version from which on frames travel in pieces.
+/// First protocol version that supports sending frames in pieces.
 pub const PIECES_FROM: u16 = 2;
-/// Parts of one frame: 1 MiB of the smallest record batches (61 bytes and a record each) fits.
+/// Maximum number of parts in a frame. Enough for 1 MiB of the smallest record batches (61 bytes plus one
+/// record each).
 pub const PARTS_MAX: usize = 16_384;
-/// The largest kind that callers may use; those above belong to the link itself.
+/// The largest kind that callers may use. Higher kinds are reserved for the peer connection itself.
 pub const KIND_MAX: u8 = 238;
 /// A piece of a frame (`pieces.rs`).
 pub(super) const KIND_PIECE: u8 = 239;
-/// Body of a frame of the link itself: a greeting or a refusal.
+/// Maximum body size of a control frame: a handshake or a refusal.
 pub const CONTROL_BODY_BYTES_MAX: usize = 512;
-/// What is allocated for a frame before more of it has come; untouched memory until it does. As much as Raft
-/// packs into one message, so that such a frame never moves.
+/// Maximum initial allocation for a frame. The memory is not touched until the body arrives. It equals the
+/// amount that Raft packs into one message, so that such a frame is never reallocated.
 pub const FIRST_STEP_BYTES: usize = 1 << 20;
-/// When this much of a frame is missing it is worth receiving straight into the frame.
+/// Minimum number of missing bytes for receiving directly into the frame's buffer.
 const DIRECT_BYTES_MIN: usize = 16 << 10;
-/// Headers and tables are cut from blocks of this size: one allocation for some 200 frames.
+/// Size of the blocks that headers and tables are allocated from: one allocation per roughly 200 frames.
 const ARENA_BYTES: usize = 16 << 10;
-/// Version in the header of the link's own frames. Their layout never changes: they are how versions are
-/// agreed on.
+/// Header version of control frames. Their layout never changes, because they are used to negotiate the
+/// version.
 pub(super) const CONTROL_VERSION: u16 = 0;
 const LENGTH_BYTES: usize = 4;
 
@@ -90,38 +94,38 @@ impl Header {
     }
 }
 
-/// A message between shards of two nodes. The link gives it no meaning.
+/// A message between shards of two nodes. The peer connection does not interpret it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// What it is, from 1 to [`KIND_MAX`]; the caller's numbering.
+    /// The caller-defined message type, from 1 to [`KIND_MAX`].
     pub kind: u8,
-    /// The shard it comes from. Set by the link when it is sent.
+    /// The sending shard. Set by the peer connection when the frame is sent.
     pub source_shard: u16,
-    /// The shard of the receiving node that it is for.
+    /// The destination shard on the receiving node.
     pub target_shard: u16,
-    /// The group it concerns, where it concerns one.
+    /// The Raft group that the frame belongs to, if any.
     pub group: u64,
-    /// For the caller: small fixed fields, which cost no slice.
+    /// Small fixed-size fields for the caller, which need no payload slice.
     pub small: [u8; SMALL_BYTES],
-    /// The payload. Never copied on the way out, slices of one buffer on the way in.
+    /// The payload. It is sent without copying, and received as slices of one buffer.
     pub parts: Vec<Bytes>,
-    /// Checksums that the sender knows already, in the order of the parts. None on the way in.
+    /// Checksums that the sender already knows, in part order. Empty in a received frame.
     pub sums: Vec<KnownSum>,
 }
 
-/// The CRC-32C of a part from some byte on. It must be right: the receiver refuses the frame otherwise.
+/// The known CRC-32C of a part, from a given byte to its end. If it is wrong, the receiver rejects the frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KnownSum {
-    /// The place of the part.
+    /// Index of the part.
     pub part: usize,
-    /// Bytes of it that the checksum does not cover.
+    /// Number of leading bytes that the checksum does not cover.
     pub from: usize,
     /// The checksum.
     pub crc: u32,
 }
 
 impl Frame {
-    /// A frame without payload.
+    /// Creates a frame without payload.
     #[must_use]
     pub fn new(kind: u8, target_shard: u16, group: u64) -> Self {
         Self {
@@ -135,7 +139,7 @@ impl Frame {
         }
     }
 
-    /// Its size on the wire.
+    /// Returns the encoded size in bytes.
     #[must_use]
     pub fn wire_bytes(&self) -> usize {
         HEADER_BYTES + self.body_bytes()
@@ -145,10 +149,10 @@ impl Frame {
         self.parts.iter().map(|part| LENGTH_BYTES + part.len()).sum()
     }
 
-    /// Whether callers may send it to a node with which this version was agreed on.
+    /// Checks that a caller may send this frame to a peer that negotiated `version`.
     ///
     /// # Errors
-    /// What is out of bounds.
+    /// If the kind, the number of parts or the size is out of bounds.
     pub fn check(&self, version: u16) -> Result<(), FrameError> {
         if self.kind == 0 || self.kind > KIND_MAX {
             return Err(FrameError::Kind { kind: self.kind });
@@ -165,59 +169,60 @@ impl Frame {
     }
 }
 
-/// What is wrong with bytes that ought to be a frame. The stream cannot be read on.
+/// An invalid frame. The rest of the stream is unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The other side is no chronik node.
+    /// The other side is not a chronik node.
     #[error("not chronik's protocol between nodes (is a client using the raft port?)")]
     Magic,
-    /// The header is damaged.
+    /// The header is corrupt.
     #[error("a frame header fails its checksum")]
     HeaderChecksum,
-    /// The body is damaged.
+    /// The body is corrupt.
     #[error("a frame of {bytes} bytes fails its checksum")]
     BodyChecksum {
         /// Length of the body.
         bytes: usize,
     },
-    /// Another version than the one agreed on.
-    #[error("a frame of version {got} where {expected:?} was agreed on")]
+    /// The frame's version differs from the negotiated version.
+    #[error("frame has version {got}, but the negotiated version is {expected:?}")]
     Version {
-        /// What the frame says.
+        /// The version in the frame.
         got: u16,
-        /// What was agreed on; none before the greeting is done.
+        /// The negotiated version, or `None` before the handshake has completed.
         expected: Option<u16>,
     },
-    /// A length beyond the bound.
-    #[error("a frame of {bytes} bytes: at most {max} are allowed")]
+    /// The body exceeds the size limit.
+    #[error("frame of {bytes} bytes exceeds the limit of {max} bytes")]
     TooLong {
         /// Length of the body.
         bytes: usize,
-        /// The bound.
+        /// The limit in bytes.
         max: usize,
     },
-    /// Part lengths that do not make up the body, or too many.
-    #[error("the part lengths of a frame do not fit its length, or there are more than {PARTS_MAX}")]
+    /// The part lengths do not add up to the body length, or there are too many parts.
+    #[error("the part lengths of a frame do not add up to its length, or it has more than {PARTS_MAX} parts")]
     Parts,
-    /// A kind that there is not, or bytes that must be zero.
-    #[error("a frame of kind {kind}, or with reserved bytes set, cannot be")]
+    /// The kind is invalid, or reserved bytes are not zero.
+    #[error("frame has an invalid kind ({kind}) or non-zero reserved bytes")]
     Kind {
-        /// What the frame says.
+        /// The kind in the frame.
         kind: u8,
     },
 }
 
-/// Makes headers. One a connection.
+/// Encodes frame headers. One per connection.
 #[derive(Debug, Default)]
 pub struct Encoder {
     arena: BytesMut,
 }
 
 impl Encoder {
-    /// Hands out the slices of a frame in order: header and table as one, then the parts as they are.
+    /// Calls `take` with the slices of a frame in order: the header and table as one slice, then each part
+    /// without copying.
     ///
     /// # Panics
-    /// When the frame is out of bounds: see [`Frame::check`].
+    /// If the frame is out of bounds: see [`Frame::check`].
     pub fn encode(&mut self, frame: Frame, version: u16, mut take: impl FnMut(Bytes)) {
         let part_count = u16::try_from(frame.parts.len()).expect("parts are bounded");
         let body_bytes = u32::try_from(frame.body_bytes()).expect("a body is bounded");
@@ -262,13 +267,13 @@ impl Encoder {
 
 struct Partial {
     header: Header,
-    /// A vector, because unlike `BytesMut` it grows by exactly what is asked for.
+    /// A `Vec`, because unlike `BytesMut` it can grow by exactly the requested amount.
     body: Vec<u8>,
     body_bytes: usize,
     crc: u32,
 }
 
-/// Cuts a byte stream into frames. One a connection.
+/// Splits a byte stream into frames. One per connection.
 pub struct Decoder {
     version: Option<u16>,
     header: Header,
@@ -283,15 +288,16 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Frames of callers are of this version from now on. Before that only the link's own frames are taken.
+    /// Sets the negotiated version that callers' frames must have. Until then, only control frames are
+    /// accepted.
     pub fn agree(&mut self, version: u16) {
         self.version = Some(version);
     }
 
-    /// Takes bytes from the front of `input` until a frame is complete or the input is used up.
+    /// Consumes bytes from the front of `input` until a frame is complete or the input is exhausted.
     ///
     /// # Errors
-    /// [`FrameError`]; the stream cannot be read on.
+    /// [`FrameError`]. The rest of the stream is then unreadable.
     pub fn feed(&mut self, input: &mut &[u8]) -> Result<Option<Frame>, FrameError> {
         if self.partial.is_none() && !self.feed_header(input)? {
             return Ok(None);
@@ -306,7 +312,7 @@ impl Decoder {
         self.take_complete()
     }
 
-    /// True once the header is complete and has been found good.
+    /// Reads the header. Returns true once it is complete and valid.
     fn feed_header(&mut self, input: &mut &[u8]) -> Result<bool, FrameError> {
         let take = input.len().min(HEADER_BYTES - self.header_bytes);
         let filled = self.header_bytes + take;
@@ -353,8 +359,8 @@ impl Decoder {
         Ok(bytes)
     }
 
-    /// Where the rest of a large frame can be received directly; none when little or nothing of a frame is
-    /// missing.
+    /// Returns the buffer into which the rest of a large frame can be received directly, or `None` if few or
+    /// no bytes of a frame are missing.
     pub fn direct_space(&mut self) -> Option<&mut [MaybeUninit<u8>]> {
         let partial = self.partial.as_mut()?;
         let missing = partial.body_bytes - partial.body.len();
@@ -367,13 +373,14 @@ impl Decoder {
         Some(&mut space[..length])
     }
 
-    /// Counts bytes that were received into [`Self::direct_space`]; the frame, when it is now complete.
+    /// Records that `count` bytes were received into [`Self::direct_space`]. Returns the frame if it is
+    /// complete.
     ///
     /// # Errors
-    /// When the frame is complete and damaged.
+    /// If the frame is complete and corrupt.
     ///
     /// # Safety
-    /// The first `count` bytes of that space must have been written.
+    /// The first `count` bytes of that buffer must have been written.
     pub unsafe fn direct_received(&mut self, count: usize) -> Result<Option<Frame>, FrameError> {
         let Some(partial) = self.partial.as_mut() else { return Ok(None) };
         let before = partial.body.len();
@@ -388,7 +395,7 @@ impl Decoder {
         self.take_complete()
     }
 
-    /// Whether a frame has begun and is not complete.
+    /// Whether a frame is partially received.
     #[must_use]
     pub fn is_within_frame(&self) -> bool {
         self.partial.is_some() || self.header_bytes > 0
@@ -420,7 +427,7 @@ impl Decoder {
     }
 }
 
-/// The parts of a body whose table has been found to fit in it.
+/// Splits a body into its parts. The caller must have checked that the table fits in the body.
 pub(super) fn cut(body: Bytes, part_count: usize) -> Result<Vec<Bytes>, FrameError> {
     let (table, _) = body.split_at(part_count * LENGTH_BYTES);
     let mut position = table.len();
@@ -444,7 +451,7 @@ fn put_table(parts: &[Bytes], out: &mut BytesMut) {
     }
 }
 
-/// The lengths of these parts, as they stand at the beginning of a body.
+/// Encodes the table of part lengths that starts a body.
 pub(super) fn table_of(parts: &[Bytes]) -> Bytes {
     let mut table = BytesMut::with_capacity(parts.len() * LENGTH_BYTES);
     put_table(parts, &mut table);
@@ -452,7 +459,7 @@ pub(super) fn table_of(parts: &[Bytes]) -> Bytes {
 }
 
 impl Partial {
-    /// Makes sure that `more` bytes fit, doubling the buffer within the frame's length.
+    /// Ensures that `more` additional bytes fit, doubling the buffer up to the frame's length.
     fn make_room(&mut self, more: usize) {
         let held = self.body.len();
         if self.body.capacity() - held >= more {

@@ -1,4 +1,4 @@
-//! Golden bytes, round trips in any pieces, and everything a hostile or broken sender could do.
+//! Tests of golden bytes, round trips with arbitrary chunking, and input from a hostile or broken sender.
 
 use super::*;
 use proptest::prelude::*;
@@ -38,7 +38,7 @@ fn read(decoder: &mut Decoder, mut input: &[u8]) -> Result<Vec<Frame>, FrameErro
     Ok(frames)
 }
 
-/// A header with any fields and a checksum that fits.
+/// Builds a header with arbitrary fields and a valid checksum.
 fn forge(change: impl FnOnce(&mut Header)) -> Vec<u8> {
     let mut header = Header::read_from_bytes(&wire(&[Frame::new(1, 0, 0)])).unwrap();
     change(&mut header);
@@ -66,13 +66,13 @@ fn golden_bytes() {
     assert_eq!(hex(&bytes[12..64]), fixed);
     assert_eq!(&bytes[..4], b"CHRK");
     assert_eq!(hex(&bytes[4..8]), hex(&crc32c::crc32c(&bytes[8..64]).to_le_bytes()));
-    // CRC-32C itself: the check value of its definition.
+    // The standard check value of CRC-32C.
     assert_eq!(crc32c::crc32c(b"123456789"), 0xE306_9283);
     assert_eq!(hex(&bytes[4..12]), GOLDEN_CHECKSUMS);
 }
 
-/// Reckoned by another implementation (bit by bit, in Python), so that a change of either checksum's reach is
-/// noticed.
+/// Computed by an independent implementation (bit by bit, in Python), to detect a change in the bytes that
+/// either checksum covers.
 const GOLDEN_CHECKSUMS: &str = "3416e540dcb7a9fd";
 
 #[test]
@@ -90,7 +90,7 @@ fn payload_is_not_copied_on_the_way_out_and_is_one_buffer_on_the_way_in() {
 }
 
 #[test]
-fn what_the_sender_has_summed_up_is_not_summed_again() {
+fn known_checksums_are_reused_by_the_encoder() {
     let parts = vec![Bytes::from_static(b"head"), vec![7; 5_000].into(), Bytes::new(), vec![8; 300].into()];
     let sum = |part: usize, from: usize| KnownSum { part, from, crc: crc32c::crc32c(&parts[part][from..]) };
     let sums = vec![sum(1, 21), sum(2, 0), sum(3, 0)];
@@ -226,7 +226,7 @@ fn a_large_frame_is_received_in_place() {
     }
     assert!(position > 2_900_000);
     let got = got.unwrap_or_else(|| read(&mut decoder, &bytes[position..]).unwrap().remove(0));
-    assert!(got == sent, "the frame was damaged");
+    assert!(got == sent, "the frame was corrupted");
 }
 
 prop_compose! {
@@ -242,7 +242,7 @@ prop_compose! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
     #[test]
-    fn any_frames_in_any_pieces(
+    fn decodes_any_frames_from_any_chunks(
         frames in prop::collection::vec(any_frame(), 0..12),
         pieces in prop::collection::vec(1usize..400, 1..40),
     ) {

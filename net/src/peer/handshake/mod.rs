@@ -1,17 +1,19 @@
-//! Which node is on the other side, and whether to talk to it. Pure: greetings to bytes and back, and the
-//! decision.
+//! The handshake that identifies the peer and decides whether to accept it. Pure: encoding, decoding and
+//! validation.
 //!
 //! ```text
 //! dialling side                    listening side
-//!   hello  ─────────────────────▶  judge; refusal, or:
-//!   judge; refusal, or:   ◀──────  welcome (its own greeting)
+//!   hello  ─────────────────────▶  validate; refusal, or:
+//!   validate; refusal, or: ◀─────  welcome (its own handshake)
 //!   frames ═════════════════════▶  (keepalives both ways, a refusal at any time)
 //! ```
 //!
-//! Greetings travel in frames of the link's own kinds, whose layout never changes; a later version may only
-//! append to them. Layout of a greeting, little-endian: versions min u16, max u16; shard count u16; source
-//! shard u16; node i32; dialled node i32; incarnation u64; directory [16]; cluster [32], zero-padded, all
-//! zero for none; address length u16 (0 for none), address. A refusal: code u16, then UTF-8 text.
+//! Handshake messages (`Greeting`) are sent in control frames, whose layout never changes. A later version
+//! may only append to them.
+//!
+//! Layout of a handshake, little-endian: versions min u16, max u16; shard count u16; source shard u16; node
+//! i32; dialled node i32; incarnation u64; directory [16]; cluster [32], zero-padded, all zero for none;
+//! address length u16 (0 for none), address. Layout of a refusal: code u16, then UTF-8 text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,22 +28,22 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use super::frame::{CONTROL_BODY_BYTES_MAX, Frame, PIECES_FROM};
 use crate::rt::executor::SHARDS_MAX;
 
-/// Oldest protocol between nodes that this build speaks.
+/// Oldest inter-node protocol version that this build supports.
 pub const VERSION_MIN: u16 = 1;
-/// Newest protocol between nodes that this build speaks. Version 2 has longer frames, in pieces
+/// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in pieces
 /// ([`PIECES_FROM`]).
 pub const VERSION_MAX: u16 = WRITE_CACHING_FROM;
-/// Nodes of this version read the logs of compacted topics.
+/// First version whose nodes can read the logs of compacted topics.
 pub const COMPACTION_FROM: u16 = 3;
-/// Nodes of this version read the logs of transactions.
+/// First version whose nodes can read logs that contain transactions.
 pub const TRANSACTIONS_FROM: u16 = 4;
-/// Nodes of this version know users, access control lists and quotas.
+/// First version whose nodes support users, ACLs and quotas.
 pub const SECURITY_FROM: u16 = 5;
-/// Nodes of this version know consumer, share and streams groups.
+/// First version whose nodes support consumer, share and streams groups.
 pub const GROUPS_FROM: u16 = 6;
-/// Nodes of this version report low disk space to each other.
+/// First version whose nodes report low disk space to each other.
 pub const DISK_SPACE_FROM: u16 = 7;
-/// Nodes of this version know `write.caching` and report their write caches.
+/// First version whose nodes support `write.caching` and report their write caches.
 pub const WRITE_CACHING_FROM: u16 = 8;
 /// Longest cluster id; Kafka's have 22 characters.
 pub const CLUSTER_ID_BYTES_MAX: usize = 32;
@@ -54,7 +56,7 @@ pub(super) const KIND_HELLO: u8 = 240;
 pub(super) const KIND_WELCOME: u8 = 241;
 pub(super) const KIND_REFUSAL: u8 = 242;
 pub(super) const KIND_KEEPALIVE: u8 = 243;
-/// Asks whether the other side is there; it comes back as it went. The group field holds the asker's number.
+/// A liveness probe, which the peer echoes unchanged. The group field holds the sender's probe number.
 pub(super) const KIND_PROBE: u8 = 244;
 
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
@@ -81,7 +83,7 @@ const _: () = assert!(size_of::<GreetingBytes>() + 2 + ADDRESS_BYTES_MAX + 4 <= 
 pub struct ClusterId([u8; CLUSTER_ID_BYTES_MAX]);
 
 impl ClusterId {
-    /// The id from its text; none when it is empty, too long or not printable ASCII.
+    /// Parses a cluster id. Returns `None` if the text is empty, too long or not printable ASCII.
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
         let printable = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -93,7 +95,7 @@ impl ClusterId {
         Some(Self(bytes))
     }
 
-    /// Its text.
+    /// Returns the id as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         let end = self.0.iter().position(|byte| *byte == 0).unwrap_or(CLUSTER_ID_BYTES_MAX);
@@ -113,55 +115,56 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// What a node says of itself.
+/// The handshake message in which a node describes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Greeting {
-    /// Oldest and newest protocol that it speaks.
+    /// Oldest and newest protocol version that it supports.
     pub versions: (u16, u16),
     /// Its node id.
     pub node: i32,
-    /// Its data directory (core/docs/safety.md, rule 8).
+    /// Its data directory id (core/docs/safety.md, rule 8).
     pub directory: Uuid,
-    /// Drawn anew by each start of the process: tells a node from another that claims its id, and from
-    /// oneself.
+    /// A random number, chosen at each start of the process. It distinguishes another node that claims the
+    /// same id from a connection of the node to itself.
     pub incarnation: u64,
     /// Its number of shards.
     pub shard_count: u16,
-    /// Its cluster; none while it is fresh.
+    /// Its cluster id, or `None` if it has not joined a cluster yet.
     pub cluster: Option<ClusterId>,
-    /// In a hello, the shard whose link this is; else 0.
+    /// In a hello, the shard that opened the connection; otherwise 0.
     pub source_shard: u16,
-    /// In a hello, the node id that it believes to have dialled; else its own.
+    /// In a hello, the id of the node that the sender meant to dial; otherwise the sender's own id.
     pub dialled_node: i32,
-    /// Where it is reached, `host:port`: how nodes that have never heard of it dial back.
+    /// Its advertised address, `host:port`, which lets nodes that do not know it yet dial back.
     pub address: Option<Arc<str>>,
 }
 
-/// Which nodes belong to the cluster, as far as is known. Replaced as group 0 moves on.
+/// The known members of the cluster. Replaced as the metadata Raft group (group 0) advances.
 ///
-/// A fresh node, one that names no cluster, is always talked to, under any directory: that is how it comes to
+/// A fresh node, which has no cluster id yet, is always accepted with any data directory, so that it can
 /// register.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Whether nodes of a cluster that are not listed are talked to as well: while this one is not part of
-    /// it.
+    /// Whether to also accept unlisted nodes that have a cluster id. True while this node is not a member of
+    /// the cluster.
     pub admits_strangers: bool,
-    /// This node has not caught up with the metadata since its start. The controller may be a node that was added
-    /// or got a new disk meanwhile, so neither is a reason to refuse a node of the cluster.
+    /// Whether this node has not caught up with the metadata since it started. In the meantime the controller
+    /// may have moved to a node that was added or got a new disk, so a node of the cluster is not refused for
+    /// being unlisted or having another directory.
     pub is_outdated: bool,
     /// The nodes, each with its registered directory where that is known.
     pub nodes: BTreeMap<i32, Option<Uuid>>,
-    /// The host of each node's address, where it is known: its certificate must be for that.
+    /// The host of each node's address, if known. The node's certificate must be valid for that host.
     pub hosts: BTreeMap<i32, Arc<str>>,
-    /// The address of each node in this node's file. A node that has moved there with its data directory may
-    /// show a certificate for that host instead.
+    /// The address of each node according to the local node file. A node that has moved there with its data
+    /// directory may present a certificate for that host instead.
     pub configured: BTreeMap<i32, Arc<str>>,
-    /// Directories of nodes that were removed: not talked to, whatever they and the list say.
+    /// Data directories of removed nodes. They are refused regardless of their handshake and the member list.
     pub removed: BTreeSet<Uuid>,
 }
 
 impl Members {
-    /// The host that the certificate of a greeting node must be for, if the node is known.
+    /// Returns the host that the peer's certificate must be valid for, if the node is known.
     pub(super) fn expected_host(&self, theirs: &Greeting) -> Option<Arc<str>> {
         let is_registered = self.nodes.get(&theirs.node) == Some(&Some(theirs.directory));
         let moved =
@@ -173,42 +176,42 @@ impl Members {
     }
 }
 
-/// Why a link is refused. The numbers are on the wire.
+/// The reason that a peer connection is refused. The numeric values are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u16)]
 pub enum RefusalCode {
-    /// No protocol version that both speak.
+    /// The nodes have no protocol version in common.
     Version = 1,
-    /// Another cluster.
+    /// The nodes belong to different clusters.
     Cluster = 2,
-    /// The dialled address is that of another node.
+    /// The dialled address belongs to another node.
     WrongNode = 3,
     /// Both sides claim the same node id, or a third node claims the id of this one.
     DuplicateNode = 4,
-    /// A node talks to itself.
+    /// A node has connected to itself.
     Itself = 5,
-    /// The node has another directory than the registered one, or two nodes have the same.
+    /// The node's data directory differs from the registered one, or two nodes have the same directory id.
     Directory = 6,
-    /// A node that was a member and is none any more.
+    /// The node is no longer a member of the cluster.
     Stranger = 7,
-    /// A greeting that makes no sense.
+    /// The handshake is malformed.
     Malformed = 8,
-    /// The node with this directory was removed from the cluster, and the metadata say so.
+    /// The metadata records that the node with this directory was removed from the cluster.
     Removed = 9,
-    /// The other side has not proven to be the node that it says to be: its certificate is for another host,
-    /// or it speaks plain text where TLS is required.
+    /// The peer has not proven its identity: its certificate is for another host, or it uses plaintext where
+    /// TLS is required.
     Untrusted = 10,
-    /// A code that a newer version has.
+    /// A code defined by a newer version.
     Unknown = 0xFFFF,
 }
 
-/// A refusal, with one line for the log that says what is wrong and how to mend it.
+/// A refusal, with a one-line log message that describes the problem and the fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Refusal {
-    /// The case.
+    /// The reason code.
     pub code: RefusalCode,
-    /// The line.
+    /// The log message.
     pub text: String,
 }
 
@@ -227,7 +230,7 @@ impl Refusal {
         Frame { parts: vec![body.into()], ..Frame::new(KIND_REFUSAL, 0, 0) }
     }
 
-    /// The refusal in a frame. What the other side wrote is made safe for a log.
+    /// Decodes a refusal from a frame, sanitising the peer's text for logging.
     pub(super) fn from_frame(frame: &Frame) -> Self {
         let body = frame.parts.first().map_or(&[][..], |part| part);
         let (code, text) = body.split_at(body.len().min(2));
@@ -267,16 +270,16 @@ impl Greeting {
         assert!(address.len() <= ADDRESS_BYTES_MAX, "an address is checked when the node starts");
         let mut body = BytesMut::with_capacity(size_of::<GreetingBytes>() + 2 + address.len());
         body.extend_from_slice(bytes.as_bytes());
-        // At most ADDRESS_BYTES_MAX, which fits.
+        // The length is at most ADDRESS_BYTES_MAX, so the cast is lossless.
         body.extend_from_slice(&(address.len() as u16).to_le_bytes());
         body.extend_from_slice(address);
         Frame { parts: vec![body.freeze()], ..Frame::new(kind, 0, 0) }
     }
 
-    /// The greeting in a frame; what a newer version appended is ignored.
+    /// Decodes a handshake from a frame, ignoring fields that a newer version appended.
     pub(super) fn from_frame(frame: &Frame) -> Result<Self, Refusal> {
         let malformed =
-            |what: &str| Refusal::new(RefusalCode::Malformed, format!("malformed greeting: {what}"));
+            |what: &str| Refusal::new(RefusalCode::Malformed, format!("malformed handshake: {what}"));
         let body = frame.parts.first().map_or(&[][..], |part| part);
         let Ok((bytes, rest)) = GreetingBytes::ref_from_prefix(body) else {
             return Err(malformed("too short"));
@@ -311,8 +314,8 @@ impl Greeting {
     }
 }
 
-/// The address behind the fixed part of a greeting; what follows it is a newer version's. None when it is
-/// none.
+/// Reads the address that follows the fixed part of a handshake, ignoring later bytes from a newer version.
+/// Returns `None` if it is malformed, and `Some(None)` if it is absent.
 fn read_address(rest: &[u8]) -> Option<Option<Arc<str>>> {
     let (length, rest) = rest.split_first_chunk::<2>()?;
     let text = std::str::from_utf8(rest.get(..usize::from(u16::from_le_bytes(*length)))?).ok()?;
@@ -322,7 +325,7 @@ fn read_address(rest: &[u8]) -> Option<Option<Arc<str>>> {
     is_address(text).then(|| Some(text.into()))
 }
 
-/// Whether this is `host:port` of a length that a greeting takes.
+/// Whether `text` is a `host:port` that is short enough for a handshake.
 #[must_use]
 pub fn is_address(text: &str) -> bool {
     let printable = text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -330,9 +333,9 @@ pub fn is_address(text: &str) -> bool {
     printable && text.len() <= ADDRESS_BYTES_MAX && parts.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
-/// Whether to talk to the node that sent `theirs`; returns the protocol version to use. `dialled` is the node
-/// that we dialled, none on the listening side. Two nodes of which one or both are fresh may talk: what a
-/// fresh node may do is not decided here (rule 18).
+/// Decides whether to accept the node that sent `theirs`, and returns the protocol version to use. `dialled`
+/// is the node that this node dialled, or `None` on the listening side. A connection is allowed if one or
+/// both nodes are fresh. The permissions of a fresh node are decided elsewhere (rule 18).
 ///
 /// # Errors
 /// The refusal to send and to log.
@@ -348,7 +351,8 @@ pub fn judge(
     if version < ours.versions.0.max(theirs.versions.0) {
         let (a, b) = (ours.versions, theirs.versions);
         let text = format!(
-            "node {us} speaks protocol versions {} to {}, node {them} {} to {}: upgrade the older one",
+            "node {us} supports protocol versions {} to {}, but node {them} supports {} to {}: upgrade the \
+             older one",
             a.0, a.1, b.0, b.1
         );
         return refuse(RefusalCode::Version, text);
@@ -364,21 +368,22 @@ pub fn judge(
     let (wanted, is) = dialled.map_or((theirs.dialled_node, us), |dialled| (dialled, them));
     if wanted != is {
         let text =
-            format!("node {wanted} was dialled, node {is} answers: correct the address in the peer list");
+            format!("node {wanted} was dialled, but node {is} responded: correct the address in the peer list");
         return refuse(RefusalCode::WrongNode, text);
     }
     if let (Some(our_cluster), Some(their_cluster)) = (ours.cluster, theirs.cluster)
         && our_cluster != their_cluster
     {
         let text = format!(
-            "node {us} is of cluster {our_cluster}, node {them} of cluster {their_cluster}: \
-             correct the peer list, or start one of them on its own data directory"
+            "node {us} belongs to cluster {our_cluster}, but node {them} belongs to cluster \
+             {their_cluster}: correct the peer list, or start one of them on its own data directory"
         );
         return refuse(RefusalCode::Cluster, text);
     }
     if theirs.directory == ours.directory {
         let text = format!(
-            "nodes {us} and {them} have the same data directory id: one runs on a copy of the other's"
+            "nodes {us} and {them} have the same data directory id: one runs on a copy of the other's \
+             directory"
         );
         return refuse(RefusalCode::Directory, text);
     }
@@ -392,14 +397,15 @@ pub fn judge(
         _ if theirs.cluster.is_none() || members.is_outdated => Ok(version),
         None if !members.admits_strangers => {
             let text = format!(
-                "node {them} is no member of the cluster any more: start it on an empty data directory to let it join again"
+                "node {them} is no longer a member of the cluster: start it on an empty data directory to \
+                 let it join again"
             );
             refuse(RefusalCode::Stranger, text)
         }
         Some(Some(registered)) if *registered != theirs.directory => {
             let text = format!(
-                "node {them} is registered with data directory {registered} and comes with {}: \
-                 start it on its own directory, or on an empty one to let it join again",
+                "node {them} is registered with data directory {registered} but connected with {}: start it \
+                 on its own directory, or on an empty one to let it join again",
                 theirs.directory
             );
             refuse(RefusalCode::Directory, text)

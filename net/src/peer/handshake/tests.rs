@@ -1,4 +1,4 @@
-//! The table of nodes that are accepted or refused, and greetings on the wire.
+//! Tests of which nodes are accepted or refused, and of the handshake's encoding.
 
 use super::*;
 use bytes::Bytes;
@@ -44,7 +44,7 @@ fn each_reason_for_a_refusal() {
     assert_eq!(other(|theirs| theirs.versions = (0, 0)), Some(RefusalCode::Version));
     assert_eq!(other(|theirs| theirs.versions = (0, 9)), None);
     assert_eq!(other(|theirs| theirs.cluster = ClusterId::new("other")), Some(RefusalCode::Cluster));
-    assert_eq!(other(|theirs| theirs.cluster = None), None, "a fresh node may talk");
+    assert_eq!(other(|theirs| theirs.cluster = None), None, "a fresh node is accepted");
     assert_eq!(other(|theirs| theirs.dialled_node = 3), Some(RefusalCode::WrongNode));
     assert_eq!(code(Some(3), &two), Some(RefusalCode::WrongNode));
     assert_eq!(other(|theirs| theirs.node = 1), Some(RefusalCode::DuplicateNode));
@@ -57,7 +57,7 @@ fn each_reason_for_a_refusal() {
     assert_eq!(code(None, &fresh(2)), None, "a node with an empty disk wants to join again");
     let removed = greeting(4);
     for theirs in [removed.clone(), Greeting { cluster: None, ..removed.clone() }] {
-        assert_eq!(code(None, &theirs), Some(RefusalCode::Removed), "though the list names it");
+        assert_eq!(code(None, &theirs), Some(RefusalCode::Removed), "a removed directory is refused even if its node is listed");
         assert_eq!(code(Some(4), &theirs), Some(RefusalCode::Removed));
     }
     assert_eq!(code(None, &fresh(4)), None, "it joins again");
@@ -89,7 +89,7 @@ fn the_newest_common_version_is_chosen() {
 }
 
 #[test]
-fn golden_greeting() {
+fn golden_handshake() {
     let frame = greeting(2).to_frame(KIND_HELLO);
     let hex: String = frame.parts[0].iter().map(|byte| format!("{byte:02x}")).collect();
     let expected = "0100010004000300".to_owned() // versions, shard count, source shard
@@ -103,7 +103,7 @@ fn golden_greeting() {
 }
 
 #[test]
-fn greetings_cut_short_or_senseless_are_refused_and_longer_ones_read() {
+fn truncated_or_invalid_handshakes_are_refused_and_extended_ones_accepted() {
     let body = greeting(2).to_frame(KIND_HELLO).parts[0].to_vec();
     let parse = |body: &[u8]| {
         let parts = vec![Bytes::copy_from_slice(body)];
@@ -124,8 +124,8 @@ fn greetings_cut_short_or_senseless_are_refused_and_longer_ones_read() {
         body.extend_from_slice(address.as_bytes());
         assert_eq!(parse(&body).unwrap_err().code, RefusalCode::Malformed, "{address:?}");
     }
-    // No shard; 257 shards; a shard beyond the count; a negative node; a cluster id with a gap, with a
-    // control character.
+    // Cases: zero shards, 257 shards, a source shard beyond the count, a negative node id, a cluster id with
+    // a gap, and a cluster id with a control character.
     for (position, bytes) in
         [(4, &[0, 0][..]), (4, &[1, 1]), (6, &[4, 0]), (11, &[0x80]), (45, &[0]), (45, &[7])]
     {
@@ -136,7 +136,7 @@ fn greetings_cut_short_or_senseless_are_refused_and_longer_ones_read() {
 }
 
 #[test]
-fn refusals_travel_and_cannot_write_lines_into_our_log() {
+fn refusals_round_trip_and_cannot_inject_log_lines() {
     let refusal = Refusal::new(RefusalCode::Cluster, "another cluster".to_owned());
     assert_eq!(Refusal::from_frame(&refusal.to_frame()), refusal);
     let removed = Refusal::new(RefusalCode::Removed, "it was removed".to_owned());
@@ -152,7 +152,7 @@ fn refusals_travel_and_cannot_write_lines_into_our_log() {
 
 proptest! {
     #[test]
-    fn any_body_is_a_greeting_or_a_refusal(body in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn any_body_decodes_to_a_handshake_or_a_refusal(body in prop::collection::vec(any::<u8>(), 0..200)) {
         let frame = Frame { parts: vec![body.into()], ..Frame::new(KIND_HELLO, 0, 0) };
         if let Ok(greeting) = Greeting::from_frame(&frame) {
             let _ = judge(&greeting, &Members::default(), None, &greeting);

@@ -1,5 +1,5 @@
-//! Secured links: every pair of modes that meets in a rolling change, certificates that prove nothing, and
-//! certificates that are replaced.
+//! Tests of peer connections with TLS: every pair of modes that occurs in a rolling migration, certificates
+//! that do not authenticate the node, and certificate replacement.
 
 use rustls::pki_types::ServerName;
 use rustls::version::TLS13;
@@ -9,7 +9,7 @@ use super::super::security::host_of;
 use super::*;
 use crate::rt::transport::authority::{self, Authority, is_for_host};
 
-/// Where the cluster knows the nodes of these tests. All are reached at 127.0.0.1.
+/// The hosts that the cluster has for the nodes of these tests. All nodes are reached at 127.0.0.1.
 const HOSTS: [&str; 4] = ["", "one.example", "two.example", "three.example"];
 
 fn members() -> Members {
@@ -24,7 +24,7 @@ fn link_tls(authority: &Authority, identity: &authority::Identity) -> LinkTls {
     }
 }
 
-/// What the node at this place of [`HOSTS`] has.
+/// Creates the TLS configurations of the node at this index of [`HOSTS`].
 fn tls_of(authority: &Authority, node: usize) -> LinkTls {
     link_tls(authority, &authority.identity(&["127.0.0.1", HOSTS[node]]))
 }
@@ -53,7 +53,7 @@ fn assert_passes(from: &Node, to: &Node) {
 }
 
 #[test]
-fn neighbours_in_a_rolling_change_understand_each_other() {
+fn adjacent_modes_of_a_rolling_migration_are_compatible() {
     use LinkMode::{Accept, Dial, Plain, Require};
     let authority = Authority::new();
     let pairs = [(Plain, Plain), (Plain, Accept), (Accept, Accept), (Accept, Dial), (Dial, Dial)];
@@ -67,7 +67,7 @@ fn neighbours_in_a_rolling_change_understand_each_other() {
 }
 
 #[test]
-fn steps_that_were_left_out_are_named_and_do_no_harm() {
+fn skipped_migration_steps_are_reported_and_do_no_harm() {
     let authority = Authority::new();
     let (plain, secured) = (
         Node::serve(Registry::new(&identity(1), members()), patient_config(), ([127, 0, 0, 1], 0).into()),
@@ -77,9 +77,9 @@ fn steps_that_were_left_out_are_named_and_do_no_harm() {
         panic!()
     };
     assert_eq!(refusal.code, RefusalCode::Untrusted);
-    assert!(refusal.text.contains("takes TLS alone: set links"), "{refusal}");
+    assert!(refusal.text.contains("accepts only TLS: set links"), "{refusal}");
     let DownReason::Security(reason) = down(&secured.dial(1, &plain.address.to_string())) else { panic!() };
-    assert!(reason.contains("if its links are plain, set links"), "{reason}");
+    assert!(reason.contains("if its peer connections use plaintext, set links"), "{reason}");
     for node in [&plain, &secured] {
         node.wait_for("it is counted", |shard| shard.incoming.stats().refused >= 1);
         node.run(|shard| shard.link.take().unwrap().stop());
@@ -91,7 +91,7 @@ fn steps_that_were_left_out_are_named_and_do_no_harm() {
 }
 
 #[test]
-fn a_certificate_proves_only_the_node_that_it_is_for() {
+fn certificate_authenticates_only_the_node_it_was_issued_for() {
     let authority = Authority::new();
     let one = start_good(&authority, 1, LinkMode::Require);
     let client = authority.identity(&[]);
@@ -107,7 +107,7 @@ fn a_certificate_proves_only_the_node_that_it_is_for() {
         assert_eq!(refusal.code, RefusalCode::Untrusted, "{whose}");
         assert!(refusal.text.contains("node 2") && refusal.text.contains("two.example"), "{refusal}");
     }
-    // It answers at the address of node 2, and the name fits.
+    // The impostor responds at the address of node 2, and its certificate is valid for the dialled name.
     let two = start(2, LinkMode::Require, tls_of(&authority, 3));
     let DownReason::RefusedByUs(refusal) = down(&one.dial(2, &two.address.to_string())) else { panic!() };
     assert_eq!(refusal.code, RefusalCode::Untrusted);
@@ -136,7 +136,7 @@ fn a_certificate_proves_only_the_node_that_it_is_for() {
 }
 
 #[test]
-fn a_node_that_has_moved_with_its_directory_may_prove_the_host_of_the_node_file() {
+fn moved_node_may_use_a_certificate_for_its_host_in_the_node_file() {
     let mut members = members();
     members.nodes.insert(2, Some(identity(2).directory));
     members.configured.insert(2, "new.example:1".into());
@@ -170,7 +170,7 @@ fn half_a_handshake_is_closed_in_time() {
 }
 
 #[test]
-fn new_certificates_are_for_new_connections() {
+fn replaced_certificates_apply_only_to_new_connections() {
     let (before, after) = (Authority::new(), Authority::new());
     let (one, two) = (start_good(&before, 1, LinkMode::Require), start_good(&before, 2, LinkMode::Require));
     assert_linked(&one, &two, 2);
@@ -188,7 +188,7 @@ fn new_certificates_are_for_new_connections() {
     }
 }
 
-/// Some are longer than what is encrypted in a row, one travels in pieces.
+/// Some frames are longer than the amount that is encrypted without yielding, and one is sent in pieces.
 #[test]
 fn long_frames_pass_in_both_directions_in_order() {
     const COUNT: u64 = 300;
@@ -236,7 +236,7 @@ fn long_frames_pass_in_both_directions_in_order() {
 }
 
 #[test]
-fn who_must_prove_what() {
+fn certificate_is_checked_against_the_known_then_advertised_then_dialled_host() {
     let authority = Authority::new();
     let security = LinkSecurity::new(LinkMode::Require, tls_of(&authority, 1), is_for_host);
     let shown = authority.identity(&["two.example", "::1"]).certificate;
@@ -244,7 +244,7 @@ fn who_must_prove_what() {
     let judge =
         |theirs: &Greeting, known, dialled| security.judge(Some(&shown), theirs, known, dialled).is_ok();
     assert!(judge(&at("elsewhere:1"), Some("two.example"), None));
-    assert!(!judge(&at("two.example:1"), Some("elsewhere"), Some("two.example")), "what it says counts less");
+    assert!(!judge(&at("two.example:1"), Some("elsewhere"), Some("two.example")), "the known host takes precedence over the advertised host");
     assert!(judge(&at("two.example:1"), None, None) && judge(&at("[::1]:1"), None, None));
     assert!(!judge(&at("elsewhere:1"), None, Some("two.example")));
     assert!(judge(&greeting(2), None, Some("two.example")) && !judge(&greeting(2), None, None));
@@ -255,7 +255,7 @@ fn who_must_prove_what() {
 }
 
 #[test]
-fn new_nodes_come_only_from_where_nodes_are_expected() {
+fn new_nodes_may_join_only_from_allowed_hosts() {
     let may_join = |joining: &[&str], address: &str| {
         let joining: Vec<String> = joining.iter().map(ToString::to_string).collect();
         let theirs = Greeting { address: Some(address.into()), ..greeting(99) };

@@ -1,8 +1,8 @@
-//! The way to wait without io_uring: epoll for sockets and mailboxes, and a thread for the disk.
+//! The backend without io_uring: epoll for sockets and mailboxes, and a thread for disk I/O.
 //!
-//! Each wait is armed anew, once, so that the state at that time counts, as with io_uring. The thread works
-//! through its questions in order; its answers come back through a queue and an eventfd. It ends with the
-//! loop.
+//! Each wait is armed separately as a one-shot, so it reflects the descriptor's state at that time, as with
+//! io_uring. The disk thread runs its operations in order and returns the results through a queue and an
+//! eventfd. It exits with the loop.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -25,7 +25,7 @@ use super::ready::Direction;
 use crate::rt::executor::run_anywhere;
 use crate::rt::panics::AbortOnPanic;
 
-/// Events taken at once; more come with the next call.
+/// Maximum number of events per call. Further events are returned by the next call.
 const EVENTS: usize = 256;
 
 /// The tasks that wait for a descriptor: one reader and one writer.
@@ -38,7 +38,7 @@ struct Waiting {
 pub(in crate::rt) struct Epoll {
     epoll: OwnedFd,
     waiting: HashMap<RawFd, Waiting>,
-    /// Answers that need no kernel.
+    /// Completions that can be returned without a system call.
     answered: Vec<(u64, i32)>,
     to_disk: Sender<(u64, Question)>,
     from_disk: Receiver<(u64, i32)>,
@@ -60,7 +60,7 @@ impl Epoll {
     pub(super) fn ask(&mut self, number: usize, question: &Question) -> io::Result<()> {
         let Question::Ready(descriptor, direction) = question else {
             let sent = self.to_disk.send((number as u64, question.clone()));
-            return sent.map_err(|_| io::Error::other("the thread that writes to the disk has ended"));
+            return sent.map_err(|_| io::Error::other("the disk I/O thread has exited"));
         };
         let waiting = self.waiting.entry(*descriptor).or_default();
         match direction {
@@ -68,19 +68,19 @@ impl Epoll {
             Direction::Write => waiting.writer = Some(number),
         }
         if self.arm(*descriptor).is_err() {
-            // The error shows when the descriptor is used.
+            // The error surfaces when the descriptor is used.
             self.answer(*descriptor, EventFlags::ERR);
         }
         Ok(())
     }
 
-    /// Asks the kernel for one event in the directions that tasks wait for.
+    /// Arms a one-shot event for the directions that tasks are waiting for.
     fn arm(&self, descriptor: RawFd) -> io::Result<()> {
         let Some(waiting) = self.waiting.get(&descriptor) else { return Ok(()) };
         let mut events = EventFlags::ONESHOT;
         events.set(EventFlags::IN | EventFlags::RDHUP, waiting.reader.is_some());
         events.set(EventFlags::OUT, waiting.writer.is_some());
-        // SAFETY: a task that waits for a descriptor keeps it open, or takes the question back first.
+        // SAFETY: a task that waits for a descriptor keeps it open, or cancels the wait first.
         let descriptor = unsafe { BorrowedFd::borrow_raw(descriptor) };
         let data = EventData::new_u64(descriptor.as_raw_fd() as u64);
         match epoll::modify(&self.epoll, descriptor, data, events) {
@@ -116,9 +116,9 @@ impl Epoll {
                 self.waiting.remove(&descriptor);
             }
         }
-        // SAFETY: the question is taken back before its descriptor is closed.
+        // SAFETY: the wait is cancelled before its descriptor is closed.
         let descriptor = unsafe { BorrowedFd::borrow_raw(descriptor) };
-        // The kernel keeps it while a task waits for the other direction.
+        // Keep the descriptor registered while a task waits for the other direction.
         if !self.waiting.contains_key(&descriptor.as_raw_fd()) {
             let _ = epoll::delete(&self.epoll, descriptor);
         }
@@ -143,7 +143,8 @@ impl Epoll {
         for event in &events[..count] {
             let descriptor = RawFd::try_from(event.data.u64()).unwrap_or(-1);
             if descriptor == self.bell.as_raw_fd() {
-                // The count is read before the answers are taken: an answer that arrives now rings again.
+                // Read the counter before taking the results, so that a result that arrives in between
+                // signals the eventfd again.
                 let _ = rustix::io::read(&*self.bell, &mut [0u8; 8][..]);
                 self.answered.extend(self.from_disk.try_iter());
             } else {
@@ -155,7 +156,7 @@ impl Epoll {
     }
 }
 
-/// The thread for the disk.
+/// The disk I/O thread.
 fn serve(questions: &Receiver<(u64, Question)>, answers: &Sender<(u64, i32)>, bell: &OwnedFd) {
     let _guard = AbortOnPanic;
     run_anywhere();
@@ -166,12 +167,12 @@ fn serve(questions: &Receiver<(u64, Question)>, answers: &Sender<(u64, i32)>, be
         if answers.send((number | if of_write { OF_WRITE } else { 0 }, result)).is_err() {
             return;
         }
-        // An eventfd refuses a write only when it is readable anyway.
+        // A write to an eventfd fails only when it is already readable.
         let _ = rustix::io::write(bell.as_fd(), &1u64.to_ne_bytes());
     }
 }
 
-/// Whether the result is that of a write alone, and the result.
+/// Runs an operation. Returns whether a write-then-sync stopped after its write, and the result.
 fn carry_out(question: &Question) -> (bool, io::Result<i32>) {
     let length = |written: usize| i32::try_from(written).unwrap_or(i32::MAX);
     match question {

@@ -1,4 +1,4 @@
-//! Files past the page cache, for what a shard writes by itself: the turns of its WAL.
+//! O_DIRECT file I/O for the writes that a shard performs itself: its WAL writes.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -16,12 +16,12 @@ use super::operations::{Answer, Question};
 /// Positions and lengths of O_DIRECT writes are multiples of this.
 const BLOCK_BYTES: usize = 4096;
 
-/// What went wrong with a write that was to be durable.
+/// The step at which a durable write failed.
 #[derive(Debug)]
 pub enum NotDurable {
-    /// The write: some of it may be there.
+    /// The write failed. Part of the data may have been written.
     Write(io::Error),
-    /// The sync: nothing is known about what was written.
+    /// The sync failed. The state of the written data is unknown.
     Sync(io::Error),
 }
 
@@ -30,21 +30,21 @@ fn outcome(answer: Answer) -> io::Result<i32> {
     if result < 0 { Err(io::Error::from_raw_os_error(-result)) } else { Ok(result) }
 }
 
-/// Opens a file that exists for O_DIRECT writes. The future must run to its end: a file that was opened in
-/// vain stays open.
+/// Opens an existing file for O_DIRECT writes. The future must be polled to completion, or the descriptor
+/// leaks.
 pub(in crate::rt) async fn open(path: &Path) -> io::Result<Arc<File>> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     let opened = outcome(Submitted::ask(Question::Open(path))?.await)?;
-    // SAFETY: the descriptor was just opened for us.
+    // SAFETY: the descriptor was just opened and has no other owner.
     Ok(Arc::new(unsafe { File::from_raw_fd(opened) }))
 }
 
-/// A write that was asked for, and must be seen to its end.
+/// A write in flight. It must be awaited to completion.
 pub(in crate::rt) struct Writing {
     file: Arc<File>,
     bytes: Bytes,
     position: u64,
-    /// None when the kernel did not take the question.
+    /// `None` if the operation could not be submitted.
     asked: Option<Submitted>,
     durability: Durability,
 }
@@ -52,7 +52,7 @@ pub(in crate::rt) struct Writing {
 /// How a write becomes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::rt) enum Durability {
-    /// It does not.
+    /// The write is not made durable.
     None,
     /// By an `fdatasync` after it.
     ThenSync,
@@ -60,21 +60,21 @@ pub(in crate::rt) enum Durability {
     Dsync,
 }
 
-/// Asks for all of `bytes` to be written at `position`. Address, length and position are aligned as the file system
-/// asks.
+/// Starts writing all of `bytes` at `position`. The address, length and position must be aligned as the file
+/// system requires.
 pub(in crate::rt) fn begin(file: &Arc<File>, bytes: Bytes, position: u64, durability: Durability) -> Writing {
     let question = match durability {
         Durability::None => Question::Write(file.clone(), bytes.clone(), position),
         Durability::ThenSync => Question::WriteThenSync(file.clone(), bytes.clone(), position),
         Durability::Dsync => Question::WriteDsync(file.clone(), bytes.clone(), position),
     };
-    // Where it cannot be asked for now, it is when its end is waited for.
+    // If the write cannot be submitted now, it is submitted when it is awaited.
     let asked = Submitted::ask(question).ok();
     Writing { file: file.clone(), bytes, position, asked, durability }
 }
 
 impl Writing {
-    /// Waits for its end.
+    /// Waits for the write to complete.
     pub(in crate::rt) async fn end(self) -> Result<(), NotDurable> {
         let Self { file, bytes, position, asked, durability } = self;
         let mut written = 0;
@@ -95,27 +95,29 @@ impl Writing {
                 Submitted::ask(Question::Write(file.clone(), rest, at)).map_err(NotDurable::Write)?.await;
             written += length_written(outcome(more), length).map_err(NotDurable::Write)?;
         }
-        // ORDER: the sync starts after the write has ended; the kernel alone promises no order.
+        // ORDER: the sync starts after the write has completed, because the kernel does not order them by
+        // itself.
         if durability == Durability::None { Ok(()) } else { sync(&file).end().await }
     }
 }
 
-/// A sync that was asked for.
+/// A sync in flight.
 pub(in crate::rt) struct Syncing(io::Result<Submitted>);
 
-/// Asks for what was written to a file to be made durable.
+/// Starts a sync that makes the file's completed writes durable.
 pub(in crate::rt) fn sync(file: &Arc<File>) -> Syncing {
     Syncing(Submitted::ask(Question::Sync(file.clone())))
 }
 
 impl Syncing {
-    /// Waits for its end.
+    /// Waits for the sync to complete.
     pub(in crate::rt) async fn end(self) -> Result<(), NotDurable> {
         outcome(self.0.map_err(NotDurable::Sync)?.await).map(drop).map_err(NotDurable::Sync)
     }
 }
 
-/// A short write ends on a block, or the next one could not be aligned.
+/// Returns the number of bytes written. A short write must end on a block boundary, or the next write could
+/// not be aligned.
 fn length_written(result: io::Result<i32>, wanted: usize) -> io::Result<usize> {
     let written = usize::try_from(result?).unwrap_or(0);
     if written == 0 || (written < wanted && !written.is_multiple_of(BLOCK_BYTES)) {

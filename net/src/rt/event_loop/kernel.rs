@@ -1,4 +1,4 @@
-//! Asking the kernel: by io_uring, or by epoll where io_uring is forbidden, as in most containers.
+//! The kernel interface: io_uring, or epoll where io_uring is forbidden, as in most containers.
 
 use std::io;
 use std::os::fd::RawFd;
@@ -8,14 +8,14 @@ use super::epoll::Epoll;
 use super::operations::Question;
 use super::uring::Uring;
 
-/// Whether to wait for an answer.
+/// Whether to wait for a completion.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wait {
-    /// Do not wait, as other work is ready. Questions are still handed over.
+    /// Do not wait, because other work is ready. Pending operations are still submitted.
     Not,
-    /// Do not wait and do not call the kernel: only take the answers that are there.
+    /// Do not wait and make no system call. Only take the completions that are already available.
     NotEvenAsk,
-    /// Wait until there is an answer; at most this long, if a time is given.
+    /// Wait for a completion, with an optional timeout.
     AtMost(Option<Duration>),
 }
 
@@ -25,11 +25,11 @@ pub(in crate::rt) enum Kernel {
 }
 
 impl Kernel {
-    /// Has a question go to the kernel with the next [`Self::enter`] at the latest. The caller keeps it until
-    /// there is an answer.
+    /// Queues an operation, which is submitted by the next [`Self::enter`] at the latest. The caller must
+    /// keep the operation alive until it completes.
     ///
     /// # Errors
-    /// When the kernel cannot be asked in this way: nothing has begun.
+    /// If the operation cannot be submitted in this form. Nothing has been started in that case.
     pub(super) fn ask(&mut self, number: usize, question: &Question) -> io::Result<()> {
         match self {
             Self::Uring(uring) => uring.ask(number, question),
@@ -37,7 +37,7 @@ impl Kernel {
         }
     }
 
-    /// Gives up waiting for a descriptor. The answer to that question then comes at once.
+    /// Cancels a readiness poll, which then completes immediately.
     pub(super) fn take_back(&mut self, number: usize, descriptor: RawFd) {
         match self {
             Self::Uring(uring) => uring.take_back(number as u64),
@@ -45,7 +45,8 @@ impl Kernel {
         }
     }
 
-    /// Hands over what was asked and puts the answers that are there into `answers`, with their numbers.
+    /// Submits the queued operations, and appends the available completions to `answers` with their operation
+    /// numbers.
     pub(super) fn enter(&mut self, wait: Wait, answers: &mut Vec<(u64, i32)>) -> io::Result<()> {
         match self {
             Self::Uring(uring) => uring.enter(wait, answers),

@@ -1,19 +1,23 @@
-//! The event loop that a shard runs on: a queue of tasks, timers, and one way to ask the kernel for
-//! everything that it waits for.
+//! The event loop that a shard runs on: a task queue, timers, and a single interface to the kernel for all
+//! I/O that the shard waits for.
 //!
-//! One a thread, made and used on that thread alone; nothing here is shared or locked. Other threads reach a
-//! shard by its mailboxes and no other way: a waker that is used elsewhere ends the process.
+//! There is one loop per thread, created and used only on that thread, so nothing here is shared or locked.
+//! Other threads reach a shard only through its mailboxes. Using a waker on another thread aborts the
+//! process.
 //!
-//! One pass runs the tasks that are ready, wakes what is due, and makes one system call, which hands
-//! everything that was asked for to the kernel and sleeps only if no task is ready. Sockets are asked for
-//! readiness only and are read and written by plain calls, so that the kernel never holds their buffers; the
-//! write and the sync of a WAL turn are the ring's own.
+//! One loop iteration runs the ready tasks, wakes the timers that are due, and makes one system call. That
+//! call submits all pending operations, and sleeps only if no task is ready. Sockets are only polled for
+//! readiness, and are read and written with ordinary system calls, so that the kernel never holds their
+//! buffers. WAL writes and their syncs go through the ring. In the code, `Question` is an operation and
+//! `Answer` is its completion.
 //!
-//! Reading order: [`tasks`], [`timers`], [`operations`] (what the kernel has been asked for), [`kernel`]
-//! (asking it), [`ready`] (descriptors), [`file`].
+//! Reading order: [`tasks`], [`timers`], [`operations`] (operations in flight), [`kernel`] (submission),
+//! [`ready`] (descriptor readiness), [`file`].
 //!
-//! Invariants: no borrow is held while a task runs or is dropped; memory that the kernel was given stays
-//! until it has answered; a loop that ends waits for those answers.
+//! Invariants:
+//! - No borrow is held while a task runs or is dropped.
+//! - Memory passed to the kernel stays allocated until the operation completes.
+//! - A loop that exits waits for those completions.
 
 mod epoll;
 pub(super) mod file;
@@ -41,15 +45,16 @@ use tasks::Tasks;
 use timers::Timers;
 use uring::Uring;
 
-/// Tasks that run before the loop looks at the kernel again.
+/// Maximum number of tasks that run before the loop checks for I/O again.
 const TASKS_PER_PASS: usize = 64;
-/// After so many passes with tasks ready, the loop calls the kernel all the same, to hand over questions that
-/// are not urgent.
+/// Number of iterations with ready tasks after which the loop calls the kernel anyway, to submit non-urgent
+/// operations.
 const PASSES_PER_CALL: u32 = 8;
-/// Or after so long. Until then a socket that was read dry is not heard, and it may be the one on which the followers
-/// answer their leader.
+/// Time after which the loop calls the kernel anyway. Until that call, new data on a drained socket goes
+/// unnoticed, and that socket may carry the followers' replies to their leader.
 const NS_PER_CALL: u64 = 1_000_000;
-/// How long a loop that ends waits for an answer of the kernel before it looks again, and how often.
+/// Timeout of each wait for outstanding completions when the loop exits, and the maximum number of such
+/// waits.
 const LAST_ANSWERS_WAIT: Duration = Duration::from_millis(100);
 const LAST_ANSWERS_LOOKS: usize = 100;
 
@@ -59,11 +64,11 @@ pub(super) struct EventLoop {
     timers: RefCell<Timers>,
     operations: RefCell<Operations>,
     kernel: RefCell<Kernel>,
-    /// Completions of one pass, kept for their memory.
+    /// Buffer for the completions of one iteration, reused to avoid allocation.
     completed: Cell<Vec<(u64, i32)>>,
-    /// The disk was asked for something since the last call of the kernel.
+    /// Whether a disk operation was queued since the last system call.
     is_urgent: Cell<bool>,
-    /// Passes since that call, and when it returned.
+    /// Number of iterations since the last system call, and the time at which that call returned.
     passes: Cell<u32>,
     called_ns: Cell<u64>,
     worst_late_ns: Cell<u64>,
@@ -83,32 +88,32 @@ pub(super) fn is_current() -> bool {
     CURRENT.with_borrow(Option::is_some)
 }
 
-/// Whether the loop of this thread waits by epoll; none if it runs none.
+/// Whether this thread's loop uses epoll, or `None` if the thread has no loop.
 pub(super) fn is_on_epoll() -> Option<bool> {
     with_current(|event_loop| matches!(*event_loop.kernel.borrow(), Kernel::Epoll(_)))
 }
 
-/// The latest that a timer of this thread has fired, in nanoseconds past its time.
+/// Returns the maximum delay with which a timer of this thread has fired, in nanoseconds.
 pub(super) fn worst_late_ns() -> Option<u64> {
     with_current(|event_loop| event_loop.worst_late_ns.get())
 }
 
-/// What a thread needs to run a loop, made beforehand so that a failure can be reported.
+/// The resources for a thread's loop, created in advance so that a failure can be reported.
 pub(super) struct Prepared(Kernel);
 
-/// Makes a ring for so many questions at once.
+/// Creates an io_uring with `depth` submission queue entries.
 pub(super) fn prepare_uring(depth: usize) -> io::Result<Prepared> {
     Ok(Prepared(Kernel::Uring(Uring::new(depth)?)))
 }
 
-/// Makes an epoll instance and a thread for the disk.
+/// Creates an epoll instance and a thread for disk I/O.
 pub(super) fn prepare_epoll() -> io::Result<Prepared> {
     Ok(Prepared(Kernel::Epoll(Epoll::new()?)))
 }
 
 impl Prepared {
-    /// Runs the future that `body` makes, and what it spawns, until that future ends; what is left of the
-    /// others is dropped.
+    /// Runs the future that `body` returns, and the tasks that it spawns, until that future completes. The
+    /// remaining tasks are then dropped.
     pub(super) fn run<F: Future<Output = ()> + 'static>(self, body: impl FnOnce() -> F) {
         let event_loop = Rc::new(EventLoop {
             tasks: Tasks::default(),
@@ -140,9 +145,9 @@ impl Prepared {
     }
 }
 
-/// Starts a task. It runs at once up to its first wait.
+/// Starts a task, which runs immediately until it first waits.
 pub(super) fn spawn(future: impl Future<Output = ()> + 'static) -> Task {
-    with_current(|event_loop| event_loop.tasks.spawn(future)).expect("a task is started on a shard")
+    with_current(|event_loop| event_loop.tasks.spawn(future)).expect("tasks must be spawned on a shard")
 }
 
 /// Puts a task into the queue of its loop.
@@ -150,12 +155,11 @@ fn schedule(runnable: async_task::Runnable) {
     let mut runnable = Some(runnable);
     with_current(|event_loop| event_loop.tasks.push(runnable.take()));
     // Dropping the task here would be as wrong as running it.
-    assert!(runnable.is_none(), "a shard's waker was used on another thread: only mailboxes may be");
+    assert!(runnable.is_none(), "a shard's waker was used on another thread: other threads must use a mailbox");
 }
 
 impl EventLoop {
-    /// Wakes the tasks whose time has come or whose question has been answered; waits for one if none is
-    /// ready.
+    /// Wakes the tasks whose timers are due or whose operations have completed. Blocks if no task is ready.
     fn look(&self) {
         let now_ns = clock::monotonic_ns();
         let until_next = self.wake_due(now_ns);
@@ -172,7 +176,7 @@ impl EventLoop {
     /// Wakes the timers that are due; returns the time until the next one.
     fn wake_due(&self, now_ns: u64) -> Option<Duration> {
         loop {
-            // Given back before the waker is called.
+            // The borrow is released before the waker is called.
             let due = self.timers.borrow_mut().take_due(now_ns);
             let Some((at_ns, waker)) = due else { break };
             self.worst_late_ns.set(self.worst_late_ns.get().max(now_ns - at_ns));
@@ -182,12 +186,13 @@ impl EventLoop {
         Some(Duration::from_nanos(next_ns.saturating_sub(now_ns)))
     }
 
-    /// Hands over what was asked for, waits if it may, takes what has been answered.
+    /// Submits the pending operations, waits if `wait` allows it, and processes the completions.
     fn enter(&self, wait: Wait) {
         let mut completed = self.completed.take();
         let entered = self.kernel.borrow_mut().enter(wait, &mut completed);
-        // Only a broken ring fails here, and then no socket and no file could ever answer.
-        entered.expect("the kernel answers a shard");
+        // This fails only if the ring is broken, in which case no socket or file operation could ever
+        // complete.
+        entered.expect("the shard's io_uring or epoll call failed");
         if !matches!(wait, Wait::NotEvenAsk) {
             self.is_urgent.set(false);
             self.passes.set(0);
@@ -202,7 +207,7 @@ impl EventLoop {
         self.completed.set(completed);
     }
 
-    /// Waits for the last answers: the kernel must not write to freed memory, nor read from it.
+    /// Waits for the outstanding completions, so that the kernel does not access freed memory.
     fn await_last_answers(&self) {
         for _ in 0..LAST_ANSWERS_LOOKS {
             if self.operations.borrow().is_empty() {
@@ -226,20 +231,20 @@ impl EventLoop {
     }
 }
 
-/// Something that the kernel has been asked for.
+/// An operation that has been submitted to the kernel.
 ///
-/// Dropped early, a question that only waits is taken back; any other runs to its end and keeps its memory
-/// until then.
+/// If it is dropped early, a readiness poll is cancelled. Any other operation runs to completion and keeps
+/// its memory until then.
 pub(super) struct Submitted {
     number: usize,
     done: bool,
 }
 
 impl Submitted {
-    /// Asks the kernel, with the next system call at the latest.
+    /// Queues an operation, which is submitted with the next system call at the latest.
     fn ask(question: Question) -> io::Result<Self> {
         let number = with_current(|event_loop| event_loop.ask(question));
-        Ok(Self { number: number.expect("a shard asks the kernel")?, done: false })
+        Ok(Self { number: number.expect("I/O must be submitted on a shard")?, done: false })
     }
 }
 
@@ -247,7 +252,7 @@ impl Future for Submitted {
     type Output = Answer;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
-        assert!(!self.done, "polled after its end");
+        assert!(!self.done, "polled after completion");
         let number = self.number;
         let result = with_current(|event_loop| event_loop.operations.borrow_mut().poll(number, context));
         let result = result.unwrap_or(Poll::Pending);
@@ -270,7 +275,7 @@ impl Drop for Submitted {
     }
 }
 
-/// Completes at a time, and not before.
+/// A future that completes at a deadline, never earlier.
 pub(super) struct Sleep {
     at_ns: u64,
     number: Option<u64>,
@@ -298,7 +303,7 @@ impl Future for Sleep {
                 }
             }
         });
-        if waits.expect("a shard's task sleeps") {
+        if waits.expect("sleep must be called on a shard") {
             return Poll::Pending;
         }
         self.number = None;

@@ -1,7 +1,6 @@
-//! What the kernel has been asked for and has not answered, and the answers that no task has taken. Pure.
+//! Tracks the operations in flight, and the completions that no task has taken yet. Pure.
 //!
-//! A number is given out again only after the kernel's answer, of which there is exactly one to each
-//! question.
+//! Each operation has exactly one completion, and its number is reused only after that.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -14,21 +13,20 @@ use slab::Slab;
 
 use super::ready::Direction;
 
-/// What the kernel is asked to do. It is kept, and with it all memory that the kernel uses, until there is an
-/// answer.
+/// An I/O operation. It is kept until it completes, along with all memory that the kernel uses for it.
 #[derive(Clone, Debug)]
 pub(in crate::rt) enum Question {
-    /// To tell when a descriptor is ready, perhaps never.
+    /// Wait until a descriptor is ready, which may never happen.
     Ready(RawFd, Direction),
-    /// To open a file for O_DIRECT writes. The answer is its descriptor.
+    /// Open a file for O_DIRECT writes. The result is its descriptor.
     Open(CString),
-    /// To write at a position. The answer is how many bytes were written.
+    /// Write at a position. The result is the number of bytes written.
     Write(Arc<File>, Bytes, u64),
-    /// To make durable what was written to a file.
+    /// Make a file's completed writes durable.
     Sync(Arc<File>),
-    /// Both: the sync begins when the write has ended whole.
+    /// Write, then sync. The sync starts only once the write has completed in full.
     WriteThenSync(Arc<File>, Bytes, u64),
-    /// To write with `RWF_DSYNC`. The answer is how many bytes were written; these are durable.
+    /// Write with `RWF_DSYNC`. The result is the number of bytes written, which are durable.
     WriteDsync(Arc<File>, Bytes, u64),
 }
 
@@ -38,33 +36,33 @@ enum State {
         question: Question,
         waker: Option<Waker>,
     },
-    /// The task that asked has gone.
+    /// The submitting task no longer waits for the result.
     Abandoned {
         _question: Question,
     },
     Answered(Answer),
 }
 
-/// What the kernel has answered.
+/// The completion of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::rt) struct Answer {
-    /// The write failed or fell short, and the sync that was to follow was not begun.
+    /// Whether the write failed or was short, so that the linked sync was not started.
     pub(super) is_of_write: bool,
-    /// The result, or the error's number below zero.
+    /// The result, or a negated errno.
     pub(super) result: i32,
 }
 
-/// Added to the number of a question when the answer is that of its write alone.
+/// Flag added to an operation number when the completion belongs only to the write of a write-then-sync.
 pub(super) const OF_WRITE: u64 = 1 << 62;
 
-/// How an operation was left.
+/// The state of an operation at the time it was abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Abandoned {
-    /// It had been answered.
+    /// It had already completed.
     Answered,
-    /// It waits for this descriptor, perhaps for ever, and keeps it open: the kernel is to be told.
+    /// It is polling this descriptor, possibly forever, and keeps it open. The poll must be cancelled.
     Waits(RawFd),
-    /// It runs to its end.
+    /// It runs to completion.
     Runs,
 }
 
@@ -78,26 +76,26 @@ impl Operations {
         self.open.is_empty()
     }
 
-    /// The number of a new question.
+    /// Registers an operation and returns its number.
     pub(super) fn open(&mut self, question: Question) -> usize {
         self.open.insert(State::Asked { question, waker: None })
     }
 
-    /// What was asked under a number.
+    /// Returns the operation with this number.
     pub(super) fn question(&self, number: usize) -> &Question {
         match &self.open[number] {
             State::Asked { question, .. } | State::Abandoned { _question: question } => question,
-            State::Answered(_) => unreachable!("it was just asked"),
+            State::Answered(_) => unreachable!("the operation was only just registered"),
         }
     }
 
-    /// It was not asked after all.
+    /// Removes an operation that could not be submitted.
     pub(super) fn forget(&mut self, number: usize) {
         self.open.remove(number);
     }
 
-    /// Records an answer and returns the waker of the task to wake. Unknown numbers belong to questions that
-    /// were taken back.
+    /// Records a completion and returns the waker of the task to wake. Unknown numbers belong to cancellation
+    /// requests.
     pub(super) fn complete(&mut self, number: u64, result: i32) -> Option<Waker> {
         let (is_of_write, place) = (number & OF_WRITE != 0, number & !OF_WRITE);
         let place = usize::try_from(place).ok().filter(|place| self.open.contains(*place))?;
@@ -110,7 +108,7 @@ impl Operations {
         }
     }
 
-    /// The answer, once; until then the task of `context` is woken by it.
+    /// Takes the completion if it is available. Otherwise registers the task of `context` to be woken by it.
     pub(super) fn poll(&mut self, number: usize, context: &Context<'_>) -> Poll<Answer> {
         match &mut self.open[number] {
             State::Answered(answer) => {
@@ -129,7 +127,7 @@ impl Operations {
         }
     }
 
-    /// The task that asked has gone.
+    /// Marks an operation whose task no longer waits for it.
     pub(super) fn abandon(&mut self, number: usize) -> Abandoned {
         let nothing = State::Answered(Answer { is_of_write: false, result: 0 });
         match std::mem::replace(&mut self.open[number], nothing) {
@@ -148,7 +146,7 @@ impl Operations {
         }
     }
 
-    /// Gives up the questions that the kernel has not answered: their memory is never freed.
+    /// Leaks the operations that have not completed, so that their memory is never freed.
     pub(super) fn leak(&mut self) {
         std::mem::forget(std::mem::take(&mut self.open));
     }
@@ -159,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_kept_until_taken_and_memory_until_answered() {
+    fn keeps_completions_until_taken_and_buffers_until_completion() {
         let mut operations = Operations::default();
         let context = Context::from_waker(Waker::noop());
         let first = operations.open(Question::Ready(0, Direction::Read));

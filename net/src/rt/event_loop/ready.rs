@@ -10,26 +10,26 @@ use std::task::{Context, Poll};
 use super::Submitted;
 use super::operations::Question;
 
-/// What is waited for.
+/// The kind of readiness to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::rt) enum Direction {
-    /// There is something to read, or the end.
+    /// Data or end-of-file can be read.
     Read,
-    /// There is room to write, or the other side is gone.
+    /// Data can be written, or the peer has closed the connection.
     Write,
 }
 
-/// One direction of one descriptor, for one task at a time. The question to the kernel outlives a future that
-/// is dropped.
+/// Waits for readiness of one descriptor in one direction, for one task at a time. The kernel poll outlives a
+/// dropped future.
 ///
-/// While it stands the kernel keeps the descriptor open: drop this with the descriptor.
+/// The kernel keeps the descriptor open while the poll is active, so drop this together with the descriptor.
 pub(in crate::rt) struct Readiness {
     direction: Direction,
     asked: RefCell<Option<Submitted>>,
 }
 
 impl Direction {
-    /// As poll(2) has them.
+    /// Returns the event flags for poll(2).
     pub(super) fn events(self) -> u32 {
         let events = match self {
             Direction::Read => libc::POLLIN | libc::POLLRDHUP,
@@ -50,22 +50,23 @@ impl Readiness {
         Self { direction, asked: RefCell::new(None) }
     }
 
-    /// Completes when `descriptor` was ready after the last time this completed. The state when the kernel is
-    /// asked counts, so nothing that came before is missed. It may be ready no more: read without blocking.
+    /// Completes once `descriptor` has been ready since the previous completion. The poll is level-triggered
+    /// when it is submitted, so earlier events are not missed. The descriptor may no longer be ready, so use
+    /// non-blocking I/O.
     pub(in crate::rt) fn poll(&self, descriptor: BorrowedFd<'_>, context: &mut Context<'_>) -> Poll<()> {
         let mut asked = self.asked.borrow_mut();
         let submitted = match &mut *asked {
             Some(submitted) => submitted,
             None => match Submitted::ask(Question::Ready(descriptor.as_raw_fd(), self.direction)) {
                 Ok(submitted) => asked.insert(submitted),
-                // The error shows when the descriptor is used.
+                // The error surfaces when the descriptor is used.
                 Err(_) => return Poll::Ready(()),
             },
         };
         if Pin::new(submitted).poll(context).is_pending() {
             return Poll::Pending;
         }
-        // An error of the poll is one of the descriptor, and shows when the descriptor is used.
+        // A poll error is an error of the descriptor, and surfaces when the descriptor is used.
         *asked = None;
         Poll::Ready(())
     }

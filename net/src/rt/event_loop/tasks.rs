@@ -1,4 +1,4 @@
-//! The queue of tasks that are ready to run, and what is needed to drop all tasks at the end.
+//! The queue of runnable tasks, and the registry of live tasks that is used to drop them all on exit.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ use slab::Slab;
 
 use super::{schedule, with_current};
 
-/// Rounds of dropping tasks: the end of one task may start others.
+/// Maximum number of rounds of dropping tasks. Dropping one task may spawn others.
 const DROP_ROUNDS: usize = 16;
 
 /// A running task. Dropping it cancels the task.
@@ -21,12 +21,12 @@ pub(in crate::rt) type Task = async_task::Task<()>;
 #[derive(Default)]
 pub(super) struct Tasks {
     ready: RefCell<VecDeque<Runnable>>,
-    /// A waker of each task that has not ended.
+    /// One waker for each live task.
     alive: RefCell<Slab<Waker>>,
 }
 
 impl Tasks {
-    /// Starts a task and runs it up to its first wait.
+    /// Starts a task and runs it until it first waits.
     pub(super) fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
         let place = self.alive.borrow().vacant_key();
         let future = Registered { future, registration: Registration(place) };
@@ -45,7 +45,8 @@ impl Tasks {
         self.ready.borrow().is_empty()
     }
 
-    /// Runs the tasks that are ready now, `most` at most. One that yields runs again in another pass.
+    /// Runs up to `most` of the tasks that are currently ready. A task that yields runs again in a later
+    /// iteration.
     pub(super) fn run(&self, most: usize) {
         let count = self.ready.borrow().len().min(most);
         for _ in 0..count {
@@ -55,7 +56,7 @@ impl Tasks {
         }
     }
 
-    /// Drops every task, also those that are started by the end of others.
+    /// Drops every task, including those spawned while others are dropped.
     pub(super) fn drop_all(&self) {
         for _ in 0..DROP_ROUNDS {
             let wakers: Vec<Waker> = self.alive.borrow().iter().map(|(_, waker)| waker.clone()).collect();
@@ -71,7 +72,7 @@ impl Tasks {
     }
 }
 
-/// Takes a task off the list when its future is dropped.
+/// Removes a task from the live tasks when its future is dropped.
 struct Registration(usize);
 
 impl Drop for Registration {

@@ -1,4 +1,4 @@
-//! The loop with a real ring: order, yielding, timers, descriptors that close, files, and its end.
+//! Tests of the loop with a real ring: ordering, yielding, timers, closing descriptors, files and shutdown.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -17,7 +17,7 @@ fn on_a_loop<F: Future<Output = ()> + 'static>(body: impl Fn() -> F) {
 }
 
 #[test]
-fn a_task_runs_at_once_to_its_first_wait_and_others_get_their_turn() {
+fn task_runs_immediately_until_its_first_wait_and_yields_to_others() {
     on_a_loop(|| async {
         let order = Rc::new(RefCell::new(Vec::new()));
         for number in 0..3 {
@@ -56,7 +56,7 @@ fn timers_fire_in_time_beside_a_task_that_always_yields() {
 }
 
 #[test]
-fn a_descriptor_is_heard_at_once_beside_a_task_whose_turns_are_long() {
+fn readiness_is_noticed_promptly_alongside_a_slow_task() {
     on_a_loop(|| async {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         theirs.write_all(b"x").unwrap();
@@ -79,7 +79,7 @@ async fn busy_or_never<T>(_: &T) {
 }
 
 #[test]
-fn a_timer_that_is_dropped_leaves_nothing() {
+fn dropped_timer_is_removed() {
     on_a_loop(|| async {
         for _ in 0..1_000 {
             let mut long = sleep(Duration::from_secs(3_600));
@@ -90,7 +90,7 @@ fn a_timer_that_is_dropped_leaves_nothing() {
 }
 
 #[test]
-fn a_descriptor_that_was_waited_for_closes_for_the_other_side() {
+fn peer_sees_the_close_of_a_descriptor_that_was_polled() {
     on_a_loop(|| async {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let readable = Readiness::new(Direction::Read);
@@ -106,7 +106,7 @@ fn a_descriptor_that_was_waited_for_closes_for_the_other_side() {
 }
 
 #[test]
-fn more_is_asked_for_at_once_than_the_ring_holds() {
+fn handles_more_operations_than_the_ring_holds() {
     on_a_loop(|| async {
         let pairs: Vec<_> = (0..400).map(|_| UnixStream::pair().unwrap()).collect();
         let heard = Rc::new(Cell::new(0));
@@ -127,7 +127,7 @@ fn more_is_asked_for_at_once_than_the_ring_holds() {
 }
 
 #[test]
-fn files_are_opened_written_and_synced_and_errors_told() {
+fn opens_writes_and_syncs_files_and_reports_errors() {
     let directory = std::env::current_exe().unwrap().parent().unwrap().to_owned();
     let path = directory.join(format!("event-loop-{}", std::process::id()));
     File::create(&path).unwrap();
@@ -137,7 +137,7 @@ fn files_are_opened_written_and_synced_and_errors_told() {
         let direct = file::open(&written).await.unwrap();
         let write = |bytes, position| file::begin(&direct, bytes, position, file::Durability::ThenSync).end();
         write(block.clone(), 4096).await.unwrap();
-        // Dropped while it is under way: it is written all the same, from memory that stays.
+        // A write that is dropped in flight still completes, and its buffer stays alive.
         assert!(poll_once(write(block.slice(..4096), 0)).await.is_none());
         let unaligned = write(block.slice(1..100), 0).await;
         let Err(file::NotDurable::Write(error)) = unaligned else { panic!("{unaligned:?}") };
@@ -161,7 +161,7 @@ impl AsRef<[u8]> for Block {
 }
 
 #[test]
-fn the_end_drops_every_task_and_what_those_start() {
+fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
     struct Told(Rc<Cell<u32>>);
     impl Drop for Told {
         fn drop(&mut self) {

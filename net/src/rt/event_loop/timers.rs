@@ -1,9 +1,9 @@
-//! Wakers by the time at which they are due. Pure; times are monotonic nanoseconds.
+//! Wakers ordered by deadline. Pure; times are monotonic nanoseconds.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
 
-/// The timers of one loop. Those of one time go off in the order in which they were set.
+/// The timers of one loop. Timers with the same deadline fire in the order in which they were set.
 #[derive(Default)]
 pub(super) struct Timers {
     waiting: BTreeMap<(u64, u64), Waker>,
@@ -16,14 +16,14 @@ impl Timers {
         self.waiting.is_empty()
     }
 
-    /// Sets a timer; its number and time name it from then on.
+    /// Sets a timer and returns its number. The deadline and the number together identify the timer.
     pub(super) fn set(&mut self, at_ns: u64, waker: Waker) -> u64 {
         self.last += 1;
         self.waiting.insert((at_ns, self.last), waker);
         self.last
     }
 
-    /// Has a timer wake another task; false when it has gone off.
+    /// Replaces a timer's waker. Returns false if the timer has already fired.
     pub(super) fn renew(&mut self, at_ns: u64, number: u64, waker: &Waker) -> bool {
         let Some(waits) = self.waiting.get_mut(&(at_ns, number)) else {
             return false;
@@ -32,19 +32,19 @@ impl Timers {
         true
     }
 
-    /// Forgets a timer, if it has not gone off.
+    /// Cancels a timer if it has not fired.
     pub(super) fn unset(&mut self, at_ns: u64, number: u64) {
         self.waiting.remove(&(at_ns, number));
     }
 
-    /// Takes the earliest of those that are due, with its time.
+    /// Takes the earliest timer that is due, with its deadline.
     pub(super) fn take_due(&mut self, now_ns: u64) -> Option<(u64, Waker)> {
         let first = self.waiting.first_entry()?;
         let (at_ns, _) = *first.key();
         (at_ns <= now_ns).then(|| (at_ns, first.remove()))
     }
 
-    /// When the next one is due.
+    /// Returns the next deadline.
     pub(super) fn next_ns(&self) -> Option<u64> {
         self.waiting.first_key_value().map(|((at_ns, _), _)| *at_ns)
     }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timers_go_off_in_order_once_and_can_be_taken_back() {
+    fn timers_fire_once_in_order_and_can_be_cancelled() {
         let mut timers = Timers::default();
         let waker = Waker::noop();
         let (late, early, same) =
@@ -64,7 +64,7 @@ mod tests {
         assert!(timers.take_due(9).is_none());
         assert!(timers.renew(10, same, waker) && !timers.renew(11, same, waker));
         assert_eq!(timers.take_due(20).map(|(at_ns, _)| at_ns), Some(10));
-        assert!(!timers.renew(10, early, waker), "the first of two with one time is the one set first");
+        assert!(!timers.renew(10, early, waker), "of two timers with the same deadline, the one set first fires first");
         timers.unset(10, same);
         timers.unset(10, early);
         assert!(timers.take_due(20).is_none());

@@ -1,8 +1,8 @@
-//! The ring itself: what is asked for is gathered and goes to the kernel in one system call, with the wait
-//! for answers.
+//! The io_uring backend. Operations are batched and submitted in one system call, which also waits for
+//! completions.
 //!
-//! Uses only features that every kernel since 5.11 has, and links that answer once where the kernel has them;
-//! no set-up flag has shown a gain.
+//! Uses only features of Linux 5.11, plus linked operations with a single completion where the kernel
+//! supports them. No set-up flag has shown a gain.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -16,17 +16,17 @@ use io_uring::{IoUring, opcode, squeue, types};
 use super::kernel::Wait;
 use super::operations::{OF_WRITE, Question};
 
-/// Room for answers, as a multiple of the room for questions: a shard waits for thousands of sockets at once.
-/// The kernel keeps the answers beyond that.
+/// Size of the completion queue as a multiple of the submission queue, because a shard waits for thousands of
+/// sockets at once. The kernel buffers completions that overflow it.
 const ANSWERS_FOR_EACH: usize = 8;
-/// The number of a request to take another one back: its answer says nothing.
+/// Operation number of a cancellation request, whose completion is ignored.
 const TAKEN_BACK: u64 = u64::MAX;
 
 pub(super) struct Uring {
     ring: IoUring,
-    /// Entries that found no room, in order.
+    /// Entries that did not fit in the submission queue, in order.
     behind: VecDeque<squeue::Entry>,
-    /// Two linked entries wait to be handed over, which must go together.
+    /// Whether two linked entries are queued, which must be submitted together.
     has_pair: bool,
 }
 
@@ -42,8 +42,8 @@ impl Uring {
         Ok(Self { ring, behind: VecDeque::new(), has_pair: false })
     }
 
-    /// Has a question go to the kernel with the next [`Self::enter`]. The caller keeps it until there is an
-    /// answer.
+    /// Queues an operation for the next [`Self::enter`]. The caller must keep the operation alive until it
+    /// completes.
     pub(super) fn ask(&mut self, number: usize, question: &Question) -> io::Result<()> {
         let number = number as u64;
         let entry = match question {
@@ -71,20 +71,19 @@ impl Uring {
             return;
         }
         self.behind.push_back(entry);
-        // The queue is full: the kernel takes what is in it. Where it refuses for want of memory, the next
-        // call tries again.
+        // The queue is full, so submit its entries. If the kernel is short of memory, the next call retries.
         if !self.has_pair {
             let _ = self.ring.submit();
             self.fill();
         }
     }
 
-    /// The second begins when the first has ended well, and only then answers. Refused when there is no room
-    /// for both, or the kernel is too old.
+    /// Queues two linked entries. The second starts only if the first succeeds, in which case only the second
+    /// produces a completion. Fails if both do not fit in the queue, or the kernel is too old.
     fn push_linked(&mut self, first: squeue::Entry, second: squeue::Entry) -> io::Result<()> {
         let has_room = self.ring.params().is_feature_skip_cqe_on_success() && self.behind.is_empty();
         let pair = [first.flags(Flags::IO_LINK | Flags::SKIP_SUCCESS), second];
-        // SAFETY: the caller of `ask` keeps what the entries point to, at addresses that do not change.
+        // SAFETY: the caller of `ask` keeps the memory that the entries point to alive, at stable addresses.
         if !has_room || unsafe { self.ring.submission().push_multiple(&pair) }.is_err() {
             return Err(io::ErrorKind::Unsupported.into());
         }
@@ -93,11 +92,11 @@ impl Uring {
     }
 
     fn offer(&mut self, entry: &squeue::Entry) -> bool {
-        // SAFETY: the caller of `ask` keeps what the entry points to, at an address that does not change.
+        // SAFETY: the caller of `ask` keeps the memory that the entry points to alive, at a stable address.
         unsafe { self.ring.submission().push(entry) }.is_ok()
     }
 
-    /// Moves the entries that found no room into the queue.
+    /// Moves overflow entries into the submission queue.
     fn fill(&mut self) {
         while let Some(entry) = self.behind.pop_front() {
             if !self.offer(&entry) {
@@ -106,12 +105,12 @@ impl Uring {
         }
     }
 
-    /// Asks the kernel to give up waiting for a descriptor. The answer to that question then comes at once.
+    /// Cancels a readiness poll, which then completes immediately.
     pub(super) fn take_back(&mut self, number: u64) {
         self.push(opcode::PollRemove::new(number).build().user_data(TAKEN_BACK));
     }
 
-    /// Hands over what was pushed and puts the answers that are there into `completed`.
+    /// Submits the queued entries and appends the available completions to `completed`.
     pub(super) fn enter(&mut self, wait: Wait, completed: &mut Vec<(u64, i32)>) -> io::Result<()> {
         self.fill();
         let (offered, overflown) = {
@@ -130,13 +129,14 @@ impl Uring {
             Wait::Not => self.submit(unsent || overflown),
             Wait::NotEvenAsk => Ok(0),
         };
-        // The time is up, a signal came, or memory is short for a moment: what was not taken goes with the
-        // next call.
+        // Transient errors: timeout, signal or temporary lack of memory. Entries that were not consumed are
+        // submitted by the next call.
         let passes = [libc::ETIME, libc::EINTR, libc::EAGAIN, libc::EBUSY];
         if let Ok(taken @ 1..) = entered {
             if self.has_pair && taken < offered {
-                // The second may have begun without the first: a turn would be called durable that is not.
-                return Err(io::Error::other("the kernel has taken a part of what belongs together"));
+                // The sync may have started without its write, so a WAL write could wrongly be reported as
+                // durable.
+                return Err(io::Error::other("io_uring accepted only part of a submission that contains a linked write and sync"));
             }
             self.has_pair = false;
         }

@@ -1,11 +1,11 @@
-//! Starts the shards: one thread each, named `shard-N`, on the [`event_loop`] or on a glommio executor.
+//! Starts the shards: one thread each, named `shard-N`, running the [`event_loop`] or a glommio executor.
 //!
-//! A shard is wholly on one of the two. What runs on it starts tasks, sleeps and yields by the functions
-//! here, which ask the thread which it is.
+//! A shard runs entirely on one of the two. Its code spawns tasks, sleeps and yields through the functions
+//! here, which dispatch to the current thread's runtime.
 //!
-//! Called once by the process's main thread. A shard is pinned to a core of its own when there are cores
-//! enough and no CPU quota, and free to move otherwise. A panic on a shard ends the process, in every build profile: a broken
-//! invariant must stop the node, never leave a shard half alive.
+//! Called once by the process's main thread. Each shard is pinned to its own core if there are enough cores
+//! and no CPU quota, and is otherwise unpinned. A panic on a shard aborts the process in every build profile,
+//! because a broken invariant must stop the node rather than leave a shard partly running.
 
 use std::future::Future;
 use std::io;
@@ -18,31 +18,32 @@ use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 use super::panics::AbortOnPanic;
 use super::{event_loop, registered, safety};
 
-/// Operations that one ring takes at once. More can wait for their end: enough for thousands of sockets.
+/// Number of operations that one ring accepts per submission. More can be in flight, enough for thousands of
+/// sockets.
 pub const RING_DEPTH: usize = 1_024;
-/// More shards than this have no use, and their number is written in the data directory.
+/// Maximum number of shards. More would not be useful. The shard count is stored in the data directory.
 pub const SHARDS_MAX: usize = 256;
 
-/// Names the runtime that the tests of this crate use.
+/// Environment variable that selects the runtime for this crate's tests.
 const TEST_RUNTIME: &str = "TEST_RUNTIME";
 
-/// What runs the tasks of a shard and waits for its sockets, timers and disk.
+/// The runtime that runs a shard's tasks and waits for its sockets, timers and disk I/O.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Runtime {
     /// chronik's own loop on one io_uring.
     #[default]
     Ring,
-    /// The same loop on epoll, with a thread for the disk: for where io_uring is forbidden.
+    /// The same loop on epoll, with a thread for disk I/O. Used where io_uring is forbidden.
     Epoll,
     /// glommio's executor.
     Glommio,
 }
 
 impl Runtime {
-    /// All there are.
+    /// All runtimes.
     pub const ALL: [Runtime; 3] = [Runtime::Ring, Runtime::Epoll, Runtime::Glommio];
 
-    /// Its name in the configuration.
+    /// Returns the runtime's name in the configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -73,18 +74,18 @@ impl Runtime {
 /// How the shards are run.
 #[derive(Clone, Debug)]
 pub struct ShardsConfig {
-    /// What they run on.
+    /// The runtime of the shards.
     pub runtime: Runtime,
     /// Number of shards, at least one and at most [`SHARDS_MAX`].
     pub count: usize,
-    /// Cores to use; empty means those the process may run on. Shards are pinned when there are as many of
-    /// them.
+    /// Cores to use. If empty, all cores that the process may run on. Shards are pinned if there are at least
+    /// as many cores as shards.
     pub cpus: Vec<usize>,
     /// Depth of each ring.
     pub ring_depth: usize,
     /// Size of the buffers that glommio registers.
     pub io_memory_bytes: usize,
-    /// Have glommio spin this long before it sleeps: a faster wake-up for a core that no other thread needs.
+    /// Time that glommio spins before it sleeps. Gives faster wake-ups on a core that no other thread needs.
     pub spin_before_park: Option<Duration>,
 }
 
@@ -103,27 +104,27 @@ impl ShardsConfig {
     }
 }
 
-/// What a shard knows of itself.
+/// A shard's index and CPU assignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardContext {
-    /// This shard, counted from zero.
+    /// Zero-based index of this shard.
     pub shard: usize,
     /// Number of shards.
     pub shard_count: usize,
-    /// The core it is pinned to, if it is.
+    /// The core that the shard is pinned to, if any.
     pub cpu: Option<usize>,
 }
 
-/// Why the shards cannot run.
+/// An error starting the shards.
 #[derive(Debug, thiserror::Error)]
 pub enum ShardsError {
-    /// The configuration asks for something that cannot be.
-    #[error("{count} shards asked for: give between 1 and {SHARDS_MAX}")]
+    /// The shard count is out of range.
+    #[error("invalid shard count {count}: must be between 1 and {SHARDS_MAX}")]
     Count {
-        /// What was asked for.
+        /// The requested count.
         count: usize,
     },
-    /// The number of seeds is not the number of shards.
+    /// The number of seeds differs from the number of shards.
     #[error("{seeds} shard states given for {count} shards")]
     Seeds {
         /// Seeds given.
@@ -136,10 +137,10 @@ pub enum ShardsError {
     Thread {
         /// The shard.
         shard: usize,
-        /// What the system said.
+        /// The operating system error.
         source: io::Error,
     },
-    /// The rings of a shard cannot be made.
+    /// The io_uring rings of a shard cannot be created.
     #[error(
         "cannot set up io_uring for shard {shard}: {reason} \
          (raise the memlock limit with `ulimit -l unlimited`, or run fewer shards)"
@@ -147,7 +148,7 @@ pub enum ShardsError {
     Ring {
         /// The shard.
         shard: usize,
-        /// What glommio said.
+        /// The error message from the runtime.
         reason: String,
     },
 }
@@ -178,7 +179,8 @@ pub fn available_cpus() -> Vec<usize> {
     }
 }
 
-/// The number of cores that the process can keep busy: those it may run on, or fewer by its cgroup's CPU quota.
+/// Returns the number of cores that the process can keep busy: those it may run on, or fewer if its cgroup
+/// has a CPU quota.
 #[must_use]
 pub fn usable_cpu_count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
@@ -187,27 +189,28 @@ pub fn usable_cpu_count() -> usize {
 /// The cores of the process, as they were before a shard was pinned.
 static ALL_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
 
-/// Lets the calling thread run on every core: one that a shard starts is otherwise kept on the shard's own.
+/// Lets the calling thread run on every core. A thread that a shard starts would otherwise inherit the
+/// shard's core.
 pub(super) fn run_anywhere() {
     if let Some(cpus) = ALL_CPUS.get() {
         keep_on(cpus);
     }
 }
 
-/// Keeps the calling thread on these cores. One that was taken away since it was counted costs speed, nothing
-/// else.
+/// Restricts the calling thread to these cores. Errors are ignored, because a core that has become
+/// unavailable only costs performance.
 fn keep_on(cpus: &[usize]) {
     let mut set = rustix::thread::CpuSet::new();
     cpus.iter().for_each(|cpu| set.set(*cpu));
     let _ = rustix::thread::sched_setaffinity(None, &set);
 }
 
-/// Starts the shards. Each gets its own of `seeds` (its mailboxes and whatever else is made before the start)
-/// and runs `body` to completion. No body runs before the rings of all shards have been made.
+/// Starts the shards. Each shard receives one element of `seeds` (its mailboxes and any other state created
+/// in advance) and runs `body` to completion. No body runs until the rings of all shards have been created.
 ///
 /// # Errors
-/// When the numbers do not fit, a thread cannot be started, or a ring cannot be made; then no shard is left
-/// running.
+/// If the shard count or seed count is invalid, a thread cannot be started, or a ring cannot be created. No
+/// shard is left running in that case.
 pub fn run_shards<S, F, Fut>(config: &ShardsConfig, seeds: Vec<S>, body: F) -> Result<Shards, ShardsError>
 where
     S: Send + 'static,
@@ -243,17 +246,17 @@ where
         starts.push(start);
     }
     for result in all_ready.iter().take(config.count) {
-        // Leaving drops `starts`, which ends the shards that are ready.
+        // An early return drops `starts`, which stops the shards that are ready.
         result?;
     }
     for start in starts {
-        // A shard that said it was ready waits for this.
+        // Every shard that reported ready is waiting for this signal.
         let _ = start.send(());
     }
     Ok(Shards { threads })
 }
 
-/// The thread of one shard: makes its rings, says so, waits for the start, runs.
+/// The thread of one shard. Creates its rings, reports readiness, waits for the start signal and runs.
 fn run_shard<Fut>(
     config: &ShardsConfig,
     context: ShardContext,
@@ -285,14 +288,14 @@ fn run_shard<Fut>(
     }
 }
 
-/// What is to run a shard, before it does.
+/// A shard's executor, created but not yet running.
 enum Executor {
     EventLoop(event_loop::Prepared),
     Glommio(LocalExecutor),
 }
 
 impl Executor {
-    /// Pins the calling thread as `context` says and makes its rings.
+    /// Pins the calling thread according to `context` and creates its rings.
     fn make(config: &ShardsConfig, context: ShardContext) -> Result<Self, String> {
         if config.runtime != Runtime::Glommio {
             if let Some(cpu) = context.cpu {
@@ -309,7 +312,7 @@ impl Executor {
             .name(&format!("shard-{}", context.shard))
             .ring_depth(config.ring_depth)
             .io_memory(config.io_memory_bytes)
-            // glommio's default places its blocking thread on the very core of the shard.
+            // By default, glommio pins its blocking thread to the shard's own core.
             .blocking_thread_pool_placement(PoolPlacement::Unbound(1));
         if let Some(spin) = config.spin_before_park {
             builder = builder.spin_before_park(spin);
@@ -318,7 +321,7 @@ impl Executor {
     }
 }
 
-/// A task that can be ended before its time: dropping this cancels it.
+/// A task handle. Dropping it cancels the task.
 pub enum Task {
     #[doc(hidden)]
     EventLoop(event_loop::Task),
@@ -333,7 +336,7 @@ impl std::fmt::Debug for Task {
 }
 
 impl Task {
-    /// Ends the task and waits until it is gone.
+    /// Cancels the task and waits until it has been dropped.
     pub async fn cancel(self) {
         match self {
             Task::EventLoop(task) => drop(task.cancel().await),
@@ -349,13 +352,13 @@ impl Task {
     }
 }
 
-/// Runs a future as a task of the calling shard, to its end. It runs at once up to its first wait: hold no
-/// borrow.
+/// Runs a future to completion as a task of the calling shard. The task runs immediately until it first
+/// waits, so do not hold a borrow across this call.
 pub fn spawn(future: impl Future<Output = ()> + 'static) {
     spawn_task(future).detach();
 }
 
-/// As [`spawn`], until the task that is given is dropped.
+/// Like [`spawn`], but the task is cancelled when the returned handle is dropped.
 #[must_use = "dropping the task cancels it"]
 pub fn spawn_task(future: impl Future<Output = ()> + 'static) -> Task {
     if event_loop::is_current() {
@@ -365,7 +368,7 @@ pub fn spawn_task(future: impl Future<Output = ()> + 'static) -> Task {
     }
 }
 
-/// Completes after `pause`. One such timer a task is fine; one a request is not, where glommio makes it.
+/// Completes after `pause`. On glommio, one timer per task is fine, but one per request is too expensive.
 pub async fn sleep(pause: Duration) {
     if event_loop::is_current() {
         event_loop::sleep(pause).await;
@@ -374,11 +377,11 @@ pub async fn sleep(pause: Duration) {
     }
 }
 
-/// Lets the executor take what has completed (sockets, timers, mailboxes) before the calling task goes on.
+/// Lets the executor process completed events (sockets, timers, mailboxes) before the calling task continues.
 ///
-/// For glommio `yield_if_needed` does not: it looks at the latency ring only, while sockets and mailboxes are on
-/// the main ring. A timer does, in a task of its own: the calling one may be woken by others, and would find the
-/// time over without the reactor having been entered.
+/// glommio's `yield_if_needed` does not do this, because it checks only the latency ring, while sockets and
+/// mailboxes are on the main ring. Waiting for a timer does. The timer runs in a separate task, because the
+/// calling task could be woken by something else and find the timer expired without the reactor having run.
 pub async fn yield_now() {
     if event_loop::is_current() {
         futures_lite::future::yield_now().await;
@@ -387,8 +390,9 @@ pub async fn yield_now() {
     }
 }
 
-/// Waits for a timer of glommio that is still ahead at its first poll, and past when the reactor looks, which hence
-/// does not park. Where the thread is so slow that it is past at its first poll too, a longer one follows.
+/// Waits for a glommio timer that is pending at its first poll but has expired by the time the reactor runs,
+/// so that the reactor does not park. If the thread is so slow that the timer has already expired at its
+/// first poll, retries with a longer timer.
 async fn until_reactor_has_looked() {
     let (mut ahead, mut has_waited) = (Duration::from_micros(10), false);
     while !has_waited {

@@ -1,4 +1,4 @@
-//! Threads, pinning, panics, and the suites of this crate on every runtime.
+//! Tests of threads, pinning and panics. Also runs this crate's test suites on every runtime.
 
 use super::*;
 use crate::rt::mailbox::mailbox;
@@ -23,7 +23,7 @@ fn shards_run_under_their_names_and_are_joined() {
 }
 
 #[test]
-fn a_task_that_breathes_lets_timers_and_mailboxes_of_its_shard_in() {
+fn yielding_task_lets_its_shard_receive_mailbox_messages() {
     let shards = run_shards(&ShardsConfig::new(1), vec![()], |_, ()| async move {
         let (sender, inbox) = mailbox::<()>(1).unwrap();
         let mut inbox = inbox.bind().unwrap();
@@ -35,23 +35,23 @@ fn a_task_that_breathes_lets_timers_and_mailboxes_of_its_shard_in() {
         });
         yield_now().await;
         let teller = thread::spawn(move || sender.try_send(()).unwrap());
-        // Far more yields than the message needs to arrive, far fewer than a task would need that keeps the
-        // shard busy.
+        // Far more yields than the message needs to arrive, but far fewer than it would take if yielding kept
+        // the shard busy.
         for _ in 0..100_000 {
             if heard.get() {
                 break;
             }
             yield_now().await;
         }
-        assert!(heard.get(), "the mail came in while the task went on");
+        assert!(heard.get(), "the message arrived while the task kept yielding");
         teller.join().unwrap();
     });
     shards.unwrap().join();
 }
 
-/// A connection's task is woken by each of its answers, also while its reading side gives way.
+/// A connection's task is woken by each of its responses, even while its read side is yielding.
 #[test]
-fn a_task_gives_way_however_often_it_is_woken_meanwhile() {
+fn yield_lets_timers_fire_even_if_the_task_is_woken_repeatedly() {
     const PAUSE: Duration = Duration::from_millis(1);
     let shards = run_shards(&ShardsConfig::new(1), vec![()], |_, ()| async move {
         for _ in 0..5 {
@@ -66,20 +66,20 @@ fn a_task_gives_way_however_often_it_is_woken_meanwhile() {
                 context.waker().wake_by_ref();
                 std::task::Poll::Pending
             });
-            // Twice: the task whose timer is due may be behind this one in the queue.
+            // Yield twice, because the task whose timer is due may be behind this one in the queue.
             let giving_way = async {
                 yield_now().await;
                 yield_now().await;
             };
             futures_lite::future::or(giving_way, restless).await;
-            assert!(has_rung.get(), "the timer that was due has been looked at");
+            assert!(has_rung.get(), "the timer that was due has fired");
         }
     });
     shards.unwrap().join();
 }
 
 #[test]
-fn shards_are_pinned_only_when_there_are_cores_enough() {
+fn shards_are_pinned_only_with_enough_cores() {
     let cores = available_cpus().len();
     for (count, pinned) in [(1, cores >= 1), (cores + 1, false)] {
         let shards = run_shards(&ShardsConfig::new(count), vec![(); count], move |context, ()| async move {
@@ -102,9 +102,9 @@ fn wrong_counts_are_refused() {
 }
 
 #[test]
-fn a_ring_that_cannot_be_made_is_told_and_no_shard_runs() {
+fn ring_creation_failure_is_reported_and_no_shard_runs() {
     let config = ShardsConfig { runtime: Runtime::Ring, ring_depth: 1 << 20, ..ShardsConfig::new(2) };
-    let error = run_shards(&config, vec![(), ()], |_, ()| async { panic!("started all the same") });
+    let error = run_shards(&config, vec![(), ()], |_, ()| async { panic!("a shard started despite the failure") });
     let message = error.unwrap_err().to_string();
     assert!(message.contains("io_uring") && !message.contains('\n'), "{message}");
 }

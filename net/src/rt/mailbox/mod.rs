@@ -1,30 +1,30 @@
-//! Messages to a shard, from other shards and from plain threads.
+//! Mailboxes carry messages to a shard, from other shards and from ordinary threads.
 //!
-//! A mailbox is a bounded lock-free queue, an "asleep" flag and one eventfd that the receiving shard waits
-//! for. On glommio it is read through the *main* ring: glommio's own channels and wakers used from another
-//! thread are not used, as their notifications arrive on its latency ring, where they can make it park with
-//! runnable tasks (core/docs/design.md, Runtime).
+//! A mailbox is a bounded lock-free queue, an "asleep" flag and one eventfd (`bell`) that the receiving shard
+//! waits on. On glommio, the eventfd is read through the *main* ring. glommio's own channels and cross-thread
+//! wakers are not used, because their notifications arrive on its latency ring, where they can make it park
+//! with runnable tasks (core/docs/design.md, Runtime).
 //!
-//! Users: any number of senders on any thread; one [`Receiver`], on the shard that bound it.
+//! A mailbox has any number of senders on any thread, and one [`Receiver`] on the shard that bound it.
 //!
 //! # Why no wake-up is lost
 //! The flag and the queue form Dekker's pattern: each side writes its own word, then reads the other's.
 //!
 //! ```text
-//! sender                          receiver
-//!   push to the queue               asleep = true
-//!   fence(SeqCst)                   fence(SeqCst)
-//!   if asleep: ring the eventfd     if the queue is empty: read the eventfd
+//! sender                            receiver
+//!   push to the queue                 asleep = true
+//!   fence(SeqCst)                     fence(SeqCst)
+//!   if asleep: signal the eventfd     if the queue is empty: read the eventfd
 //! ```
 //!
-//! Both fences are in one total order. If the sender's comes first, the receiver sees the message and does
-//! not sleep; if the receiver's comes first, the sender sees `asleep` and rings. Both may happen: then a
-//! count is left in the eventfd, the next read returns at once, and the receiver finds an empty queue:
-//! harmless. Of several senders one alone rings, the one whose swap turns the flag from true to false.
+//! The two fences are totally ordered. If the sender's comes first, the receiver sees the message and does
+//! not sleep. If the receiver's comes first, the sender sees `asleep` and signals. Both may happen, which is
+//! harmless: a count remains in the eventfd, the next read returns immediately, and the receiver finds an
+//! empty queue. With several senders, only the one whose swap changes the flag from true to false signals.
 //!
-//! Measured (`tests/mailbox_soak.rs`, debug build, 2 cores): 2 million round trips, the worst 4.2 ms; with
-//! every core taken by other work the worst follows the lateness of the shard's own timer (156 and 151 ms),
-//! so it is the scheduler's.
+//! Measured with `tests/mailbox_soak.rs` (debug build, 2 cores): the worst of 2 million round trips took 4.2
+//! ms. With every core busy with other work, the worst round trip tracks the delay of the shard's own timer
+//! (156 and 151 ms), so the delay comes from the OS scheduler.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -47,16 +47,16 @@ use super::event_loop::ready::{Direction, Readiness};
 use super::executor::Runtime;
 use super::safety;
 
-/// The mailbox was full: the message comes back.
+/// The mailbox was full. Contains the rejected message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Full<T>(pub T);
 
 struct Shared<T> {
     queue: ArrayQueue<T>,
-    /// True from just before the receiver reads the eventfd until a sender rings or the receiver is awake
-    /// again.
+    /// True from just before the receiver reads the eventfd until a sender signals it or the receiver wakes.
     asleep: AtomicBool,
-    /// When the bell was last rung, monotonic nanoseconds: how late the receiver wakes is reckoned from it.
+    /// Time at which the eventfd was last signalled, in monotonic nanoseconds. Used to measure wake-up
+    /// latency.
     rung_ns: AtomicU64,
     bell: OwnedFd,
     closed: AtomicBool,
@@ -68,20 +68,20 @@ impl<T> Shared<T> {
     }
 
     fn wake_if_asleep(&self) {
-        // The fence of the sender in the module's argument.
+        // The sender's fence; see the module documentation.
         fence(Ordering::SeqCst);
         if self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::AcqRel) {
             self.rung_ns.store(clock::monotonic_ns(), Ordering::Release);
-            // An eventfd refuses a write only when its count nears 2^64; it is then readable anyway.
+            // A write to an eventfd fails only when its count nears 2^64, and then it is already readable.
             let _ = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
         }
     }
 }
 
-/// Makes a mailbox that holds at most `capacity` messages.
+/// Creates a mailbox that holds at most `capacity` messages.
 ///
 /// # Errors
-/// When no eventfd can be had: the process is out of file descriptors.
+/// If the eventfd cannot be created because the process is out of file descriptors.
 pub fn mailbox<T: Send>(capacity: usize) -> std::io::Result<(Sender<T>, Unbound<T>)> {
     // Blocking mode: glommio's read is then parked in the kernel instead of completed with EAGAIN.
     let bell = eventfd(0, EventfdFlags::CLOEXEC)?;
@@ -95,7 +95,7 @@ pub fn mailbox<T: Send>(capacity: usize) -> std::io::Result<(Sender<T>, Unbound<
     Ok((Sender { shared: shared.clone() }, Unbound { inbox: Inbox { shared } }))
 }
 
-/// The sending end. Cheap to clone; any thread.
+/// The sending end. Cheap to clone, and usable from any thread.
 pub struct Sender<T> {
     shared: Arc<Shared<T>>,
 }
@@ -113,12 +113,12 @@ impl<T> fmt::Debug for Sender<T> {
 }
 
 impl<T: Send> Sender<T> {
-    /// Puts a message into the mailbox and wakes the shard if it sleeps. Never blocks. A closed mailbox drops
-    /// it.
+    /// Puts a message into the mailbox and wakes the shard if it is asleep. Never blocks. If the mailbox is
+    /// closed, the message is dropped.
     ///
     /// # Errors
-    /// The message, when the mailbox is full. A shard keeps it in an [`Outbox`]; a plain thread may wait and
-    /// retry.
+    /// Returns the message if the mailbox is full. A shard keeps it in an [`Outbox`], and an ordinary thread
+    /// may wait and retry.
     pub fn try_send(&self, message: T) -> Result<(), Full<T>> {
         self.shared.queue.push(message).map_err(Full)?;
         self.shared.wake_if_asleep();
@@ -128,37 +128,38 @@ impl<T: Send> Sender<T> {
         Ok(())
     }
 
-    /// Whether the receiving end is gone, so that no message will ever be taken.
+    /// Whether the receiving end has been dropped, so that no message will ever be received.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.shared.closed.load(Ordering::Acquire)
     }
 
-    /// Number of messages that wait; out of date as soon as it is read.
+    /// Returns the number of queued messages. The value may be out of date immediately.
     #[must_use]
     pub fn len(&self) -> usize {
         self.shared.queue.len()
     }
 
-    /// Whether no message waits; out of date as soon as it is read.
+    /// Whether the mailbox is empty. The value may be out of date immediately.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.shared.queue.is_empty()
     }
 }
 
-/// The receiving end before its shard has taken it; may travel between threads.
+/// The receiving end before it is bound to a shard. It may be sent between threads.
 pub struct Unbound<T> {
     inbox: Inbox<T>,
 }
 
-/// What marks the mailbox as closed when its receiving end goes, bound or not.
+/// Guard that closes the mailbox when the receiving end is dropped, whether bound or not.
 struct Inbox<T> {
     shared: Arc<Shared<T>>,
 }
 
 impl<T> Drop for Inbox<T> {
-    /// No task will take what is left: a socket in it would stay open for as long as there are senders.
+    /// Drops the remaining messages. Otherwise a socket in one of them would stay open for as long as any
+    /// sender exists.
     fn drop(&mut self) {
         self.shared.closed.store(true, Ordering::SeqCst);
         self.shared.empty();
@@ -187,9 +188,9 @@ impl<T: Send> Unbound<T> {
                 Bell::Plain(Readiness::new(Direction::Read))
             }
             Runtime::Glommio => {
-                // The file owns a duplicate, because glommio closes it in its own time.
+                // The file owns a duplicate, because glommio closes it asynchronously.
                 let descriptor = rustix::io::fcntl_dupfd_cloexec(self.inbox.shared.bell.as_fd(), 3)?;
-                // SAFETY: the descriptor was made just above and is given away here.
+                // SAFETY: the descriptor was created just above, and its ownership is transferred here.
                 let file = unsafe { BufferedFile::from_raw_fd(descriptor.into_raw_fd()) };
                 Bell::Glommio { file: Rc::new(file), read: None }
             }
@@ -197,13 +198,13 @@ impl<T: Send> Unbound<T> {
         Ok(Receiver { bell, inbox: self.inbox, stats: Rc::default() })
     }
 
-    /// Takes a message without a shard: for tests and for what is left at shutdown.
+    /// Takes a message without binding to a shard. For tests, and for messages left at shutdown.
     pub fn try_recv(&self) -> Option<T> {
         self.inbox.shared.queue.pop()
     }
 }
 
-/// What the receiver has counted; see [`Receiver::stats`].
+/// Wake-up counters of a receiver; see [`Receiver::stats`].
 #[derive(Debug, Default)]
 pub struct WakeStats {
     wakes: Cell<u64>,
@@ -211,33 +212,33 @@ pub struct WakeStats {
 }
 
 impl WakeStats {
-    /// How often the receiver slept and was rung awake.
+    /// Returns how often the receiver slept and was woken by a sender.
     #[must_use]
     pub fn wakes(&self) -> u64 {
         self.wakes.get()
     }
 
-    /// The longest time between the ring of the bell and the receiver's waking, in nanoseconds.
+    /// Returns the longest time between a sender's signal and the receiver's wake-up, in nanoseconds.
     #[must_use]
     pub fn worst_wake_ns(&self) -> u64 {
         self.worst_wake_ns.get()
     }
 }
 
-/// How the receiver waits for the eventfd. Both outlive a `wait` that was dropped, so that a `wait` inside a
-/// race costs no cancellation on the ring.
+/// The receiver's wait on the eventfd. Both variants outlive a dropped `wait` future, so that racing `wait`
+/// against other futures needs no cancellation on the ring.
 enum Bell {
     Plain(Readiness),
     Glommio { file: Rc<BufferedFile>, read: Option<Pin<Box<dyn Future<Output = bool>>>> },
 }
 
 impl Bell {
-    /// Completes when the bell has been rung, and takes the count.
+    /// Completes when the eventfd has been signalled, and resets its counter.
     async fn rung(&mut self, descriptor: BorrowedFd<'_>) {
         match self {
             Self::Plain(readable) => {
                 poll_fn(|context| readable.poll(descriptor, context)).await;
-                // It may have been taken before: the receiver looks into the queue in any case.
+                // The counter may already have been reset. The receiver checks the queue in any case.
                 let _ = rustix::io::read(descriptor, &mut [0u8; EVENTFD_BYTES][..]);
             }
             Self::Glommio { file, read } => {
@@ -247,7 +248,7 @@ impl Bell {
                 });
                 let was_read = reading.as_mut().await;
                 *read = None;
-                // Nothing but a closed ring makes this read fail, and then no message could ever arrive.
+                // This read fails only if the ring is closed, in which case no message could ever arrive.
                 assert!(was_read, "the eventfd of a mailbox cannot be read");
             }
         }
@@ -256,7 +257,7 @@ impl Bell {
 
 /// The receiving end on its shard. One task uses it.
 pub struct Receiver<T> {
-    // Before the eventfd, which it refers to.
+    // Declared first, so that it is dropped before the eventfd that it refers to.
     bell: Bell,
     inbox: Inbox<T>,
     stats: Rc<WakeStats>,
@@ -277,7 +278,7 @@ impl<T: Send> Receiver<T> {
         self.inbox.shared.queue.pop()
     }
 
-    /// Completes when the mailbox is not empty. May complete early: look with [`Self::try_recv`].
+    /// Completes when the mailbox is not empty. It may complete spuriously, so check with [`Self::try_recv`].
     /// Dropping the future loses nothing.
     pub async fn wait(&mut self) {
         if !self.inbox.shared.queue.is_empty() {
@@ -285,7 +286,7 @@ impl<T: Send> Receiver<T> {
         }
         let asleep_ns = clock::monotonic_ns();
         self.inbox.shared.asleep.store(true, Ordering::Relaxed);
-        // The fence of the receiver in the module's argument.
+        // The receiver's fence; see the module documentation.
         fence(Ordering::SeqCst);
         if !self.inbox.shared.queue.is_empty() {
             self.inbox.shared.asleep.store(false, Ordering::Relaxed);
@@ -296,7 +297,7 @@ impl<T: Send> Receiver<T> {
         self.note_wake(asleep_ns);
     }
 
-    /// The oldest message, waited for.
+    /// Waits for a message and returns the oldest one.
     pub async fn recv(&mut self) -> T {
         loop {
             if let Some(message) = self.try_recv() {
@@ -316,7 +317,7 @@ impl<T: Send> Receiver<T> {
         if self.inbox.shared.queue.is_empty() {
             return;
         }
-        // A count left over from before this sleep must not be taken for a late wake-up.
+        // A count left over from before this sleep must not be mistaken for a late wake-up.
         let rung_ns = self.inbox.shared.rung_ns.load(Ordering::Acquire).max(asleep_ns);
         let now_ns = clock::monotonic_ns();
         let late_ns = now_ns.saturating_sub(rung_ns);
@@ -326,11 +327,11 @@ impl<T: Send> Receiver<T> {
     }
 }
 
-/// Messages to one destination that keep their order when its mailbox is full.
+/// Buffers messages to one destination, in order, while its mailbox is full.
 ///
-/// Owned by one task of the sending shard, which calls [`Outbox::flush`] once a turn. The overflow is not
-/// bounded here: a task that makes messages in answer to outside input must look at [`Outbox::overflow`] and
-/// stop reading.
+/// Owned by one task of the sending shard, which calls [`Outbox::flush`] once per shard step. The overflow
+/// buffer is unbounded. A task that produces messages in response to external input must check
+/// [`Outbox::overflow`] and stop reading.
 #[derive(Debug)]
 pub struct Outbox<T> {
     sender: Sender<T>,
@@ -338,13 +339,13 @@ pub struct Outbox<T> {
 }
 
 impl<T: Send> Outbox<T> {
-    /// An empty outbox to `sender`'s mailbox.
+    /// Creates an empty outbox for `sender`'s mailbox.
     #[must_use]
     pub fn new(sender: Sender<T>) -> Self {
         Self { sender, overflow: VecDeque::new() }
     }
 
-    /// Sends a message, or keeps it behind those that already wait.
+    /// Sends a message, or buffers it if the mailbox is full or earlier messages are still buffered.
     pub fn send(&mut self, message: T) {
         if !self.overflow.is_empty() {
             self.overflow.push_back(message);
@@ -355,7 +356,7 @@ impl<T: Send> Outbox<T> {
         }
     }
 
-    /// Tries to send what waits; true when nothing is left.
+    /// Tries to send the buffered messages. Returns true if none remain.
     pub fn flush(&mut self) -> bool {
         while let Some(message) = self.overflow.pop_front() {
             if let Err(Full(message)) = self.sender.try_send(message) {
@@ -366,14 +367,14 @@ impl<T: Send> Outbox<T> {
         true
     }
 
-    /// Whether there is room for messages that could wait elsewhere: half of the mailbox is kept for those
-    /// that cannot.
+    /// Whether there is capacity for messages that could be deferred. Half of the mailbox is reserved for
+    /// messages that cannot.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.overflow.is_empty() && self.sender.len() < self.sender.shared.queue.capacity().div_ceil(2)
     }
 
-    /// Number of messages that wait for room.
+    /// Returns the number of buffered messages.
     #[must_use]
     pub fn overflow(&self) -> usize {
         self.overflow.len()

@@ -1,4 +1,5 @@
-//! Order, bounds and the Dekker argument under stress. Round trips by the million: `tests/mailbox_soak.rs`.
+//! Tests of ordering, capacity and the Dekker wake-up protocol under stress. `tests/mailbox_soak.rs` runs
+//! millions of round trips.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ fn on_a_shard<F: Future<Output = ()> + 'static>(body: fn() -> F) {
 }
 
 #[test]
-fn full_gives_the_message_back_and_order_is_kept() {
+fn full_mailbox_returns_the_message_and_order_is_kept() {
     let (sender, unbound) = mailbox(2).unwrap();
     assert_eq!(sender.try_send(1), Ok(()));
     assert_eq!(sender.try_send(2), Ok(()));
@@ -25,7 +26,7 @@ fn full_gives_the_message_back_and_order_is_kept() {
 }
 
 #[test]
-fn what_a_closed_mailbox_holds_is_dropped() {
+fn closed_mailbox_drops_its_messages() {
     let message = std::sync::Arc::new(());
     let (sender, unbound) = mailbox(4).unwrap();
     sender.try_send(message.clone()).unwrap();
@@ -59,7 +60,7 @@ fn a_wait_that_is_dropped_loses_nothing() {
         let mut receiver = unbound.bind().unwrap();
         for number in 0..100u32 {
             let _ = poll_once(receiver.wait()).await;
-            // A ring left over from the message before may end this wait early, as documented.
+            // A signal left over from the previous message may end this wait early, as documented.
             or(receiver.wait(), async {
                 sleep(Duration::from_micros(100)).await;
             })
@@ -71,9 +72,8 @@ fn a_wait_that_is_dropped_loses_nothing() {
     });
 }
 
-/// The window between the receiver's check and its sleep is hit on purpose: four threads send single messages
-/// and the receiver sleeps after each. A lost wake-up shows as a hang, which the deadline turns into a
-/// failure.
+/// Targets the window between the receiver's check and its sleep: four threads send single messages, and the
+/// receiver sleeps after each. A lost wake-up causes a hang, which the deadline turns into a failure.
 #[test]
 fn stress_many_senders_never_lose_a_wake_up() {
     const SENDERS: u64 = 4;

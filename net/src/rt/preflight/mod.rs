@@ -1,7 +1,7 @@
-//! Checks before the start: each says in one line what is missing and how to mend it.
+//! Start-up checks. Each failure is reported in one line that states the problem and the fix.
 //!
-//! Runs once, on the main thread, before any shard exists, so that what is missing is told with its remedy.
-//! Every check is a function of its own, so that each can be tested alone.
+//! The checks run once on the main thread, before any shard exists. Each is a separate function, so that it
+//! can be tested on its own.
 
 use std::fs;
 use std::io;
@@ -12,14 +12,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::executor::Runtime;
 
-/// The oldest kernel whose io_uring does all that is needed here.
+/// The oldest kernel whose io_uring has all required features.
 pub const KERNEL_MIN: (u32, u32) = (5, 15);
 /// glommio refuses to start below this.
 pub const MEMLOCK_MIN_BYTES: u64 = 512 << 10;
-/// Alignment and size of the O_DIRECT probe: what the WAL writes.
+/// Alignment and size of the O_DIRECT probe, matching WAL writes.
 const PROBE_BYTES: usize = 4_096;
 
-/// Why this machine cannot run the server, and the remedy.
+/// The reason that this machine cannot run the server, with the fix.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum PreflightError {
@@ -42,21 +42,23 @@ pub enum PreflightError {
     )]
     UringSetup { source: io::Error },
     #[error(
-        "the memlock limit is {limit_bytes} bytes, {MEMLOCK_MIN_BYTES} are needed: `ulimit -l unlimited`, or LimitMEMLOCK=infinity in the unit file"
+        "the memlock limit is {limit_bytes} bytes, but {MEMLOCK_MIN_BYTES} are needed: raise it with \
+         `ulimit -l unlimited`, or LimitMEMLOCK=infinity in the unit file"
     )]
     Memlock { limit_bytes: u64 },
-    #[error("cannot make the data directory {}: {source}", path.display())]
+    #[error("cannot create the data directory {}: {source}", path.display())]
     DataDirectory { path: PathBuf, source: io::Error },
     #[error("the data directory {} cannot be written: {source}", path.display())]
     NotWritable { path: PathBuf, source: io::Error },
-    #[error("the data directory {} is on {file_system}, which does not take O_DIRECT writes ({source}): put it on ext4 or xfs", path.display())]
+    #[error("the data directory {} is on {file_system}, which does not support O_DIRECT writes ({source}): put \
+         it on ext4 or xfs", path.display())]
     NoDirectIo { path: PathBuf, file_system: String, source: io::Error },
 }
 
-/// All checks of the machine for shards on `runtime`, in the order in which to mend what they find.
+/// Runs all machine checks for shards on `runtime`, in the order in which problems should be fixed.
 ///
 /// # Errors
-/// The first thing that is missing.
+/// The first check that fails.
 pub fn check_machine(runtime: Runtime) -> Result<(), PreflightError> {
     check_kernel(&rustix::system::uname().release().to_string_lossy())?;
     match runtime {
@@ -67,10 +69,11 @@ pub fn check_machine(runtime: Runtime) -> Result<(), PreflightError> {
     }
 }
 
-/// The runtime for a node that names none: epoll where io_uring is not to be had, and why.
+/// Selects the runtime for a node that does not configure one. If io_uring is unavailable, returns epoll and
+/// the reason.
 ///
 /// # Errors
-/// What else is missing.
+/// If a check other than the io_uring check fails.
 pub fn choose_runtime() -> Result<(Runtime, Option<PreflightError>), PreflightError> {
     check_machine(Runtime::Epoll)?;
     Ok(match check_io_uring() {
@@ -82,8 +85,8 @@ pub fn choose_runtime() -> Result<(Runtime, Option<PreflightError>), PreflightEr
 /// Checks a kernel release such as `6.1.0-18-amd64`.
 ///
 /// # Errors
-/// When it is older than [`KERNEL_MIN`]; one that cannot be read is let pass, since the ring itself is probed
-/// next.
+/// If it is older than [`KERNEL_MIN`]. A release that cannot be parsed is accepted, because io_uring itself
+/// is probed next.
 pub fn check_kernel(release: &str) -> Result<(), PreflightError> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
     let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
@@ -98,10 +101,10 @@ pub fn check_kernel(release: &str) -> Result<(), PreflightError> {
 /// Probes whether this process may set up an io_uring.
 ///
 /// # Errors
-/// With the reason and its remedy: the sysctl, a seccomp filter, a kernel without it, or too little locked
-/// memory.
+/// If io_uring is unavailable because of the sysctl, a seccomp filter, missing kernel support or too little
+/// locked memory. The error includes the fix.
 pub fn check_io_uring() -> Result<(), PreflightError> {
-    // `struct io_uring_params` is 120 bytes; all zero asks for a plain ring.
+    // `struct io_uring_params` is 120 bytes. All zeros requests a ring with default settings.
     let mut parameters = [0u8; 120];
     // SAFETY: the kernel reads and writes 120 bytes at the pointer, which is valid for them.
     let result = unsafe { libc::syscall(libc::SYS_io_uring_setup, 2, parameters.as_mut_ptr()) };
@@ -124,10 +127,10 @@ pub fn check_io_uring() -> Result<(), PreflightError> {
     })
 }
 
-/// Checks the limit of locked memory that glommio insists on; raises the soft limit to the hard one first.
+/// Raises the soft locked memory limit to the hard limit, and checks that it meets glommio's minimum.
 ///
 /// # Errors
-/// When even the hard limit is too low.
+/// If even the hard limit is too low.
 pub fn check_memlock() -> Result<(), PreflightError> {
     let limit = raise_soft_limit(Resource::Memlock);
     match limit {
@@ -151,12 +154,12 @@ fn raise_soft_limit(resource: Resource) -> Option<u64> {
     }
 }
 
-/// Makes the data directory if need be and checks that it takes what the log will write: O_DIRECT, aligned,
-/// synced.
+/// Creates the data directory if necessary, and checks that it supports the WAL's aligned and synced O_DIRECT
+/// writes.
 ///
 /// # Errors
-/// When it cannot be made or written, or its file system refuses O_DIRECT (tmpfs before Linux 6.6, some
-/// overlays, NFS).
+/// If the directory cannot be created or written, or its file system rejects O_DIRECT (tmpfs before Linux
+/// 6.6, some overlays, NFS).
 pub fn check_data_directory(path: &Path) -> Result<(), PreflightError> {
     fs::create_dir_all(path)
         .map_err(|source| PreflightError::DataDirectory { path: path.to_owned(), source })?;
@@ -170,7 +173,7 @@ pub fn check_data_directory(path: &Path) -> Result<(), PreflightError> {
                 source,
             })
         });
-    // An error is fine: the probe may never have been made.
+    // Ignore errors, because the probe file may never have been created.
     let _ = fs::remove_file(&probe);
     result
 }

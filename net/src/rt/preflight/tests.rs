@@ -1,5 +1,5 @@
-//! Each check alone. What changes a whole process (seccomp, limits) runs in a child: this test binary called
-//! again.
+//! Tests each check on its own. Tests that affect the whole process (seccomp, limits) re-run this test binary
+//! as a child process.
 
 use std::process::Command;
 
@@ -21,8 +21,7 @@ fn in_child(test: &str) -> bool {
     false
 }
 
-/// Makes the kernel answer `io_uring_setup` of this process with `errno`, as a container's seccomp profile
-/// does.
+/// Makes `io_uring_setup` fail with `errno` in this process, as a container's seccomp profile does.
 fn forbid_io_uring(errno: i32) {
     const LOAD_WORD: u16 = 0x20;
     const JUMP_EQUAL: u16 = 0x15;
@@ -50,7 +49,7 @@ fn this_machine_passes() {
 }
 
 #[test]
-fn old_kernels_are_named() {
+fn old_kernels_are_reported() {
     for good in ["5.15.0", "5.15.0-91-generic", "6.1.0-18-amd64", "6.18.44-fc-v669", "10.0", "strange"] {
         check_kernel(good).unwrap();
     }
@@ -86,7 +85,7 @@ fn low_limits_are_named() {
     if in_child("low_limits_are_named") {
         let low = |bytes| Rlimit { current: Some(bytes), maximum: Some(bytes) };
         setrlimit(Resource::Memlock, low(65_536)).unwrap();
-        // As root the kernel ignores this limit, glommio does not: the check goes by the limit.
+        // The kernel ignores this limit for root, but glommio does not, so the check uses the limit.
         assert!(matches!(check_memlock(), Err(PreflightError::Memlock { limit_bytes: 65_536 })));
     }
 }
@@ -101,7 +100,7 @@ fn the_soft_limit_of_files_is_raised() {
 }
 
 #[test]
-fn a_data_directory_is_made_and_left_clean() {
+fn data_directory_is_created_and_left_empty() {
     let root = std::env::temp_dir().join(format!("chronik-preflight-{}", std::process::id()));
     let path = root.join("a/b");
     check_data_directory(&path).unwrap();
@@ -110,7 +109,7 @@ fn a_data_directory_is_made_and_left_clean() {
 }
 
 #[test]
-fn a_data_directory_that_is_a_file_is_named() {
+fn data_directory_that_is_a_file_is_reported() {
     let path = std::env::temp_dir().join(format!("chronik-preflight-file-{}", std::process::id()));
     fs::write(&path, b"x").unwrap();
     let message = check_data_directory(&path).unwrap_err().to_string();
@@ -119,7 +118,7 @@ fn a_data_directory_that_is_a_file_is_named() {
 }
 
 #[test]
-fn a_file_system_that_cannot_be_written_is_named() {
+fn unwritable_file_system_is_reported() {
     let message = check_data_directory(Path::new("/proc/chronik")).unwrap_err().to_string();
     assert!(message.contains("/proc/chronik") && !message.contains('\n'), "{message}");
     let error = check_data_directory(Path::new("/sys")).unwrap_err();

@@ -1,4 +1,4 @@
-//! Certificates and TLS configurations for the tests of this crate, made in memory.
+//! In-memory certificates and TLS configurations for the tests of this crate.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
-/// Both versions, one at a time.
+/// Both TLS versions, to be tested one at a time.
 pub(crate) const VERSIONS: [&SupportedProtocolVersion; 2] = [&TLS12, &TLS13];
 
-/// Signs certificates, and is trusted by all configurations that it makes.
+/// A test CA. It signs certificates, and is trusted by all configurations that it creates.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     roots: Arc<RootCertStore>,
@@ -53,7 +53,7 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), roots: Arc::new(roots) }
     }
 
-    /// For a node that is reached at `hosts`, or for a client when there are none.
+    /// Issues a certificate for a node at `hosts`, or for a client if `hosts` is empty.
     pub(crate) fn identity(&self, hosts: &[&str]) -> Identity {
         let names: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
@@ -67,7 +67,7 @@ impl Authority {
         Identity { certificate, key: PrivateKeyDer::Pkcs8(key.serialize_der().into()) }
     }
 
-    /// For the listening side, which asks for a certificate or not.
+    /// Creates a server configuration, which optionally requires a client certificate.
     pub(crate) fn server(
         &self,
         identity: &Identity,
@@ -96,7 +96,7 @@ impl Authority {
         Arc::new(builder.with_single_cert(chain, identity.key.clone_key()).unwrap())
     }
 
-    /// For the dialling side, with or without a certificate.
+    /// Creates a client configuration, with or without a certificate.
     pub(crate) fn client(
         &self,
         identity: Option<&Identity>,

@@ -1,11 +1,11 @@
-//! The way to a peer: a socket and, where the connection is secured, its TLS state beside it.
+//! The transport of a connection: a socket and, if the connection uses TLS, its TLS state.
 //!
-//! Used by clients' connections and by links between nodes alike, from one task of one shard. Plain
-//! connections pay a branch. Reading and writing share the TLS state in a cell that is borrowed for the
-//! length of one call.
+//! Used by both client connections and peer connections, from one task of one shard. TLS support costs a
+//! plaintext connection only one branch. Reading and writing share the TLS state in a cell that is borrowed
+//! for the duration of one call.
 //!
-//! Invariant: ciphertext leaves in the order in which it was made; what the socket has not taken is sent
-//! before anything else is encrypted.
+//! Invariant: ciphertext is sent in the order in which it was produced. Ciphertext that the socket has not
+//! accepted is sent before anything else is encrypted.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -32,53 +32,55 @@ pub(crate) mod authority;
 mod tests;
 mod tls;
 
-/// Received or encrypted in a row before the other tasks of the shard get their turn: a quarter of a millisecond, but
-/// many times that where the memory is fresh and the machine busy.
+/// Bytes to receive or encrypt before yielding to the shard's other tasks. This takes a quarter of a
+/// millisecond, but many times longer with newly allocated memory on a busy machine.
 pub(crate) const BYTES_PER_TURN: usize = 1 << 20;
-/// Encrypted for one call to the kernel: no more than it takes soon.
+/// Bytes to encrypt per system call: no more than the kernel is likely to accept soon.
 const SEAL_BYTES_PER_CALL: usize = 256 << 10;
-/// Receives in a row that bring no payload. A peer can change its keys for ever: others get their turn.
+/// Number of consecutive receives without payload after which the task yields. A peer could otherwise
+/// monopolise the shard with endless key updates.
 const EMPTY_READS_MAX: usize = 16;
 
 thread_local! {
-    /// Ciphertext as it comes and goes, on each shard: no connection owns a buffer.
+    /// Per-shard buffers for incoming and outgoing ciphertext, so that no connection owns a buffer.
     static INCOMING: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     static OUTGOING: Cell<Sealed> = Cell::default();
 }
 
-/// How far a call of [`Transport::send`] has come.
+/// The outcome of [`Transport::send`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sent {
-    /// All is sent.
+    /// Everything was sent.
     All,
-    /// The socket takes no more now.
+    /// The socket is full.
     Full,
-    /// There is more, and it is the turn of others.
+    /// More remains to be sent, but the task must first yield to other tasks.
     Turn,
 }
 
-/// A connection's socket and its security.
+/// A connection's socket and its TLS state.
 pub(crate) struct Transport {
     socket: Socket,
     tls: Option<RefCell<Box<Tls>>>,
 }
 
-/// What of a secured connection travels to another shard.
+/// The TLS state of a connection that is moving to another shard.
 #[derive(Debug)]
 pub(crate) struct TlsParcel(Option<Box<Tls>>);
 
 impl Transport {
-    /// Plain text.
+    /// Creates a plaintext transport.
     pub(crate) fn plain(socket: Socket) -> Self {
         Self { socket, tls: None }
     }
 
-    /// The listening side, secured.
+    /// Creates the server side of a TLS transport.
     pub(crate) fn server(socket: Socket, config: Arc<ServerConfig>) -> Result<Self, TlsFailure> {
         Ok(Self { socket, tls: Some(RefCell::new(Box::new(Tls::server(config)?))) })
     }
 
-    /// Secures the listening side of a plain connection of which `received` has been read.
+    /// Switches the server side of a plaintext transport to TLS. `received` holds the bytes that were already
+    /// read.
     pub(crate) fn secure(&mut self, config: Arc<ServerConfig>, received: &[u8]) -> Result<(), TlsFailure> {
         let mut tls = Tls::server(config)?;
         tls.tail = received.to_vec();
@@ -86,7 +88,8 @@ impl Transport {
         Ok(())
     }
 
-    /// The dialling side, secured; `name` is the host that the certificate must be for.
+    /// Creates the client side of a TLS transport. `name` is the host that the server's certificate must be
+    /// valid for.
     pub(crate) fn client(
         socket: Socket,
         config: Arc<ClientConfig>,
@@ -95,29 +98,31 @@ impl Transport {
         Ok(Self { socket, tls: Some(RefCell::new(Box::new(Tls::client(config, name)?))) })
     }
 
-    /// A connection that comes from another shard.
+    /// Recreates the transport of a connection that arrived from another shard.
     pub(crate) fn resume(socket: Socket, parcel: TlsParcel) -> Self {
         Self { socket, tls: parcel.0.map(RefCell::new) }
     }
 
-    /// Whether it is encrypted.
+    /// Whether the connection uses TLS.
     pub(crate) fn is_secured(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// Memory for what was received and cannot be decrypted yet. Changes by receiving alone, after which it is
-    /// asked for; what waits to be sent would be counted long after it has left.
+    /// Returns the bytes that were received but cannot be decrypted yet. Callers query this only after a
+    /// receive, so unsent bytes are excluded: they would stay counted long after they were sent.
     pub(crate) fn held_bytes(&self) -> usize {
         self.tls.as_ref().map_or(0, |tls| tls.borrow().tail.len())
     }
 
-    /// Once, when the handshake has ended: the certificates that the peer has shown, its own first.
+    /// Returns the peer's certificate chain, starting with its own certificate, exactly once after the
+    /// handshake has completed.
     pub(crate) fn take_peer(&self) -> Option<Option<Vec<CertificateDer<'static>>>> {
         let mut tls = self.tls.as_ref()?.borrow_mut();
         tls.take_news().then(|| tls.certificates())
     }
 
-    /// The dialling side waits until data can be sent; the other side only reads, and is open by then.
+    /// On the client side, waits until the handshake has completed and data can be sent. The server side does
+    /// not need this, because it reads before it sends.
     pub(crate) fn poll_open(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(tls) = &self.tls else { return Poll::Ready(Ok(())) };
         loop {
@@ -125,18 +130,18 @@ impl Transport {
             if tls.borrow().is_open() {
                 return Poll::Ready(Ok(()));
             }
-            // Nothing but the handshake comes before we have sent something.
+            // Only handshake messages arrive before this side has sent data.
             if ready!(self.poll_receive(tls, context, &mut []))?.is_none() {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
         }
     }
 
-    /// Reads what is there; waits when the last read had taken everything. 0 at the end.
+    /// Reads the available bytes. Waits first if the last read drained the socket. Returns 0 at end-of-file.
     pub(crate) fn poll_read(&self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let Some(tls) = &self.tls else { return self.socket.poll_read(context, buffer) };
         for _ in 0..EMPTY_READS_MAX {
-            // A peer that takes nothing more may have said why.
+            // Ignore a send error: a peer that has stopped reading may have sent an alert that explains why.
             let _ = self.push(context);
             match ready!(self.poll_receive(tls, context, buffer))? {
                 Some(0) => {}
@@ -148,8 +153,8 @@ impl Transport {
         Poll::Pending
     }
 
-    /// Receives straight into `space` what is there now, a turn's worth at most; none when that is nothing, or where
-    /// it must be decrypted first. 0 at the end.
+    /// Receives the available bytes directly into `space`, at most `BYTES_PER_TURN`. Returns `None` if
+    /// nothing is available or the connection uses TLS, and 0 at end-of-file.
     pub(crate) fn receive_direct(&self, space: &mut [MaybeUninit<u8>]) -> io::Result<Option<usize>> {
         if self.tls.is_some() {
             return Ok(None);
@@ -163,7 +168,7 @@ impl Transport {
         }
     }
 
-    /// Receives once and decrypts what is whole. None at the end.
+    /// Receives once and decrypts the complete records. Returns `None` at end-of-file.
     fn poll_receive(
         &self,
         tls: &RefCell<Box<Tls>>,
@@ -173,10 +178,10 @@ impl Transport {
         with(&INCOMING, |cipher: &mut Vec<u8>| {
             let mut tls = tls.borrow_mut();
             if tls.is_ended {
-                // The peer may leave the socket open, to hear our farewell.
+                // The peer may leave the socket open to receive this side's close_notify.
                 return Poll::Ready(Ok(None));
             }
-            // No more than `plain` has room for, once decrypted.
+            // Limit the read so that the decrypted data fits in `plain`.
             cipher.resize(plain.len().max(2 * HANDSHAKE_BYTES_MAX), 0);
             let held = tls.tail.len();
             cipher[..held].copy_from_slice(&tls.tail);
@@ -188,7 +193,7 @@ impl Transport {
                 Ok(0) if tls.is_ended => Poll::Ready(Ok(None)),
                 Ok(count) => Poll::Ready(Ok(Some(count))),
                 Err(failure) => {
-                    // The alert: a peer that does not take it learns nothing.
+                    // Send the alert on a best-effort basis.
                     let _ = self.offer(tls.unsent());
                     tls.forget_unsent();
                     Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, failure)))
@@ -197,7 +202,8 @@ impl Transport {
         })
     }
 
-    /// Sends what the socket takes of what is encrypted; the task is woken when it takes more.
+    /// Sends as much pending ciphertext as the socket accepts. The task is woken when the socket accepts
+    /// more.
     fn push(&self, context: &mut Context<'_>) -> io::Result<()> {
         let Some(tls) = &self.tls else { return Ok(()) };
         let mut tls = tls.borrow_mut();
@@ -210,7 +216,7 @@ impl Transport {
         Ok(())
     }
 
-    /// What the socket takes of `bytes` at once.
+    /// Sends `bytes` without blocking. Returns how many the socket accepted.
     fn offer(&self, bytes: &[u8]) -> io::Result<usize> {
         loop {
             let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
@@ -223,12 +229,12 @@ impl Transport {
         }
     }
 
-    /// Whether something encrypted waits for the socket.
+    /// Whether ciphertext is waiting to be sent.
     pub(crate) fn has_unsent(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| !tls.borrow().unsent().is_empty())
     }
 
-    /// Sends what the socket takes of the queue, and forgets it; the bytes taken off the queue.
+    /// Sends as much of the queue as the socket accepts. Returns the number of bytes removed from the queue.
     pub(crate) fn send(&self, queue: &mut OutQueue) -> io::Result<(usize, Sent)> {
         let Some(tls) = &self.tls else {
             let sent = self.socket.with_descriptor(|descriptor| send_some(descriptor, queue))?;
@@ -248,7 +254,8 @@ impl Transport {
                 return Ok((taken, Sent::All));
             }
             if !tls.is_open() {
-                // Both sides know the peer before they say something: it has failed.
+                // Both sides complete the handshake before they send data, so the connection must have
+                // failed.
                 return Err(io::ErrorKind::NotConnected.into());
             }
             if taken >= BYTES_PER_TURN {
@@ -258,7 +265,7 @@ impl Transport {
         }
     }
 
-    /// Encrypts the next part of the queue and offers it to the socket; what that does not take is kept.
+    /// Encrypts the next part of the queue and sends it. Ciphertext that the socket does not accept is kept.
     fn seal_and_send(&self, tls: &mut Tls, queue: &mut OutQueue) -> io::Result<usize> {
         with(&OUTGOING, |sealed: &mut Sealed| {
             sealed.clear();
@@ -277,14 +284,15 @@ impl Transport {
         })
     }
 
-    /// Waits until the socket takes more, and gives it the next bytes; how many came off the queue.
+    /// Waits until the socket is writable and sends the next bytes. Returns the number of bytes removed from
+    /// the queue.
     pub(crate) fn poll_send(
         &self,
         context: &mut Context<'_>,
         queue: &mut OutQueue,
     ) -> Poll<io::Result<usize>> {
         if self.tls.is_none() {
-            // Room is waited for by writing: glommio knows no other way.
+            // Wait for writability by writing, because glommio offers no other way.
             let sent = ready!(self.socket.poll_write(context, queue.probe()))?;
             queue.advance(sent);
             return Poll::Ready(Ok(sent));
@@ -293,7 +301,7 @@ impl Transport {
         if self.has_unsent() { Poll::Pending } else { Poll::Ready(Ok(0)) }
     }
 
-    /// Whether nothing is there to be read now, not even the end.
+    /// Whether there is currently nothing to read, not even end-of-file.
     pub(crate) fn is_dry(&self) -> bool {
         self.socket.is_dry()
     }
@@ -303,24 +311,24 @@ impl Transport {
         self.socket.duplicate()
     }
 
-    /// Takes its security out, to go along with that descriptor.
+    /// Takes the TLS state, to move it together with the duplicated descriptor.
     pub(crate) fn take_security(&mut self) -> TlsParcel {
         TlsParcel(self.tls.take().map(RefCell::into_inner))
     }
 
-    /// Gives it back: the other shard took nothing.
+    /// Restores the TLS state if the other shard did not accept the connection.
     pub(crate) fn keep_security(&mut self, parcel: TlsParcel) {
         self.tls = parcel.0.map(RefCell::new);
     }
 
-    /// Closes in an orderly way: what was sent arrives, and a secured peer is told that it was all.
+    /// Closes gracefully, so that sent data arrives and a TLS peer receives close_notify.
     pub(crate) fn finish(self) {
         if let Some(tls) = &self.tls {
             let mut tls = tls.borrow_mut();
             if tls.is_open() && tls.unsent().is_empty() {
                 with(&OUTGOING, |sealed: &mut Sealed| {
                     sealed.clear();
-                    // A connection that has failed takes no farewell, and none is needed.
+                    // A failed connection cannot send close_notify, and does not need to.
                     if tls.seal_end(sealed).is_ok() {
                         let _ = self.offer(sealed.bytes());
                     }

@@ -1,4 +1,4 @@
-//! The TLS state against rustls's own buffered connections, in memory and over sockets of a shard.
+//! Tests the TLS state against rustls's own buffered connections, in memory and over sockets of a shard.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -21,17 +21,17 @@ use crate::rt::executor::{Shards, ShardsConfig, run_shards, yield_now};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Our side and rustls's, with the bytes between them cut into pieces of one length.
+/// Our TLS state and a rustls peer, exchanging bytes in chunks of a fixed length.
 struct Pair {
     ours: Tls,
     theirs: Connection,
-    /// What they have received.
+    /// The plaintext that the peer has received.
     theirs_got: Vec<u8>,
     piece_bytes: usize,
 }
 
 impl Pair {
-    /// What we have sent goes to them.
+    /// Delivers our unsent ciphertext to the peer.
     fn send(&mut self) {
         let sent = self.ours.unsent().to_vec();
         self.ours.forget_sent(sent.len());
@@ -50,7 +50,7 @@ impl Pair {
         }
     }
 
-    /// As [`Self::send`]; they may have failed.
+    /// Like [`Self::send`], but ignores errors from the peer.
     fn send_to_careless_peer(&mut self) {
         let sent = self.ours.unsent().to_vec();
         self.ours.forget_sent(sent.len());
@@ -58,7 +58,7 @@ impl Pair {
         let _ = self.theirs.process_new_packets();
     }
 
-    /// What they have sent comes to us.
+    /// Delivers the peer's ciphertext to our side and returns the plaintext.
     fn receive(&mut self) -> Result<Vec<u8>, TlsFailure> {
         let cipher = self.cipher();
         self.feed(&cipher)
@@ -97,7 +97,7 @@ impl Pair {
         self.ours.keep_unsent(sealed.bytes());
     }
 
-    /// Sends what they should get then.
+    /// Sends `payload` and asserts that the peer receives it.
     fn say(&mut self, payload: &[u8]) {
         self.seal(payload);
         self.send();
@@ -105,12 +105,12 @@ impl Pair {
     }
 }
 
-/// Both sides of ours, for each version.
+/// Creates pairs with our side as server and as client, for each TLS version.
 fn pairs(piece_bytes: usize) -> Vec<Pair> {
     pairs_with(piece_bytes, None)
 }
 
-/// Both sides send records of at most `record_bytes`, handshake messages too.
+/// Both sides send records of at most `record_bytes`, including handshake messages.
 fn pairs_with(piece_bytes: usize, record_bytes: Option<usize>) -> Vec<Pair> {
     let authority = Authority::new();
     let identity = authority.identity(&["localhost"]);
@@ -175,21 +175,21 @@ fn keys_change_in_mid_stream() {
             pair.theirs.refresh_traffic_keys().unwrap();
             pair.theirs.writer().write_all(&payload[9_000..]).unwrap();
             assert!(pair.receive().unwrap() == payload);
-            // Ours change too, because they ask for it.
+            // Our keys change too, because the peer requests it.
             pair.say(&payload);
         }
     }
 }
 
 #[test]
-fn a_farewell_ends_what_comes_and_not_what_goes() {
+fn close_notify_ends_receiving_but_not_sending() {
     for mut pair in pairs(50_000) {
         pair.shake_hands();
         pair.theirs.writer().write_all(b"the last").unwrap();
         pair.theirs.send_close_notify();
         assert_eq!(pair.receive().unwrap(), b"the last");
         assert!(pair.ours.is_ended);
-        // What a careless peer sends behind it is neither data nor kept.
+        // Bytes that a peer sends after close_notify are neither delivered nor buffered.
         let mut behind = vec![0x17; 50_000];
         assert_eq!(pair.ours.receive(&mut behind, &mut [0; 50_000]), Ok(0));
         assert!(pair.ours.tail.is_empty());
@@ -198,13 +198,13 @@ fn a_farewell_ends_what_comes_and_not_what_goes() {
         pair.ours.seal_end(&mut sealed).unwrap();
         pair.ours.keep_unsent(sealed.bytes());
         pair.send();
-        // An end in order, not a cut.
+        // An orderly close, not a truncation.
         assert_eq!(pair.theirs.reader().read(&mut [0]).unwrap(), 0);
     }
 }
 
 #[test]
-fn what_is_no_tls_or_too_long_is_refused() {
+fn non_tls_input_and_oversized_handshakes_are_rejected() {
     for mut pair in pairs(1_000) {
         if matches!(pair.theirs, Connection::Server(_)) {
             continue;
@@ -231,9 +231,9 @@ fn what_is_no_tls_or_too_long_is_refused() {
 }
 
 proptest! {
-    /// A panic would end the node.
+    /// A panic would abort the node.
     #[test]
-    fn damaged_records_end_a_connection_and_nothing_else(
+    fn corrupt_records_fail_the_connection_without_panicking(
         piece_bytes in 1usize..3_000,
         record_bytes in prop::option::of(32usize..500),
         after_bytes in 0usize..6_000,
@@ -260,7 +260,7 @@ proptest! {
     }
 }
 
-/// A socket pair with our side on a shard, which runs `body`, and the other side here.
+/// Creates a connected socket pair. One end runs `body` on a shard, and the other end is returned.
 fn on_shard<F: Future<Output = ()> + 'static>(
     body: impl Fn(Socket) -> F + Clone + Send + 'static,
 ) -> (TcpStream, Shards) {
@@ -273,7 +273,7 @@ fn on_shard<F: Future<Output = ()> + 'static>(
     (stream, shards)
 }
 
-/// A suite whose keys last for so few records, so that our side changes them by itself.
+/// Creates a cipher suite whose keys expire after so few records that our side initiates key updates.
 fn short_lived_keys() -> Arc<CryptoProvider> {
     let SupportedCipherSuite::Tls13(suite) = TLS13_AES_128_GCM_SHA256 else { panic!() };
     let Tls13CipherSuite { common, hkdf_provider, aead_alg, quic } = suite;
@@ -333,7 +333,7 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
             assert!(buffer[..bytes] == expected[..bytes], "at {at}");
             std::thread::sleep(Duration::from_millis(1));
         }
-        assert_eq!(client.read(&mut buffer).unwrap(), 0, "the end is told");
+        assert_eq!(client.read(&mut buffer).unwrap(), 0, "close_notify was received");
         let most = most_held.recv_timeout(PATIENCE).unwrap();
         assert!(most > 0 && most <= SEAL_BYTES_PER_CALL + (32 << 10), "{most} bytes were held");
         shards.join();
@@ -341,7 +341,7 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
 }
 
 #[test]
-fn a_peer_that_says_farewell_and_waits_is_heard() {
+fn close_notify_is_detected_while_the_socket_stays_open() {
     let authority = Authority::new();
     let identity = authority.identity(&["localhost"]);
     let server = authority.server(&identity, false, &VERSIONS);

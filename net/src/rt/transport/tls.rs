@@ -1,8 +1,8 @@
-//! The TLS state of one connection: ciphertext in, records out. Pure: it sees no socket.
+//! The TLS state of one connection, which decrypts and encrypts records. Pure: it does not use a socket.
 //!
-//! Owned by the [`super::Transport`] of the connection and sent along when that moves to another shard.
-//! Between two calls it holds at most one record that is not complete, or a handshake message of
-//! [`HANDSHAKE_BYTES_MAX`], and what the socket has not taken yet.
+//! Owned by the connection's [`super::Transport`], and moved with it to another shard. Between calls it holds
+//! at most one incomplete record or a handshake message of up to [`HANDSHAKE_BYTES_MAX`], plus the ciphertext
+//! that the socket has not accepted yet.
 
 use std::sync::Arc;
 
@@ -14,33 +14,34 @@ use rustls::unbuffered::{
 };
 use rustls::{ClientConfig, ServerConfig};
 
-/// A handshake message that is not complete may be no longer: a chain of ten large certificates.
+/// Maximum size of an incomplete handshake message. Enough for a chain of ten large certificates.
 pub(super) const HANDSHAKE_BYTES_MAX: usize = 32 << 10;
-/// What a record is longer than its payload, at most.
+/// Maximum overhead of a record beyond its payload.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 /// The type of the first record of every connection.
 pub(crate) const HANDSHAKE_RECORD: u8 = 0x16;
-/// The most payload of one record.
+/// Maximum payload of one record.
 pub(super) const RECORD_BYTES: usize = 16 << 10;
 
-/// Why a secured connection ended. One line, without anything that is secret.
+/// The reason that a TLS connection failed. The message is one line and contains no secrets.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum TlsFailure {
-    /// The first byte is none of a TLS handshake.
-    #[error("the client speaks plain text, and this listener takes TLS: set security.protocol in the client")]
+    /// The first byte does not start a TLS handshake.
+    #[error("the client uses plaintext, but this listener requires TLS: set security.protocol in the client")]
     Plain,
-    /// A handshake message beyond any sane length.
-    #[error("a handshake message of more than {HANDSHAKE_BYTES_MAX} bytes")]
+    /// A handshake message exceeds the size limit.
+    #[error("a TLS handshake message exceeds {HANDSHAKE_BYTES_MAX} bytes")]
     TooLong,
-    /// What rustls says.
+    /// An error from rustls.
     #[error("TLS: {}", describe(.0))]
     Protocol(#[from] rustls::Error),
-    /// A state that this build never asks for.
+    /// rustls reached a state that this build never requests.
     #[error("TLS: unexpected state")]
     Unexpected,
 }
 
-/// The text of a rustls error. rustls prints the reasons that our own verifier gives in their `Debug` form.
+/// Formats a rustls error. Needed because rustls prints the errors of chronik's own verifier in their `Debug`
+/// form.
 #[must_use]
 pub fn describe(error: &rustls::Error) -> String {
     match error {
@@ -49,19 +50,19 @@ pub fn describe(error: &rustls::Error) -> String {
     }
 }
 
-/// The state of a connection. Public as far as the fuzzer drives it.
+/// The TLS state of a connection. The items that the fuzzer uses are public.
 pub struct Tls {
     side: Side,
-    /// Received and not used: part of a record or of a handshake message.
+    /// Received bytes that are not yet processed: part of a record or of a handshake message.
     pub tail: Vec<u8>,
-    /// To be sent before anything else, from `sent` on.
+    /// Ciphertext that must be sent before anything else, starting at offset `sent`.
     sealed: Vec<u8>,
     sent: usize,
-    /// Application data can be sent: the handshake has ended, and nothing has failed.
+    /// Whether application data can be sent: the handshake has completed and nothing has failed.
     is_open: bool,
-    /// The handshake has just ended, and nobody has asked who the peer is.
+    /// Whether the handshake has completed and the peer's certificates have not been taken yet.
     is_news: bool,
-    /// The peer has said that nothing more will come, or has failed.
+    /// Whether the peer has sent close_notify or the connection has failed.
     pub is_ended: bool,
     has_begun: bool,
 }
@@ -88,12 +89,12 @@ impl std::fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// The listening side.
+    /// Creates the server side.
     pub fn server(config: Arc<ServerConfig>) -> Result<Self, TlsFailure> {
         Ok(Self::new(Side::Server(Box::new(UnbufferedServerConnection::new(config)?))))
     }
 
-    /// The dialling side. Its first message waits in `sealed`.
+    /// Creates the client side, with its first message queued in `sealed`.
     pub fn client(config: Arc<ClientConfig>, name: ServerName<'static>) -> Result<Self, TlsFailure> {
         let mut tls = Self::new(Side::Client(Box::new(UnbufferedClientConnection::new(config, name)?)));
         tls.receive(&mut [], &mut [])?;
@@ -113,17 +114,17 @@ impl Tls {
         }
     }
 
-    /// Memory that it holds beside rustls's own state.
+    /// Returns the bytes held in addition to rustls's own state.
     pub(super) fn held_bytes(&self) -> usize {
         self.tail.len() + self.sealed.len()
     }
 
-    /// What is encrypted and not sent.
+    /// Returns the unsent ciphertext.
     pub fn unsent(&self) -> &[u8] {
         &self.sealed[self.sent..]
     }
 
-    /// The socket has taken so much of it.
+    /// Records that the socket accepted `count` bytes of the unsent ciphertext.
     pub(super) fn forget_sent(&mut self, count: usize) {
         self.sent += count;
         if self.sent == self.sealed.len() {
@@ -131,12 +132,12 @@ impl Tls {
         }
     }
 
-    /// Nothing more can be sent.
+    /// Discards the unsent ciphertext.
     pub fn forget_unsent(&mut self) {
         (self.sealed, self.sent) = (Vec::new(), 0);
     }
 
-    /// More to be sent, behind the rest.
+    /// Appends to the unsent ciphertext.
     pub(super) fn keep_unsent(&mut self, bytes: &[u8]) {
         self.sealed.extend_from_slice(bytes);
     }
@@ -146,23 +147,23 @@ impl Tls {
         self.is_open
     }
 
-    /// True once, when the handshake has ended.
+    /// Returns true exactly once, after the handshake has completed.
     pub(super) fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.is_news)
     }
 
-    /// The certificates that the peer has shown, its own first.
+    /// Returns the peer's certificate chain, starting with its own certificate.
     pub(super) fn certificates(&self) -> Option<Vec<CertificateDer<'static>>> {
         let shown = with_engine!(&self.side, engine => engine.peer_certificates());
         shown.map(|chain| chain.iter().map(|certificate| certificate.clone().into_owned()).collect())
     }
 
-    /// Takes ciphertext in: what `tail` held, followed by what has just come. The payload goes to the front
-    /// of `plain`, which must be as long as `input`; its length is given back. What cannot be used yet is in
-    /// `tail` afterwards.
+    /// Decrypts `input`, which holds the contents of `tail` followed by the newly received bytes. Writes the
+    /// payload to the front of `plain`, which must be as long as `input`, and returns its length. Bytes that
+    /// cannot be processed yet are stored in `tail`.
     ///
     /// # Errors
-    /// When the peer breaks the protocol or is refused; what tells it so waits in `sealed`.
+    /// If the peer violates the protocol or is rejected. The alert for the peer is then queued in `sealed`.
     pub fn receive(&mut self, input: &mut [u8], plain: &mut [u8]) -> Result<usize, TlsFailure> {
         if !self.has_begun && !input.is_empty() {
             self.has_begun = true;
@@ -182,26 +183,26 @@ impl Tls {
         if !is_handshaking && !self.is_open {
             (self.is_open, self.is_news) = (true, true);
         }
-        // What follows the peer's farewell is none of its data.
+        // Bytes after the peer's close_notify are ignored.
         let rest = if self.is_ended { &[] } else { &input[used..] };
         if rest.len() > HANDSHAKE_BYTES_MAX {
             return Err(self.fail(TlsFailure::TooLong));
         }
-        // Its memory goes when nothing is left: most connections are idle most of the time.
+        // This frees the buffer when nothing is left, because most connections are idle most of the time.
         self.tail = rest.to_vec();
         Ok(written)
     }
 
-    /// Ends both directions: rustls is not to be asked again.
+    /// Closes both directions. rustls must not be called again.
     fn fail(&mut self, failure: TlsFailure) -> TlsFailure {
         (self.is_open, self.is_ended, self.tail) = (false, true, Vec::new());
         failure
     }
 
-    /// Encrypts `payload` to the end of `out`.
+    /// Encrypts `payload` and appends the ciphertext to `out`.
     ///
     /// # Errors
-    /// When the connection takes no more data.
+    /// If the connection accepts no more data.
     pub(super) fn seal(&mut self, payload: &[u8], out: &mut Sealed) -> Result<(), TlsFailure> {
         let records = payload.len().div_ceil(RECORD_BYTES);
         out.make_room(payload.len() + records * RECORD_OVERHEAD_BYTES);
@@ -210,10 +211,10 @@ impl Tls {
         })
     }
 
-    /// Tells the peer that nothing more will come.
+    /// Appends a close_notify alert to `out`.
     ///
     /// # Errors
-    /// As [`Self::seal`].
+    /// See [`Self::seal`].
     pub(super) fn seal_end(&mut self, out: &mut Sealed) -> Result<(), TlsFailure> {
         with_engine!(&mut self.side, engine => {
             encrypt(&mut **engine, &mut self.tail, out, |traffic, space| traffic.queue_close_notify(space))
@@ -221,7 +222,7 @@ impl Tls {
     }
 }
 
-/// What rustls's two sides have in common.
+/// The common interface of rustls's client and server connections.
 trait Engine {
     type Data;
 
@@ -257,7 +258,7 @@ impl<'a> Step<'a> {
         Self { used: 0, written: 0, sealed, is_ended: false }
     }
 
-    /// Until more input is needed.
+    /// Runs until more input is needed.
     fn run<E: Engine>(
         &mut self,
         engine: &mut E,
@@ -281,7 +282,7 @@ impl<'a> Step<'a> {
                     }
                 }
                 ConnectionState::EncodeTlsData(mut data) => encode(&mut data, self.sealed)?,
-                // It leaves with `sealed`, in order.
+                // The data is sent from `sealed`, in order.
                 ConnectionState::TransmitTlsData(data) => data.done(),
                 ConnectionState::PeerClosed => self.is_ended = true,
                 ConnectionState::WriteTraffic(_)
@@ -296,11 +297,12 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// After a failure: what tells the peer so. rustls must not be asked a second time, as it would go on with
-    /// the input, nor without that input, in which it remembers places: it panics in both cases.
+    /// Queues the alert for the peer after a failure. rustls must be called exactly once, with the same
+    /// input. A second call would continue processing the input, and rustls keeps positions into that input,
+    /// so it panics if called twice or without it.
     fn take_alert<E: Engine>(&mut self, engine: &mut E, input: &mut [u8]) {
         if let Ok(ConnectionState::EncodeTlsData(mut alert)) = engine.process(&mut input[self.used..]).state {
-            // A peer that is told nothing hears the connection end.
+            // Without the alert, the peer still sees the connection close.
             let _ = encode(&mut alert, self.sealed);
         }
     }
@@ -321,7 +323,7 @@ fn encrypt<E: Engine>(
     out: &mut Sealed,
     write: impl Fn(&mut WriteTraffic<'_, E::Data>, &mut [u8]) -> Result<usize, EncryptError>,
 ) -> Result<(), TlsFailure> {
-    // What waits in `tail` is no whole record, so nothing comes out of it here.
+    // `tail` holds no complete record, so this call decrypts nothing.
     let ConnectionState::WriteTraffic(mut traffic) = engine.process(tail).state? else {
         return Err(TlsFailure::Unexpected);
     };
@@ -337,7 +339,7 @@ fn encrypt<E: Engine>(
     }
 }
 
-/// Memory for ciphertext on its way out; used again and again, so that it is cleared only once.
+/// Buffer for outgoing ciphertext. It is reused, so that it is zeroed only once.
 #[derive(Default)]
 pub(super) struct Sealed {
     buffer: Vec<u8>,
