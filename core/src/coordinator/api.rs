@@ -30,19 +30,20 @@ use super::share::ShareMessage;
 use super::transaction::{MarkerOrder, ProducerEpoch};
 use super::wire::STRING_BYTES_MAX;
 
-/// Protocols that a member may offer. Clients offer one to three; each is compared with those of all other
-/// members.
+/// Maximum number of protocols that a member may offer. Clients offer one to three. The limit exists because
+/// each protocol is compared with those of all other members.
 const PROTOCOLS_MAX: usize = 64;
 
-/// A request's handle: chosen by the caller, given back with the answer. Never used twice at a time.
+/// Identifies a request. Chosen by the caller, returned with the response, and unique among outstanding
+/// requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
-/// Names an append. Tokens grow in the order in which the records must stand in the log.
+/// Identifies an append. Records must be written to the partition log in increasing token order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AppendToken(pub u64);
 
-/// Why an append will never be committed, or is not known to be.
+/// The reason an append failed or has an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendError {
     /// This node does not lead the partition any more. The records may or may not be in the log of the next
@@ -50,18 +51,19 @@ pub enum AppendError {
     NotLeader,
     /// Too few replicas are in sync; nothing was appended.
     NotEnoughReplicas,
-    /// The disk refuses; nothing was appended.
+    /// Storage rejected the write; nothing was appended.
     Storage,
     /// The batch is larger than `max.message.bytes`; nothing was appended.
     TooLarge,
-    /// The producer's transaction has ended meanwhile; nothing was appended.
+    /// The producer's transaction has already ended; nothing was appended.
     TransactionEnded,
-    /// Not committed in time. It may still be: a final answer for the same token may follow.
+    /// The append was not committed in time. It may still be committed, so a final result for the same token
+    /// may follow.
     TimedOut,
 }
 
 impl AppendError {
-    /// What a client that waited for the append is told (Kafka's mapping in
+    /// Returns the error for a client that waited for the append (Kafka's mapping in
     /// `CoordinatorOperationExceptionHelper`).
     pub(super) fn client_error(self) -> ResponseError {
         match self {
@@ -73,34 +75,35 @@ impl AppendError {
     }
 }
 
-/// What the owner of a coordinator has to do. `R` is what it answers.
+/// An action that the coordinator's owner must carry out. `R` is the coordinator's response type.
 #[derive(Debug)]
 pub enum Action<R = GroupResponse> {
-    /// Answer a call.
+    /// Send the response to a call.
     Reply {
         /// The call.
         call: CallId,
-        /// The answer, fit for the request's version.
+        /// The response, valid for the request's version.
         response: R,
     },
-    /// Append these records as one batch, after those of all earlier appends, and report with
+    /// Append these records as one batch, after those of all earlier appends, and report the result with
     /// [`appended`](super::GroupCoordinator::appended).
     Append {
-        /// The handle to report with.
+        /// The token to pass back with the result.
         token: AppendToken,
         /// The records, at least one.
         records: Vec<Record>,
-        /// The producer in whose transaction they are.
+        /// The transactional producer, if the records are part of a transaction.
         producer: Option<ProducerEpoch>,
     },
-    /// Have a marker written, and report with
+    /// Write a transaction marker, and report the result with
     /// [`marker_written`](super::TransactionCoordinator::marker_written).
     Mark(MarkerOrder),
-    /// Ask about a share group's state, and report with [`share_answered`](super::GroupCoordinator::share_answered).
+    /// Send a request about a share group's state, and report the reply with
+    /// [`share_answered`](super::GroupCoordinator::share_answered).
     Share(ShareMessage),
 }
 
-/// The broker settings that groups and offsets obey. Names and defaults are Kafka's.
+/// Broker settings for groups and offsets. Names and defaults are Kafka's.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
     /// `group.min.session.timeout.ms`
@@ -111,13 +114,13 @@ pub struct GroupConfig {
     pub initial_rebalance_delay_ms: i32,
     /// `group.max.size`
     pub max_size: i32,
-    /// `offset.metadata.max.bytes` (Kafka counts UTF-16 units, and so does this)
+    /// `offset.metadata.max.bytes` (counted in UTF-16 code units, as in Kafka)
     pub offset_metadata_max: i32,
     /// `offsets.retention.minutes`, in milliseconds
     pub offsets_retention_ms: i64,
     /// `offsets.retention.check.interval.ms`
     pub offsets_retention_check_interval_ms: i64,
-    /// `offsets.commit.timeout.ms`: after it, a client that waits for an append is answered
+    /// `offsets.commit.timeout.ms`: time after which a client waiting for an append gets
     /// COORDINATOR_NOT_AVAILABLE
     pub offsets_commit_timeout_ms: i32,
 }
@@ -137,22 +140,22 @@ impl Default for GroupConfig {
     }
 }
 
-/// A request with what the connection knows of its sender.
+/// A request, together with the identity of the client that sent it.
 #[derive(Clone, Debug)]
 pub struct GroupRequest {
-    /// The API version that it came with; the answer fits it.
+    /// The request's API version, which the response must match.
     pub version: i16,
-    /// The client id of its header, empty for none.
+    /// The client id from the request header; empty if absent.
     pub client_id: StrBytes,
-    /// The sender's address as Kafka writes it: a slash and the IP address.
+    /// The client's address in Kafka's format: a slash followed by the IP address.
     pub client_host: StrBytes,
     /// The request.
     pub kind: RequestKind,
 }
 
-/// The requests that a group coordinator answers.
+/// The requests that a group coordinator handles.
 ///
-/// The handler has split requests for several groups by partition ([`partition_for_group`]).
+/// The request handler has already split multi-group requests by partition ([`partition_for_group`]).
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub enum RequestKind {
@@ -167,11 +170,12 @@ pub enum RequestKind {
     ListGroups(ListGroupsRequest),
     DescribeGroups(DescribeGroupsRequest),
     DeleteGroups(DeleteGroupsRequest),
-    /// About one consumer, share or streams group; with the topics that its sender sees, unless that is all.
+    /// A request for one consumer, share or streams group. The second field restricts the topics visible to
+    /// the client; `None` means that all topics are visible.
     Modern(Arc<ModernRequest>, Option<Arc<dyn TopicSight>>),
 }
 
-/// The answers.
+/// The responses of a group coordinator.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum GroupResponse {
@@ -189,23 +193,24 @@ pub enum GroupResponse {
     Modern(ModernResponse),
 }
 
-/// The partition of `__consumer_offsets` that keeps a group: Java's hash of its id, modulo their number.
+/// Returns the partition of `__consumer_offsets` that stores a group: the Java hash of the group id modulo
+/// the partition count.
 #[must_use]
 pub fn partition_for_group(group_id: &str, partition_count: i32) -> i32 {
     let hash =
         group_id.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
-    // Kafka's `Utils.abs` makes 0 of the one number that has no positive counterpart.
+    // Kafka's `Utils.abs` maps `i32::MIN`, which has no positive counterpart, to 0.
     hash.checked_abs().unwrap_or(0) % partition_count.max(1)
 }
 
 impl GroupRequest {
-    /// A request whose sender plays no part.
+    /// Creates a request with an empty client id and host, for APIs that do not use them.
     #[must_use]
     pub fn of_nobody(version: i16, kind: RequestKind) -> Self {
         Self { version, client_id: StrBytes::new(), client_host: StrBytes::new(), kind }
     }
 
-    /// The whole request refused with one error.
+    /// Returns a response that rejects the whole request with `error`.
     #[must_use]
     pub fn refused(&self, error: ResponseError) -> GroupResponse {
         let code = error.code();
@@ -259,12 +264,12 @@ impl GroupRequest {
         response.for_version(self.version)
     }
 
-    /// Whether what would be kept is within bounds: few enough protocols, and names that fit Kafka's 16-bit
-    /// string lengths (compact strings on the wire may be longer).
+    /// Whether the fields to be stored are within limits: at most `PROTOCOLS_MAX` protocols, and names that
+    /// fit Kafka's 16-bit string lengths (compact strings on the wire may be longer).
     pub(super) fn fits_limits(&self) -> bool {
         let fits = |text: &str| text.len() <= STRING_BYTES_MAX;
         let option_fits = |text: &Option<StrBytes>| text.as_deref().is_none_or(fits);
-        // Member ids are the client or instance id with a dash and a UUID.
+        // A member id is the client id or instance id followed by a dash and a UUID.
         let prefix_fits = |text: &str| text.len() <= STRING_BYTES_MAX - 37;
         match &self.kind {
             RequestKind::JoinGroup(request) => {
@@ -300,7 +305,8 @@ impl GroupRequest {
 }
 
 impl GroupResponse {
-    /// The same answer as a failure: what was prepared as success could not be made durable.
+    /// Converts a prepared success response into an error response, because its records could not be made
+    /// durable.
     pub(super) fn failed(mut self, error: ResponseError) -> Self {
         let code = error.code();
         match &mut self {
@@ -324,17 +330,17 @@ impl GroupResponse {
             }
             Self::Modern(response) => *response = response.failed(ErrorCode::from_wire(code)),
             Self::ListGroups(response) => *response = ListGroupsResponse::default().with_error_code(code),
-            // Never wait for an append of their own.
+            // These requests never append records.
             Self::OffsetFetch(_) | Self::DescribeGroups(_) => {}
         }
         self
     }
 
-    /// Brings the answer into the form of the request's version.
+    /// Adapts the response to the request's version.
     pub(super) fn for_version(mut self, version: i16) -> Self {
         match &mut self {
             Self::JoinGroup(response) if version < 7 => {
-                // The protocol's name may be null from version 7 on only.
+                // The protocol name is nullable only from version 7.
                 response.protocol_name.get_or_insert_default();
             }
             Self::LeaveGroup(response) if version < 3 => {
@@ -344,7 +350,7 @@ impl GroupResponse {
                 response.members.clear();
             }
             Self::TxnOffsetCommit(response) if version < 2 => {
-                // These clients end at COORDINATOR_LOAD_IN_PROGRESS.
+                // These clients treat COORDINATOR_LOAD_IN_PROGRESS as fatal.
                 let loading = ResponseError::CoordinatorLoadInProgress.code();
                 let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
                 let refused = partitions.filter(|partition| partition.error_code == loading);
@@ -356,7 +362,7 @@ impl GroupResponse {
     }
 }
 
-/// A JoinGroup answer that is an error. Kafka names no protocol in it, not even an empty one.
+/// Returns a JoinGroup error response. As in Kafka, its protocol name is null rather than empty.
 pub(super) fn join_error(member_id: StrBytes, error: ResponseError) -> JoinGroupResponse {
     JoinGroupResponse::default()
         .with_member_id(member_id)
@@ -365,7 +371,7 @@ pub(super) fn join_error(member_id: StrBytes, error: ResponseError) -> JoinGroup
         .with_error_code(error.code())
 }
 
-/// An OffsetCommit answer that gives every partition the same error.
+/// Returns an OffsetCommit response with the same error for every partition.
 pub(super) fn commit_error(request: &OffsetCommitRequest, error: ResponseError) -> OffsetCommitResponse {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {
@@ -381,7 +387,7 @@ pub(super) fn commit_error(request: &OffsetCommitRequest, error: ResponseError) 
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// The groups that an OffsetFetch asks for, in the form of version 8 and later.
+/// Returns the groups of an OffsetFetch request, in the form used from version 8.
 pub(super) fn fetch_groups(request: &OffsetFetchRequest, version: i16) -> Vec<OffsetFetchRequestGroup> {
     if version >= 8 {
         return request.groups.clone();
@@ -397,15 +403,16 @@ pub(super) fn fetch_groups(request: &OffsetFetchRequest, version: i16) -> Vec<Of
     vec![OffsetFetchRequestGroup::default().with_group_id(request.group_id.clone()).with_topics(topics)]
 }
 
-/// First OffsetFetch version whose clients know UNSTABLE_OFFSET_COMMIT (KIP-447).
+/// First OffsetFetch version that supports UNSTABLE_OFFSET_COMMIT (KIP-447).
 const UNSTABLE_FROM: i16 = 7;
 
-/// One group of an OffsetFetch refused. Version 1 has no place for an error but each partition.
+/// Returns the error response for one group of an OffsetFetch. Version 1 has only per-partition error codes.
 ///
-/// Upon NOT_COORDINATOR librdkafka looks for another coordinator, but does not ask it: librdkafka goes over
-/// the partitions of the answer, and if there are none, as in Kafka's, its consumer keeps its assignment and
-/// waits for offsets for good (its issue 5586). It does ask again for a partition that is not settled yet.
-/// Java's clients and kafka-python look at the error of the group first, and no further.
+/// On NOT_COORDINATOR, librdkafka finds the new coordinator but does not resend the request. It iterates over
+/// the partitions in the response, and if there are none (as in Kafka's response), the consumer keeps its
+/// assignment and waits for offsets forever (librdkafka issue 5586). It does retry a partition that has
+/// UNSTABLE_OFFSET_COMMIT, so that error is added for each partition. The Java clients and kafka-python stop
+/// at the group-level error.
 pub(super) fn fetch_group_error(
     group: &OffsetFetchRequestGroup,
     error: ResponseError,
@@ -423,7 +430,7 @@ pub(super) fn fetch_group_error(
     }
 }
 
-/// What a fetch asks for, each partition with `error`.
+/// Returns the requested topics, with `error` on every partition.
 fn refused_topics(group: &OffsetFetchRequestGroup, error: ResponseError) -> Vec<OffsetFetchResponseTopics> {
     let topics = group.topics.iter().flatten().map(|topic| {
         let partitions = topic.partition_indexes.iter().map(|index| {
@@ -441,7 +448,8 @@ fn refused_topics(group: &OffsetFetchRequestGroup, error: ResponseError) -> Vec<
     topics.collect()
 }
 
-/// An OffsetFetch answer in the form of the request's version: one group at the top below version 8.
+/// Builds an OffsetFetch response for the request's version. Below version 8 it has a single group, at the
+/// top level.
 pub(super) fn fetch_response(mut groups: Vec<OffsetFetchResponseGroup>, version: i16) -> OffsetFetchResponse {
     if version >= 8 {
         return OffsetFetchResponse::default().with_groups(groups);

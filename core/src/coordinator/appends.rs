@@ -1,8 +1,9 @@
-//! Appends: from a decision to records on their way, and the steps that follow their result.
+//! Appending records to the partition log, and the follow-up steps that run when an append completes.
 //!
-//! Appends are numbered in the order in which their records must stand in the log. A client that waits for an
-//! append is answered with its result or after `offsets.commit.timeout.ms`; the store waits for the result
-//! however late it comes, because the log may hold records of an append that a client was told had timed out.
+//! Appends are numbered in the order in which their records must appear in the partition log. A client
+//! waiting for an append gets a response when the result arrives or after `offsets.commit.timeout.ms`. The
+//! store waits for the result without a timeout, because an append can still be committed after its client
+//! has timed out.
 
 use std::collections::BTreeMap;
 
@@ -20,28 +21,28 @@ use super::store::Change;
 use super::timers::TimerKey;
 use super::transaction::ProducerEpoch;
 
-/// Bytes of records beyond which an append is cut in two: well below `max.message.bytes` of the offsets
-/// topic, so that deleting a group with a hundred thousand offsets is several batches rather than one that is
-/// refused.
+/// Size in bytes above which an append is split into several batches. It is well below `max.message.bytes` of
+/// the offsets topic, so that deleting a group with a hundred thousand offsets is not rejected as one
+/// oversized batch.
 const APPEND_BYTES_MAX: usize = 256 * 1024;
-/// Overhead counted for a record beside its key and value.
+/// Bytes of overhead counted per record, in addition to its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 16;
 
-/// What happens once an append is decided.
+/// The follow-up to run when an append succeeds or fails.
 pub(super) enum Completion {
-    /// Nothing: expiry, deleted topics, an emptied group.
+    /// No follow-up. Used for expiry, deleted topics and groups that became empty.
     Nothing,
-    /// An earlier part of the append `last`, which fails with it.
+    /// An earlier batch of a split append. If it fails, the final batch, `last`, is treated as failed too.
     Part { last: AppendToken },
-    /// This answer, or its failure.
+    /// Send this response, or its error form if the append failed.
     Reply { waiter: Waiter, response: Box<GroupResponse> },
-    /// A group's first record. When it fails the group was never there.
+    /// A group's first record. If it fails, the group is discarded.
     GroupCreated { group: Name },
-    /// The leader's assignment of a generation.
+    /// The group leader's assignment for a generation.
     Assignment { group: Name, generation: i32, assignments: BTreeMap<Name, Bytes> },
-    /// A static member came back to a stable group under another id.
+    /// A static member rejoined a stable group with a new member id.
     StaticMember(Box<StaticRejoin>),
-    /// Tombstones of groups, which are dead meanwhile.
+    /// Group tombstones. The groups are `Dead` until the append completes.
     GroupsDeleted { reply: Option<(Waiter, Box<DeleteGroupsResponse>)>, groups: Vec<Name> },
 }
 
@@ -49,29 +50,31 @@ pub(super) enum Completion {
 pub(super) struct StaticRejoin {
     pub(super) group: Name,
     pub(super) waiter: Waiter,
-    /// The member as it was before, to go back to.
+    /// The member's previous state, restored if the append fails.
     pub(super) former: Member,
     pub(super) new_id: Name,
-    /// The group's leader before; clients below version 9 are told this one, so that they do not assign anew.
+    /// The group's previous leader. It is reported to clients below version 9, so that they do not compute a
+    /// new assignment.
     pub(super) former_leader: Option<Name>,
 }
 
-/// An append whose fate is not known.
+/// An append whose result has not arrived yet.
 pub(super) struct InFlight {
     pub(super) completion: Completion,
-    /// An earlier part of the same append has failed.
+    /// The error of an earlier batch of the same split append, if one failed.
     failed: Option<AppendError>,
-    /// OffsetFetches that asked for stable offsets and wait until all before them is decided.
+    /// OffsetFetch requests that require stable offsets and wait for this and all earlier appends to
+    /// complete.
     pub(super) fetches: Vec<(CallId, Box<GroupRequest>)>,
-    /// Its records of modern groups.
+    /// The records of this append that belong to modern groups.
     pub(super) modern: Vec<Record>,
-    /// Answers that rest on it.
+    /// Responses held back until this append completes.
     pub(super) held: Vec<(Waiter, GroupResponse)>,
 }
 
 impl GroupCoordinator {
-    /// Takes the result of an append. After [`AppendError::TimedOut`] a final result for the same token may
-    /// follow.
+    /// Handles the result of an append. After [`AppendError::TimedOut`], a final result for the same token
+    /// may follow.
     pub fn appended(
         &mut self,
         token: AppendToken,
@@ -84,7 +87,7 @@ impl GroupCoordinator {
             return self.time_out_append(token);
         }
         if result.is_err() && self.in_flight.get(&token).is_some_and(|append| !append.modern.is_empty()) {
-            // Modern groups are ahead of the log for good now: it has to be read again.
+            // The in-memory state of modern groups has diverged from the partition log and must be reloaded.
             return self.deactivate();
         }
         self.timers.cancel(&TimerKey::Append(token));
@@ -106,12 +109,13 @@ impl GroupCoordinator {
         }
     }
 
-    /// Appends records, in several batches when they are too many for one. The completion runs with the last.
+    /// Appends records, split into several batches if they are too large for one. The completion runs when
+    /// the last batch completes.
     pub(super) fn append(&mut self, changes: Vec<Change>, completion: Completion) {
         self.append_for(None, changes, completion);
     }
 
-    /// As [`Self::append`]; with a producer, the offsets belong to its transaction.
+    /// Like [`Self::append`], but if `producer` is set, the offsets are part of its transaction.
     pub(super) fn append_for(
         &mut self,
         producer: Option<ProducerEpoch>,
@@ -150,7 +154,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Hands one batch to the owner.
+    /// Emits an append action for one batch and starts its timeout.
     pub(super) fn send_append(
         &mut self,
         token: AppendToken,
@@ -176,12 +180,12 @@ impl GroupCoordinator {
         }
     }
 
-    /// Where [`Self::reply_after`] counts from.
+    /// Returns the next append token, for use as the `mark` of [`Self::reply_after`].
     pub(super) fn append_mark(&self) -> AppendToken {
         AppendToken(self.next_token)
     }
 
-    /// Answers when what has been appended since `mark` is committed; at once when nothing has been.
+    /// Responds once all appends since `mark` are committed, or immediately if there were none.
     pub(super) fn reply_after(&mut self, mark: AppendToken, waiter: Waiter, response: GroupResponse) {
         match self.in_flight.last_entry() {
             Some(mut append) if *append.key() >= mark => {
@@ -191,8 +195,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Makes a fetch wait until everything that is in flight now has been decided. Gives it back when nothing
-    /// is.
+    /// Defers an OffsetFetch until all appends currently in flight have completed. Returns the request if
+    /// none is in flight.
     pub(super) fn await_in_flight(&mut self, call: CallId, request: GroupRequest) -> Option<GroupRequest> {
         let append = self.store.newest_in_flight().and_then(|token| self.in_flight.get_mut(&token));
         let Some(append) = append else { return Some(request) };
@@ -200,13 +204,14 @@ impl GroupCoordinator {
         None
     }
 
-    /// The client has waited long enough. The records may still be committed, so the store goes on waiting.
+    /// Fails the clients that wait for a timed-out append. The records may still be committed, so the store
+    /// keeps waiting for the result.
     pub(super) fn time_out_append(&mut self, token: AppendToken) {
         let Some(append) = self.in_flight.get_mut(&token) else { return };
         let fetches = std::mem::take(&mut append.fetches);
         let held = std::mem::take(&mut append.held);
         let follow_up = match &append.completion {
-            // No client waits; the steps that follow the result remain.
+            // No client is waiting. Keep the completion so that it runs when the result arrives.
             Completion::Nothing | Completion::Part { .. } | Completion::GroupCreated { .. } => {
                 Completion::Nothing
             }
@@ -259,15 +264,16 @@ impl GroupCoordinator {
         }
     }
 
-    /// Answers the client that waits for an append whose result no longer matters. Members have been
-    /// dismissed.
+    /// Sends `error` to the client waiting for an abandoned append. The caller has already responded to
+    /// waiting group members.
     pub(super) fn refuse_completion(&mut self, completion: Completion, error: ResponseError) {
         match completion {
             Completion::Reply { waiter, response } => self.reply(waiter, response.failed(error)),
             Completion::GroupsDeleted { reply: Some((waiter, response)), .. } => {
                 self.reply(waiter, GroupResponse::DeleteGroups(*response).failed(error));
             }
-            // Members wait for these, and the group's own waiters answer them.
+            // Only group members wait for these, and they get their responses through the group's own
+            // waiters.
             _ => {}
         }
     }
@@ -283,7 +289,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Drops groups that were made for records that will never be written.
+    /// Removes groups that were created only for records whose append failed.
     fn forget_unborn(&mut self, keys: &[RecordKey]) {
         for key in keys {
             let name = key.group();

@@ -1,4 +1,4 @@
-//! Offsets that nobody has needed for long are deleted, and so are empty groups without any.
+//! Deletes expired offsets, and empty groups that have no offsets left.
 
 use std::ops::Bound;
 
@@ -11,13 +11,14 @@ use super::service::GroupCoordinator;
 use super::store::Change;
 use super::timers::TimerKey;
 
-/// Groups that one tick searches for expired offsets: about a millisecond of work when each has a few dozen.
+/// Number of groups scanned for expired offsets per tick: about a millisecond of work at a few dozen offsets
+/// per group.
 pub(super) const EXPIRY_GROUPS_PER_TICK: usize = 500;
 
-/// What has expired in one group.
+/// The expired offsets of one group.
 pub(super) struct Expired {
     pub(super) tombstones: Vec<Change>,
-    /// Nothing is left (or nothing was there).
+    /// Whether the group has no unexpired offsets.
     pub(super) is_all: bool,
 }
 
@@ -28,10 +29,10 @@ impl GroupCoordinator {
         self.timers.schedule(TimerKey::Expiry, deadline_ms);
     }
 
-    /// Deletes the offsets that no consumer has needed for `offsets.retention.minutes`, and empty groups left
-    /// without any.
+    /// Deletes offsets that have been unused for `offsets.retention.minutes`, and empty groups left without
+    /// offsets.
     ///
-    /// Looks at some groups at a time, so that the shard is never held up by the whole of them.
+    /// Scans a limited number of groups per call, so that a full scan never blocks the shard.
     pub(super) fn expire_offsets(&mut self) {
         let from = self.expiry_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         let mut changes = Vec::new();
@@ -85,9 +86,10 @@ impl GroupCoordinator {
         expired
     }
 
-    /// Kafka's rule (KIP-211): a simple group counts from the commit, an empty group from when it became
-    /// empty, a stable group of consumers from the commit and only for topics that no member subscribes to
-    /// any more. Any other group keeps all.
+    /// Whether an offset has expired under Kafka's rule (KIP-211). For a simple group, retention starts at
+    /// the commit. For an empty group, it starts when the group became empty. For a stable group of
+    /// consumers, it starts at the commit and applies only to topics that no member subscribes to. Offsets of
+    /// all other groups do not expire.
     fn is_expired(&self, group: &Group, topic: &str, value: &OffsetAndMetadata) -> bool {
         let since_ms = match (&group.protocol_type, group.state) {
             (None, _) => value.commit_timestamp_ms,
@@ -100,7 +102,7 @@ impl GroupCoordinator {
         !group.is_subscribed(topic) && self.is_over(value, since_ms)
     }
 
-    /// Whether an offset that is counted from then has been kept for long enough.
+    /// Whether the retention of an offset, starting at `since_ms`, has elapsed.
     pub(super) fn is_over(&self, value: &OffsetAndMetadata, since_ms: i64) -> bool {
         match value.expire_timestamp_ms {
             Some(expire_timestamp_ms) => self.clock.wall_ms >= expire_timestamp_ms,

@@ -1,12 +1,12 @@
 //! The state of one classic group.
 //!
 //! ```text
-//!           first join            all joined, or time is up
+//!           first join            all joined, or timeout
 //!   Empty ────────────▶ PreparingRebalance ────────────▶ CompletingRebalance ──leader's assignment──▶ Stable
 //!     ▲                   │    ▲    ▲                           │                   is committed        │
-//!     └── no member left ─┘    │    └── a member joins or goes ─┘                                       │
-//!                              └────────────────────────── a member joins or goes ──────────────────────┘
-//!   Dead: a tombstone is on its way to the log; clients are told to ask again.
+//!     └── no member left ─┘    │    └─ a member joins or leaves ┘                                       │
+//!                              └───────────────────────── a member joins or leaves ─────────────────────┘
+//!   Dead: the group's tombstone is being appended; clients get a retriable error.
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use super::member::Member;
 use super::records::GroupValue;
 use super::wire::Reader;
 
-/// Protocol type of consumers; only their metadata is understood here.
+/// The protocol type of consumers, the only type whose member metadata the coordinator parses.
 pub(super) const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
 /// State of a group. The names are Kafka's.
@@ -48,11 +48,11 @@ impl State {
 /// The first join phase of an empty group (`group.initial.rebalance.delay.ms`).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InitialDelay {
-    /// The stretch that runs now.
+    /// Length of the current delay period.
     pub(super) delay_ms: u64,
-    /// What is left of the rebalance timeout.
+    /// Remaining time of the rebalance timeout.
     pub(super) remaining_ms: u64,
-    /// A member has joined during this stretch, so that another stretch may follow.
+    /// Whether a member joined during the current period, which allows another period to follow.
     pub(super) new_member_added: bool,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct Group {
     pub(super) id: Name,
     pub(super) state: State,
     pub(super) previous_state: State,
-    /// When it came into its state, Unix milliseconds; unknown in old records.
+    /// Time of the last state change in Unix milliseconds; absent in old record versions.
     pub(super) state_timestamp_ms: Option<i64>,
     pub(super) protocol_type: Option<Name>,
     pub(super) protocol: Option<Name>,
@@ -71,15 +71,15 @@ pub(super) struct Group {
     pub(super) members: BTreeMap<Name, Member>,
     /// Instance id → member id.
     static_members: BTreeMap<Name, Name>,
-    /// Member ids handed out with MEMBER_ID_REQUIRED that have not come back.
+    /// Member ids issued with MEMBER_ID_REQUIRED whose clients have not rejoined yet.
     pub(super) pending_members: BTreeSet<Name>,
     /// Members of this generation that have not synced.
     pub(super) pending_sync: BTreeSet<Name>,
-    /// What consumers subscribe to, if that could be read.
+    /// The topics that the members subscribe to, or `None` if their metadata could not be parsed.
     subscribed_topics: Option<BTreeSet<Name>>,
-    /// While a group that was empty waits for members to come: how its join phase may be extended.
+    /// State of the initial rebalance delay, set while a previously empty group waits for more members.
     pub(super) initial_delay: Option<InitialDelay>,
-    /// A record of this group has been committed: it exists for all clients.
+    /// Whether a record of this group has been committed, which makes the group visible to all clients.
     pub(super) is_committed: bool,
 }
 
@@ -121,7 +121,8 @@ impl Group {
         group
     }
 
-    /// The record of this group with the given assignments; a member without one gets an empty one.
+    /// Returns the group's record value with the given assignments. Members without an entry get an empty
+    /// assignment.
     pub(super) fn to_record(&self, assignments: &BTreeMap<Name, Bytes>) -> GroupValue {
         let protocol = self.protocol.as_deref().unwrap_or_default();
         let members = self.members.values().map(|member| {
@@ -138,7 +139,7 @@ impl Group {
         }
     }
 
-    /// The assignments that its members hold.
+    /// Returns the current assignment of each member.
     pub(super) fn assignments(&self) -> BTreeMap<Name, Bytes> {
         self.members.values().map(|member| (member.id.clone(), member.assignment.clone())).collect()
     }
@@ -166,7 +167,7 @@ impl Group {
         self.members.insert(member.id.clone(), member);
     }
 
-    /// Removes a member or a pending member id. The caller answers the requests that wait for the member.
+    /// Removes a member or a pending member id. The caller must respond to the member's waiting requests.
     pub(super) fn remove(&mut self, member_id: &str) -> Option<Member> {
         let member = self.members.remove(member_id);
         if let Some(instance) = member.as_ref().and_then(|member| member.group_instance_id.as_ref()) {
@@ -178,7 +179,7 @@ impl Group {
         member
     }
 
-    /// Gives a static member another id. Returns the member as it was, its waiters included.
+    /// Changes the member id of a static member. Returns the previous member, including its waiting requests.
     pub(super) fn replace_static(&mut self, old_id: &str, new_id: &Name) -> Option<Member> {
         let old = self.members.remove(old_id)?;
         let mut new = old.clone();
@@ -202,7 +203,7 @@ impl Group {
         }
     }
 
-    /// Makes sure that the leader is a member that has rejoined. False when none has.
+    /// Ensures that the leader is a member that has rejoined. Returns false if no member has rejoined.
     pub(super) fn elect_joined_leader(&mut self) -> bool {
         let Some(leader) = self.leader.as_ref().and_then(|leader| self.members.get(leader)) else {
             return false;
@@ -224,14 +225,14 @@ impl Group {
         self.pending_members.is_empty() && self.members.values().all(|member| member.awaiting_join.is_some())
     }
 
-    /// The longest rebalance timeout of its members.
+    /// Returns the longest rebalance timeout among the members.
     pub(super) fn rebalance_timeout_ms(&self) -> u64 {
         let longest = self.members.values().map(|member| member.rebalance_timeout_ms).max();
         longest.and_then(|timeout_ms| u64::try_from(timeout_ms).ok()).unwrap_or(0)
     }
 
-    /// Whether a member with these protocols may join: its type is the group's, and all members share one
-    /// protocol with it.
+    /// Whether a member with these protocols may join: its protocol type must match the group's, and at least
+    /// one of its protocols must be supported by all members.
     pub(super) fn supports(&self, protocol_type: &str, protocols: &[(Name, Bytes)]) -> bool {
         if self.state == State::Empty {
             return !protocol_type.is_empty() && !protocols.is_empty();
@@ -240,8 +241,8 @@ impl Group {
             && protocols.iter().any(|(name, _)| self.members.values().all(|member| member.supports(name)))
     }
 
-    /// The protocol with most votes among those that all members support. The leader's preference decides
-    /// between equal votes.
+    /// Returns the protocol with the most votes among those that all members support. Ties are broken by the
+    /// leader's preference.
     pub(super) fn vote(&self) -> Option<Name> {
         let leader = self.leader.as_ref().and_then(|leader| self.members.get(leader))?;
         let is_candidate = |name: &str| self.members.values().all(|member| member.supports(name));
@@ -268,14 +269,14 @@ impl Group {
         self.pending_sync.clear();
     }
 
-    /// The members as the leader sees them.
+    /// Returns the member list for the leader's JoinGroup response.
     pub(super) fn joined_members(&self) -> Vec<JoinGroupResponseMember> {
         let protocol = self.protocol.as_deref().unwrap_or_default();
         self.members.values().map(|member| member.joined(protocol)).collect()
     }
 
-    /// Checks that the member id belongs to this group, and is the current one of the instance if one is
-    /// named.
+    /// Checks that the member id belongs to this group and, if an instance id is given, that it is the
+    /// instance's current member id.
     pub(super) fn check_member(
         &self,
         member_id: &str,
@@ -295,8 +296,8 @@ impl Group {
         self.protocol_type.as_deref() == Some(CONSUMER_PROTOCOL_TYPE)
     }
 
-    /// Whether consumers of this group read the topic. When their subscriptions cannot be read, any topic may
-    /// be one.
+    /// Whether the group subscribes to the topic. If the consumers' subscriptions cannot be parsed, every
+    /// topic counts as subscribed.
     pub(super) fn is_subscribed(&self, topic: &str) -> bool {
         match &self.subscribed_topics {
             Some(topics) => topics.contains(topic),
@@ -321,14 +322,15 @@ impl Group {
     }
 }
 
-/// The topics of a consumer's subscription. All versions begin as version 0 does: version, topics.
+/// Parses the topics of a consumer subscription. Every version starts with the fields of version 0: version,
+/// topics.
 fn subscription_topics(metadata: &[u8]) -> Option<Vec<Name>> {
     let mut reader = Reader::new(metadata);
     let version = reader.i16().ok()?;
     if version < 0 {
         return None;
     }
-    // An empty topic name still takes its two bytes of length.
+    // Each topic name takes at least its two length bytes.
     let count = reader.array_count(false, 2).ok()?;
     (0..count).map(|_| reader.string(false).ok()).collect()
 }

@@ -1,4 +1,4 @@
-//! Requests of administrators: ListGroups, DescribeGroups, DeleteGroups.
+//! Admin requests: ListGroups, DescribeGroups, DeleteGroups.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -22,9 +22,9 @@ use super::offsets::offset_tombstone;
 use super::service::GroupCoordinator;
 use super::store::Change;
 
-/// The type that ListGroups gives to these groups (KIP-848).
+/// The group type that ListGroups reports for classic groups (KIP-848).
 pub(super) const GROUP_TYPE: &str = "classic";
-/// From this version on DescribeGroups says that a group is missing (KIP-1043).
+/// First DescribeGroups version that returns GROUP_ID_NOT_FOUND for a missing group (KIP-1043).
 const VERSION_WITH_GROUP_ID_NOT_FOUND: i16 = 6;
 
 impl GroupCoordinator {
@@ -49,8 +49,8 @@ impl GroupCoordinator {
     }
 
     pub(super) fn describe_groups(&mut self, waiter: Waiter, request: &DescribeGroupsRequest) {
-        // Each group once, however often it is named: the answer must not be many times as long as the
-        // request.
+        // Describe each group only once, so that repeating a group id cannot make the response many times
+        // larger than the request.
         let mut named = BTreeSet::new();
         let asked = request.groups.iter().filter(|group_id| named.insert(group_id.as_str()));
         let groups = asked.map(|group_id| {
@@ -97,25 +97,25 @@ impl GroupCoordinator {
         self.append(changes, Completion::GroupsDeleted { reply, groups: deleted });
     }
 
-    /// The records that delete a group: first its offsets, last the group, so that a part of them leaves a
-    /// group that is still there.
+    /// Adds the tombstones that delete a group. The offsets come first and the group last, so that the group
+    /// still exists if only a prefix is committed.
     fn push_deletion(&self, name: &Name, changes: &mut Vec<Change>) {
         for (topic, slots) in self.store.offsets_of(name).into_iter().flatten() {
             let live = slots.iter().filter(|(_, slot)| slot.newest().is_some());
             changes.extend(live.map(|(index, _)| offset_tombstone(name, topic, *index)));
         }
-        // Also of those that only an open transaction has: its end would bring the group back.
+        // Also delete offsets that exist only in an open transaction. Committing it would otherwise recreate
+        // the group.
         let open = self.store.open.of_group(name);
         changes.extend(open.map(|(topic, partition)| offset_tombstone(name, topic, partition)));
         changes.push(Change::Group { group: name.clone(), value: None });
     }
 
-    /// Groups whose tombstones are on their way answer no client until the tombstones are committed or
-    /// refused.
+    /// Marks groups as `Dead`, so that they reject requests until their tombstones are committed or fail.
     pub(super) fn bury(&mut self, names: &[Name]) {
         for name in names {
             let Some(mut group) = self.take(name) else { continue };
-            // Member ids that were handed out for the group are invalid now.
+            // The group's pending member ids become invalid.
             self.cancel_timers(&group);
             group.pending_members.clear();
             group.state = State::Dead;
@@ -123,7 +123,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// The tombstones of groups are committed, or will never be.
+    /// Handles the result of appending group tombstones.
     pub(super) fn groups_deleted(
         &mut self,
         reply: Option<(Waiter, Box<DeleteGroupsResponse>)>,

@@ -1,4 +1,4 @@
-//! JoinGroup: admits members, gives them their ids and starts a rebalance if one is needed.
+//! JoinGroup: admits members, assigns member ids and starts a rebalance if needed.
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
@@ -12,18 +12,19 @@ use super::member::{Member, Waiter, protocols_of, wire};
 use super::service::{GROUPS_MAX, GroupCoordinator};
 use super::store::Change;
 
-/// From this version on a member without an id must come back with the one it is given (KIP-394).
+/// First version in which a member without an id must rejoin with the id that the coordinator assigns
+/// (KIP-394).
 pub(super) const VERSION_WITH_MEMBER_ID_REQUIRED: i16 = 4;
-/// From this version on a returning static leader can be told to leave the assignment as it is (KIP-814).
+/// First version in which a rejoining static leader can be instructed to skip the assignment (KIP-814).
 const VERSION_WITH_SKIP_ASSIGNMENT: i16 = 9;
-/// How long the first JoinGroup of a member may wait: it cannot heartbeat yet (Kafka's
+/// Timeout of a new member's first JoinGroup, during which it cannot send heartbeats (Kafka's
 /// `classicGroupNewMemberJoinTimeoutMs`).
 const NEW_MEMBER_JOIN_TIMEOUT_MS: u64 = 5 * 60 * 1000;
-/// Member ids of one group that may be handed out and not yet be used. Each costs a JoinGroup of a few bytes
-/// to make.
+/// Maximum number of pending member ids per group. Limited because a JoinGroup of a few bytes is enough to
+/// create one.
 const PENDING_MEMBERS_MAX: usize = 10_000;
 
-/// What a JoinGroup says, with what its connection knows.
+/// A JoinGroup request, together with the identity of the client that sent it.
 pub(super) struct Joining<'a> {
     waiter: Waiter,
     client_id: &'a str,
@@ -33,7 +34,7 @@ pub(super) struct Joining<'a> {
 
 impl Joining<'_> {
     fn rebalance_timeout_ms(&self) -> i32 {
-        // Version 0 has no field for it.
+        // Version 0 has no rebalance timeout field.
         if self.waiter.version == 0 {
             self.request.session_timeout_ms
         } else {
@@ -79,7 +80,7 @@ impl GroupCoordinator {
         if group.members.is_empty() && group.pending_members.is_empty() {
             return;
         }
-        // The record says that the group exists; Kafka writes it too before there is any member.
+        // Persist the group's existence. Kafka also writes this record before the group has members.
         let change = Change::Group { group: group.id.clone(), value: Some(value) };
         let created = Completion::GroupCreated { group: group.id.clone() };
         self.put(group);
@@ -112,8 +113,8 @@ impl GroupCoordinator {
     fn has_room(&self, group: &Group, member_id: &str) -> bool {
         match group.state {
             State::Empty | State::Dead => true,
-            // Members that have rejoined count, not those of the last generation: the last ones to rejoin are
-            // left out when the limit has been lowered.
+            // Count the members that have rejoined, not those of the last generation. If the limit was
+            // lowered, the last members to rejoin are rejected.
             State::PreparingRebalance => {
                 let member = group.members.get(member_id);
                 member.is_some_and(|member| member.awaiting_join.is_some())
@@ -129,7 +130,7 @@ impl GroupCoordinator {
         self.reply_join(joining.waiter, join_error(joining.request.member_id.clone(), error));
     }
 
-    /// A member without an id.
+    /// Handles a JoinGroup without a member id.
     fn join_new_member(&mut self, group: &mut Group, joining: &Joining<'_>) {
         let request = joining.request;
         if group.state == State::Dead {
@@ -159,7 +160,7 @@ impl GroupCoordinator {
         self.reply_join(joining.waiter, answer);
     }
 
-    /// A member that brings an id.
+    /// Handles a JoinGroup with a member id.
     fn join_known_member(&mut self, group: &mut Group, joining: &Joining<'_>) {
         let request = joining.request;
         let protocols = protocols_of(&request.protocols);
@@ -171,7 +172,7 @@ impl GroupCoordinator {
         }
         if group.pending_members.contains(request.member_id.as_str()) {
             if joining.instance_id().is_some() {
-                // Ids with an instance are never pending; Kafka fails on this request with an internal error.
+                // Static members are never pending. Kafka fails this request with an internal error.
                 return self.refuse_join(joining, ResponseError::UnknownMemberId);
             }
             return self.add_member(group, joining, request.member_id.as_str().into());
@@ -185,11 +186,11 @@ impl GroupCoordinator {
         match group.state {
             State::PreparingRebalance => self.rejoin_member(group, joining),
             State::CompletingRebalance if has_changed => self.rejoin_member(group, joining),
-            // A leader that joins a stable group wants a rebalance: the topics may have changed, not its
-            // metadata.
+            // A leader that rejoins a stable group is requesting a rebalance: the topics may have changed
+            // even though its metadata has not.
             State::Stable if has_changed || is_leader => self.rejoin_member(group, joining),
-            // The member has missed the answer of this generation's join phase, or asks again: repeat the
-            // answer.
+            // The member missed the JoinGroup response for this generation or is retrying, so send the
+            // response again.
             State::CompletingRebalance | State::Stable => {
                 let members = if is_leader { group.joined_members() } else { Vec::new() };
                 let response = joined(group, &request.member_id).with_members(members);
@@ -222,12 +223,12 @@ impl GroupCoordinator {
             awaiting_sync: None,
             is_new: true,
         });
-        // The client may be gone unnoticed, because nothing is read from a connection that waits.
+        // A disconnect may go unnoticed, because a connection is not read while it waits for a response.
         self.schedule_session(group, &member_id, NEW_MEMBER_JOIN_TIMEOUT_MS);
         self.prepare_rebalance_or_complete_join(group);
     }
 
-    /// Takes a member's new metadata and its JoinGroup as waiting.
+    /// Updates a member's metadata and registers its JoinGroup as waiting.
     fn update_member(&mut self, group: &mut Group, member_id: &str, joining: &Joining<'_>) {
         let Some(member) = group.members.get_mut(member_id) else { return };
         member.protocols = protocols_of(&joining.request.protocols);
@@ -245,7 +246,7 @@ impl GroupCoordinator {
         self.prepare_rebalance_or_complete_join(group);
     }
 
-    /// A static member is back without its id and gets a new one (KIP-345). Its former self is fenced.
+    /// Assigns a new member id to a static member that rejoins without one (KIP-345), and fences the old id.
     fn rejoin_static_member(
         &mut self,
         group: &mut Group,
@@ -263,8 +264,8 @@ impl GroupCoordinator {
         self.restart_session(group, new_id);
         match group.state {
             State::Stable if group.vote() == group.protocol => {
-                // Nothing changes for the others: no rebalance. The new id must outlive this coordinator,
-                // though.
+                // Nothing changes for the other members, so no rebalance is needed. The new id must still be
+                // persisted to survive a coordinator failover.
                 let value = group.to_record(&group.assignments());
                 let change = Change::Group { group: group.id.clone(), value: Some(value) };
                 let rejoin = StaticRejoin {
@@ -283,15 +284,15 @@ impl GroupCoordinator {
         }
     }
 
-    /// The new id of a static member is persisted, or will never be.
+    /// Handles the result of persisting a static member's new id.
     pub(super) fn static_member_decided(&mut self, rejoin: StaticRejoin, result: Result<(), AppendError>) {
         let Some(mut group) = self.take(&rejoin.group) else { return };
         let is_waiting = group
             .members
             .get(&rejoin.new_id)
             .is_some_and(|member| member.awaiting_join == Some(rejoin.waiter));
-        // When the group rebalances meanwhile, the member's JoinGroup is part of that and is answered at its
-        // end.
+        // If a rebalance has started in the meantime, the member's JoinGroup is part of it and gets its
+        // response when the join phase ends.
         if is_waiting && group.state == State::Stable {
             match result {
                 Ok(()) => self.answer_static_rejoin(&mut group, &rejoin),
@@ -308,7 +309,7 @@ impl GroupCoordinator {
             response.skip_assignment = is_leader;
             response.members = if is_leader { group.joined_members() } else { Vec::new() };
         } else {
-            // A member that is told of another leader does not assign anew.
+            // Report the previous leader, so that the member does not compute a new assignment.
             response.leader = rejoin.former_leader.as_deref().map(wire).unwrap_or_default();
         }
         if let Some(member) = group.members.get_mut(&rejoin.new_id) {
@@ -331,7 +332,7 @@ impl GroupCoordinator {
         self.reply_join(rejoin.waiter, join_error(StrBytes::new(), error));
     }
 
-    /// The first record of a group is refused: the group was never there.
+    /// Discards a group whose first record failed to append.
     pub(super) fn group_was_not_created(&mut self, name: &Name, error: ResponseError) {
         if self.groups.get(name).is_none_or(|group| group.is_committed) {
             return;
@@ -345,7 +346,7 @@ impl GroupCoordinator {
     }
 }
 
-/// The answer that makes the client a member of the present generation.
+/// Returns a successful JoinGroup response for the current generation.
 pub(super) fn joined(group: &Group, member_id: &str) -> JoinGroupResponse {
     JoinGroupResponse::default()
         .with_member_id(wire(member_id))

@@ -10,7 +10,7 @@ use super::Name;
 use super::api::CallId;
 use super::records::MemberValue;
 
-/// A call that waits for an answer, and the version that the answer must fit.
+/// A call awaiting its response, and the API version that the response must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Waiter {
     pub(super) call: CallId,
@@ -26,14 +26,15 @@ pub(super) struct Member {
     pub(super) client_host: Name,
     pub(super) rebalance_timeout_ms: i32,
     pub(super) session_timeout_ms: i32,
-    /// The protocols that it supports, best first, with its metadata for each. No name occurs twice.
+    /// The supported protocols in order of preference, each with the member's metadata. Names are unique.
     pub(super) protocols: Vec<(Name, Bytes)>,
     pub(super) assignment: Bytes,
-    /// Its JoinGroup, while that is not answered.
+    /// The member's pending JoinGroup request.
     pub(super) awaiting_join: Option<Waiter>,
-    /// Its SyncGroup, while that is not answered.
+    /// The member's pending SyncGroup request.
     pub(super) awaiting_sync: Option<Waiter>,
-    /// It has not been part of a finished join phase yet: its own timeout counts although it waits.
+    /// Whether the member has yet to complete a join phase. A new member can time out even while its request
+    /// is pending.
     pub(super) is_new: bool,
 }
 
@@ -72,7 +73,7 @@ impl Member {
         }
     }
 
-    /// Its metadata for a protocol; empty when it does not know that protocol.
+    /// Returns the member's metadata for a protocol, or empty bytes if it does not support the protocol.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|(name, _)| &**name == protocol);
         found.map(|(_, metadata)| metadata.clone()).unwrap_or_default()
@@ -82,8 +83,8 @@ impl Member {
         self.protocols.iter().any(|(name, _)| &**name == protocol)
     }
 
-    /// Whether the session may run out without harm: the member waits for the coordinator, not the
-    /// coordinator for the member.
+    /// Whether the session timeout is ignored because the member is waiting for a response from the
+    /// coordinator.
     pub(super) fn is_excused(&self) -> bool {
         !self.is_new && (self.awaiting_join.is_some() || self.awaiting_sync.is_some())
     }
@@ -95,7 +96,7 @@ impl Member {
             .with_metadata(self.metadata(protocol))
     }
 
-    /// As DescribeGroups shows it. Metadata is shown for a chosen protocol only.
+    /// Returns the member's DescribeGroups entry. Metadata is included only if a protocol has been selected.
     pub(super) fn described(&self, protocol: Option<&str>) -> DescribedGroupMember {
         DescribedGroupMember::default()
             .with_member_id(wire(&self.id))
@@ -107,7 +108,8 @@ impl Member {
     }
 }
 
-/// The protocols of a JoinGroup, copied out of the frame. Of two with one name the first counts.
+/// Copies the protocols of a JoinGroup out of the request frame. For duplicate names, the first entry is
+/// kept.
 pub(super) fn protocols_of(protocols: &[JoinGroupRequestProtocol]) -> Vec<(Name, Bytes)> {
     let mut known: Vec<(Name, Bytes)> = Vec::with_capacity(protocols.len());
     for protocol in protocols {
@@ -118,7 +120,7 @@ pub(super) fn protocols_of(protocols: &[JoinGroupRequestProtocol]) -> Vec<(Name,
     known
 }
 
-/// A name as the wire structures want it.
+/// Converts a name to the string type of the protocol messages.
 pub(super) fn wire(name: &str) -> StrBytes {
     StrBytes::from_string(name.to_owned())
 }

@@ -1,37 +1,40 @@
-//! The group coordinator: classic consumer groups and committed offsets, as Kafka 4.3.1 keeps them. Its
-//! consumer, share and streams groups are in [`modern`]; the other coordinators in [`transaction`] and [`share`].
+//! The group coordinator: classic consumer groups and committed offsets, compatible with Kafka 4.3.1.
+//! Consumer, share and streams groups ("modern" groups) are in [`modern`]; the other coordinators are in
+//! [`transaction`] and [`share`].
 //!
-//! One [`GroupCoordinator`] exists for each partition of `__consumer_offsets` that this node leads. It lives
-//! on the shard that owns the partition and is a pure state machine: requests, results of appends and the
-//! clock go in, replies and records to append come out. It has no clock, no randomness and no input or output
-//! of its own.
+//! One [`GroupCoordinator`] exists for each partition of `__consumer_offsets` that this node leads. It is
+//! owned by that partition's shard and is a pure state machine: its inputs are requests, append results and
+//! the current time, and its outputs are responses and records to append. It reads no clock, generates no
+//! random numbers and does no I/O.
 //!
-//! Files in reading order: [`api`] (requests, responses, actions), [`records`] (the bytes in the partition),
-//! `store` (records as state, committed and pending; `open_offsets` those of open transactions), `member` and
-//! `group` (the state of one group), `timers`, `service` (the coordinator itself), `appends`, then its work:
-//! `join`, `rebalance`, `session` (sync, heartbeat, leave), `offsets`, `topics` (the topics that offsets
-//! belong to), `expiry`, `group_listing`.
+//! Files in reading order: [`api`] (requests, responses, actions), [`records`] (the record format), `store`
+//! (committed and pending state; `open_offsets` holds the offsets of open transactions), `member` and `group`
+//! (the state of one group), `timers`, `service` (the coordinator itself), `appends`, and then the request
+//! handling: `join`, `rebalance`, `session` (sync, heartbeat, leave), `offsets`, `topics` (the topics that
+//! offsets belong to), `expiry`, `group_listing`.
 //!
-//! # Life of a coordinator
-//! [`new`](GroupCoordinator::new), [`load`](GroupCoordinator::load) of every committed record in order, then
-//! [`activate`](GroupCoordinator::activate); [`handle`](GroupCoordinator::handle),
-//! [`appended`](GroupCoordinator::appended) and [`tick`](GroupCoordinator::tick) while this node leads;
-//! [`deactivate`](GroupCoordinator::deactivate) when it no longer does. Deactivation forgets everything: a
-//! later term loads again from the log start.
+//! # Lifecycle
+//! The owner calls [`new`](GroupCoordinator::new), then [`load`](GroupCoordinator::load) for every committed
+//! record in order, then [`activate`](GroupCoordinator::activate). While this node leads the partition, it
+//! calls [`handle`](GroupCoordinator::handle), [`appended`](GroupCoordinator::appended) and
+//! [`tick`](GroupCoordinator::tick). On losing leadership it calls
+//! [`deactivate`](GroupCoordinator::deactivate), which discards all state; a later term reloads from the
+//! start of the partition log.
 //!
-//! # Duties of the owner
-//! - Appends are proposed in the order of their tokens, and reported as committed by (index, term) only.
-//! - After each event the actions are taken; before a tick, the requests at hand are handed over (a member
-//!   whose heartbeat waits in the mailbox is not silent).
-//! - No answer leaves while the node has not been in touch with the quorum (core/docs/safety.md, rule 22).
+//! # Requirements on the owner
+//! - Propose appends in token order, and report an append as committed only after matching its Raft (index,
+//!   term).
+//! - Take the actions after each event. Deliver all queued requests before a tick, so that a member whose
+//!   heartbeat is still queued does not time out.
+//! - Send no response while the node is out of contact with the quorum (core/docs/safety.md, rule 22).
 //!
 //! # Invariants
-//! - A commit, a deletion and a new assignment are answered with success only when their records are
+//! - An offset commit, a deletion or a new assignment gets a success response only after its records are
 //!   committed.
-//! - OffsetFetch shows committed offsets only.
-//! - What replaying the committed records gives is exactly the committed state.
-//! - Each call is answered once: at the latest when its append is answered or times out, when the rebalance
-//!   it waits for ends, or when the coordinator is deactivated.
+//! - OffsetFetch returns committed offsets only.
+//! - Replaying the committed records yields exactly the committed state.
+//! - Each call gets exactly one response, at the latest when its append completes or times out, when the
+//!   rebalance it waits for ends, or when the coordinator is deactivated.
 
 pub(crate) mod api;
 pub mod modern;
@@ -69,8 +72,8 @@ pub use service::{GroupCoordinator, MemberIdSource};
 pub use topics::{KnownTopic, Topics};
 pub use transaction::TransactionCoordinator;
 
-/// A name kept in coordinator state (group, member, topic …).
+/// A name stored in coordinator state (group, member, topic, etc.).
 ///
-/// A copy of its own, never a slice of the request's frame: a name of 20 bytes must not pin a frame of a
-/// megabyte.
+/// Always an owned copy, never a slice of the request frame, so that a 20-byte name does not keep a
+/// megabyte-sized frame in memory.
 pub type Name = Arc<str>;

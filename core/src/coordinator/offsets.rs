@@ -1,5 +1,5 @@
-//! Committed offsets: OffsetCommit, OffsetFetch and OffsetDelete. Which topic an offset belongs to:
-//! `topics`.
+//! Committed offsets: OffsetCommit, OffsetFetch and OffsetDelete. See `topics` for how an offset is matched
+//! to its topic.
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_commit_request::{
@@ -37,9 +37,9 @@ use super::store::{Change, Slot};
 use super::topics::{Named, with_partition};
 use super::transaction::ProducerEpoch;
 
-/// From this version on a commit for a missing group is told so (KIP-848).
+/// First OffsetCommit version that returns GROUP_ID_NOT_FOUND for a missing group (KIP-848).
 const VERSION_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
-/// What OffsetCommit says when the broker shall decide how long to keep the offset.
+/// The OffsetCommit retention time that selects the broker's configured retention.
 const DEFAULT_RETENTION_TIME: i64 = -1;
 
 impl GroupCoordinator {
@@ -66,7 +66,7 @@ impl GroupCoordinator {
         let name: Name = request.group_id.as_str().into();
         if let Some(group) = self.take(&name) {
             if matches!(group.state, State::Stable | State::PreparingRebalance) {
-                // A commit is a sign of life.
+                // A commit counts as a heartbeat.
                 self.restart_session(&group, &request.member_id);
             }
             self.put(group);
@@ -80,14 +80,15 @@ impl GroupCoordinator {
         self.append(changes, Completion::Reply { waiter, response });
     }
 
-    /// Offsets without a group make a simple group: empty, without a protocol.
+    /// Creates a simple group (no members, no protocol) for offsets committed to a group that does not exist.
     fn make_if_missing(&mut self, name: Name) {
         if !self.modern.has(&name) {
             self.groups.entry(name).or_insert_with_key(|name| Group::new(name.clone(), self.clock.wall_ms));
         }
     }
 
-    /// TxnOffsetCommit. The partition's leader has made sure that the producer's transaction is open.
+    /// Handles TxnOffsetCommit. The partition leader has already verified that the producer's transaction is
+    /// open.
     pub(super) fn commit_in_transaction(&mut self, waiter: Waiter, request: &TxnOffsetCommitRequest) {
         let topics: Vec<Named> = request.topics.iter().map(|topic| self.topic_of_name(&topic.name)).collect();
         let commit = plain_commit(request);
@@ -108,7 +109,8 @@ impl GroupCoordinator {
         self.append_for(Some(producer), changes, Completion::Reply { waiter, response: Box::new(response) });
     }
 
-    /// A member that is named must be one (KIP-447). Whether the group rebalances does not matter.
+    /// Checks that the member given in the request, if any, belongs to the group (KIP-447). A rebalance in
+    /// progress is not an error.
     fn check_transactional_commit(&self, request: &TxnOffsetCommitRequest) -> Result<(), ResponseError> {
         let (generation, instance_id) = (request.generation_id, request.group_instance_id.as_deref());
         let Some(group) = self.groups.get(request.group_id.as_str()) else {
@@ -155,7 +157,7 @@ impl GroupCoordinator {
             return Err(ResponseError::IllegalGeneration);
         }
         if group.state == State::CompletingRebalance {
-            // It is a member of this generation, but has no assignment yet to commit for.
+            // The member belongs to this generation but has no assignment yet.
             return Err(ResponseError::RebalanceInProgress);
         }
         Ok(())
@@ -216,7 +218,7 @@ impl GroupCoordinator {
     fn is_metadata_too_large(&self, partition: &OffsetCommitRequestPartition) -> bool {
         let max = usize::try_from(self.config.offset_metadata_max).unwrap_or(0);
         let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
-        // UTF-16 units are never more than bytes, which are known without counting.
+        // A string never has more UTF-16 code units than bytes, so check the cheap byte length first.
         metadata.len() > max && metadata.encode_utf16().count() > max
     }
 
@@ -226,8 +228,8 @@ impl GroupCoordinator {
         if !is_unsettled {
             return self.answer_fetch(waiter, &request);
         }
-        // A consumer that takes a partition over must not start from before a commit that its former owner is
-        // about to be told of.
+        // A consumer that takes over a partition must not start before an offset whose commit is about to be
+        // acknowledged to the previous owner.
         let waiting = GroupRequest::of_nobody(waiter.version, RequestKind::OffsetFetch(request));
         if let Some(GroupRequest { kind: RequestKind::OffsetFetch(request), .. }) =
             self.await_in_flight(waiter.call, waiting)
@@ -252,7 +254,8 @@ impl GroupCoordinator {
         self.reply(waiter, GroupResponse::OffsetFetch(response));
     }
 
-    /// A consumer that takes a partition over waits for the transaction of its former owner.
+    /// Sets UNSTABLE_OFFSET_COMMIT on partitions with an offset in an open transaction, so that a partition's
+    /// new owner waits for the previous owner's transaction.
     fn refuse_unstable(&self, group: &mut OffsetFetchResponseGroup) {
         for topic in &mut group.topics {
             let by_id = || self.topics.topic_by_id(&topic.topic_id).map(|known| known.name);
@@ -378,7 +381,7 @@ impl GroupCoordinator {
     }
 }
 
-/// The same request without its transaction.
+/// Converts a TxnOffsetCommit request to the equivalent OffsetCommit request.
 pub(super) fn plain_commit(request: &TxnOffsetCommitRequest) -> OffsetCommitRequest {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|row| {
@@ -400,7 +403,7 @@ pub(super) fn plain_commit(request: &TxnOffsetCommitRequest) -> OffsetCommitRequ
         .with_topics(topics.collect())
 }
 
-/// The answer as TxnOffsetCommit has it.
+/// Converts an OffsetCommit response to a TxnOffsetCommit response.
 pub(super) fn in_transaction(response: OffsetCommitResponse) -> GroupResponse {
     let topics = response.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|row| {
@@ -413,7 +416,7 @@ pub(super) fn in_transaction(response: OffsetCommitResponse) -> GroupResponse {
     GroupResponse::TxnOffsetCommit(TxnOffsetCommitResponse::default().with_topics(topics.collect()))
 }
 
-/// Gives partitions that do not exist their own error, whatever the answer for the others.
+/// Sets the specific error of each nonexistent partition, regardless of the result for the other partitions.
 fn refuse_unknown(response: &mut OffsetCommitResponse, topics: &[Named]) {
     for (topic, named) in response.topics.iter_mut().zip(topics) {
         for row in &mut topic.partitions {
@@ -424,7 +427,7 @@ fn refuse_unknown(response: &mut OffsetCommitResponse, topics: &[Named]) {
     }
 }
 
-/// The change that deletes an offset.
+/// Returns the change that deletes an offset.
 pub(super) fn offset_tombstone(group: &Name, topic: &Name, partition: i32) -> Change {
     Change::Offset { group: group.clone(), topic: topic.clone(), partition, value: None }
 }
@@ -433,7 +436,7 @@ fn check_offset_delete(group: &Group) -> Option<ResponseError> {
     match group.state {
         State::Dead => Some(ResponseError::GroupIdNotFound),
         State::Empty => None,
-        // Of other protocols it is not known which offsets are in use.
+        // For other protocol types, the coordinator cannot determine which offsets are in use.
         _ if group.uses_consumer_protocol() => None,
         _ => Some(ResponseError::NonEmptyGroup),
     }

@@ -1,11 +1,12 @@
-//! Offsets that were committed within transactions (KIP-98): they count from the commit of the transaction
-//! on, or never.
+//! Offsets committed within transactions (KIP-98). They take effect when the transaction commits and are
+//! discarded if it aborts.
 //!
 //! ```text
-//! staged (on its way to the log) ─▶ open ─▶ the marker is in the log: committed, or forgotten
+//! staged (append in flight) ─▶ open ─▶ marker in the partition log: committed or discarded
 //! ```
-//! Of an offset of a transaction and a plain one for the same key, that counts which stands later in the log,
-//! whatever the order of the markers (KAFKA-5247): each has the number of its record.
+//! If a transactional and a non-transactional offset have the same key, the one whose record is later in the
+//! partition log wins, regardless of the order of the markers (KAFKA-5247). Each offset therefore carries the
+//! sequence number of its record.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use super::api::AppendToken;
 use super::records::{OffsetAndMetadata, Record, RecordKey};
 use super::transaction::ProducerEpoch;
 
-/// An offset and the number of its record in the log.
+/// An offset and the sequence number of its record in the partition log.
 #[derive(Clone, Debug)]
 pub(super) struct Numbered {
     pub(super) order: u64,
@@ -32,12 +33,12 @@ struct Open {
 pub(super) struct OpenOffsets {
     by_producer: BTreeMap<i64, Open>,
     staged: BTreeMap<AppendToken, (ProducerEpoch, Vec<(RecordKey, OffsetAndMetadata)>)>,
-    /// How many transactions have, or are about to have, an offset for the key.
+    /// Number of transactions that have a staged or open offset for each key.
     counts: BTreeMap<RecordKey, usize>,
 }
 
 impl OpenOffsets {
-    /// Offsets are on their way to the log.
+    /// Registers offsets whose append is in flight.
     pub(super) fn stage(
         &mut self,
         token: AppendToken,
@@ -48,8 +49,8 @@ impl OpenOffsets {
         self.staged.insert(token, (producer, offsets));
     }
 
-    /// Offsets that were on their way are in the log from `order` on, or never will be. Gives their keys;
-    /// none where the append was of another kind.
+    /// Handles the result of an append. If it was committed, its offsets become open and are numbered by
+    /// incrementing `order`. Returns their keys, or `None` if the append was not transactional.
     pub(super) fn resolve(
         &mut self,
         token: AppendToken,
@@ -68,7 +69,7 @@ impl OpenOffsets {
         Some(keys)
     }
 
-    /// An offset of an open transaction is in the log.
+    /// Adds a transactional offset whose record is in the partition log.
     pub(super) fn insert(&mut self, producer: ProducerEpoch, key: RecordKey, offset: Numbered) {
         let open = self.by_producer.entry(producer.id).or_default();
         open.epoch = producer.epoch;
@@ -77,14 +78,14 @@ impl OpenOffsets {
         }
     }
 
-    /// A producer's transaction has ended: gives its offsets.
+    /// Removes and returns the offsets of a producer's transaction when it ends.
     pub(super) fn end(&mut self, producer_id: i64) -> BTreeMap<RecordKey, Numbered> {
         let ended = self.by_producer.remove(&producer_id).unwrap_or_default().offsets;
         ended.keys().for_each(|key| self.uncount(key));
         ended
     }
 
-    /// The key was deleted.
+    /// Removes a deleted key from all open transactions.
     pub(super) fn delete(&mut self, key: &RecordKey) {
         if self.counts.contains_key(key) {
             for open in self.by_producer.values_mut() {
@@ -117,7 +118,7 @@ impl OpenOffsets {
             })
     }
 
-    /// The topics and partitions for which open transactions have offsets of a group.
+    /// Returns the partitions for which open transactions hold offsets of the group.
     pub(super) fn of_group<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = (&'a Name, i32)> {
         let first = RecordKey::Offset { group: name.clone(), topic: "".into(), partition: i32::MIN };
         let keys = self.counts.range(first..).map(|(key, _)| key);
@@ -127,14 +128,15 @@ impl OpenOffsets {
         })
     }
 
-    /// All offsets of open transactions, also those on their way to the log.
+    /// Returns all offsets of open transactions, including staged ones.
     pub(super) fn values(&self) -> impl Iterator<Item = (&RecordKey, &OffsetAndMetadata)> {
         let open = self.by_producer.values().flat_map(|open| &open.offsets);
         let staged = self.staged.values().flat_map(|(_, offsets)| offsets);
         open.map(|(key, offset)| (key, &offset.value)).chain(staged.map(|(key, value)| (key, value)))
     }
 
-    /// What is open in the log, as records of each producer. Those that `counts_still` refuses are left out.
+    /// Returns the open offsets as records, grouped by producer. Omits offsets for which `counts_still`
+    /// returns false.
     pub(super) fn records(
         &self,
         counts_still: impl Fn(&RecordKey, u64) -> bool,

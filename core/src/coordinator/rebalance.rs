@@ -1,5 +1,4 @@
-//! The join phase: how a rebalance begins, how long it waits for members, and how a generation comes out of
-//! it.
+//! The join phase of a rebalance: starting it, waiting for members, and forming the next generation.
 
 use kafka_protocol::ResponseError;
 
@@ -12,7 +11,8 @@ use super::store::Change;
 use super::timers::TimerKey;
 
 impl GroupCoordinator {
-    /// A member has joined or gone: a rebalance begins, or the one that runs may now be complete.
+    /// Called after a member joins or leaves. Starts a rebalance, or completes the current join phase if all
+    /// members have joined.
     pub(super) fn prepare_rebalance_or_complete_join(&mut self, group: &mut Group) {
         match group.state {
             State::Empty | State::CompletingRebalance | State::Stable => self.prepare_rebalance(group),
@@ -31,8 +31,8 @@ impl GroupCoordinator {
         let is_initial = group.state == State::Empty;
         group.transition(State::PreparingRebalance, self.clock.wall_ms);
         if is_initial {
-            // No member waits for an assignment yet: give others time to join, rather than rebalance for
-            // each.
+            // No member is waiting for an assignment yet, so give other members time to join instead of
+            // rebalancing once per member.
             let delay_ms = self.initial_delay_ms();
             let remaining_ms = group.rebalance_timeout_ms().saturating_sub(delay_ms);
             self.schedule_initial_delay(group, delay_ms, remaining_ms);
@@ -43,7 +43,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Ends the join phase when all members are there, unless an initial delay runs.
+    /// Ends the join phase if all members have joined, unless the initial delay is running.
     pub(super) fn complete_join_if_all_joined(&mut self, group: &mut Group) {
         let may_complete = group.state == State::PreparingRebalance && group.previous_state != State::Empty;
         if may_complete && group.have_all_joined() {
@@ -51,15 +51,16 @@ impl GroupCoordinator {
         }
     }
 
-    /// A member has timed out during the join phase: the initial delay does not hold the phase up then (as in
-    /// Kafka).
+    /// Ends the join phase if all remaining members have joined after one timed out. As in Kafka, the initial
+    /// delay is ignored in this case.
     pub(super) fn complete_join_after_removal(&mut self, group: &mut Group) {
         if group.state == State::PreparingRebalance && group.have_all_joined() {
             self.complete_join(group);
         }
     }
 
-    /// Ends the join phase with the members that have joined: a new generation, or an empty group.
+    /// Ends the join phase with the members that have joined. The group starts a new generation or becomes
+    /// empty.
     pub(super) fn complete_join(&mut self, group: &mut Group) {
         self.timers.cancel(&TimerKey::Join(group.id.clone()));
         group.initial_delay = None;
@@ -68,14 +69,16 @@ impl GroupCoordinator {
         }
         self.remove_members_that_did_not_rejoin(group);
         if !group.elect_joined_leader() && !group.members.is_empty() {
-            // Only static members are left, and none has come: wait until one does or their sessions end.
+            // Only static members are left and none has rejoined. Wait until one rejoins or their sessions
+            // expire.
             self.schedule_join(group, group.rebalance_timeout_ms());
             return;
         }
         group.start_generation(self.clock.wall_ms);
         if group.members.is_empty() {
             let value = group.to_record(&Default::default());
-            // If this fails, the generation before comes back with the next coordinator and times out there.
+            // If this append fails, the next coordinator loads the previous generation, whose members then
+            // time out.
             self.append(
                 vec![Change::Group { group: group.id.clone(), value: Some(value) }],
                 Completion::Nothing,
@@ -131,7 +134,7 @@ impl GroupCoordinator {
         self.timers.schedule(TimerKey::Join(group.id.clone()), deadline_ms);
     }
 
-    /// The join phase has taken as long as it may, or a stretch of the initial delay is over.
+    /// Handles the expiry of the rebalance timeout or of one period of the initial delay.
     pub(super) fn join_time_is_up(&mut self, name: &Name) {
         let Some(mut group) = self.take(name) else { return };
         match group.initial_delay {

@@ -1,4 +1,4 @@
-//! What a coordinator tells the admin endpoint of its groups.
+//! Group reports for the admin endpoint.
 
 use std::ops::Bound;
 
@@ -7,38 +7,39 @@ use super::group::Group;
 use super::group_listing::GROUP_TYPE;
 use super::service::GroupCoordinator;
 
-/// One group.
+/// A report on one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
-    /// Its id.
+    /// The group id.
     pub id: Name,
     /// `classic`, `consumer`, `share` or `streams`.
     pub kind: &'static str,
-    /// Its state, by Kafka's name.
+    /// The group state, as Kafka names it.
     pub state: &'static str,
-    /// `consumer`, or what its members said; none before the first member.
+    /// The members' protocol type, such as `consumer`; `None` until the first member joins.
     pub protocol_type: Option<Name>,
-    /// Members that have joined.
+    /// Number of members that have joined.
     pub member_count: usize,
-    /// Its committed offsets, as many as were asked for.
+    /// The group's committed offsets, up to the requested limit.
     pub offsets: Vec<CommittedOffset>,
-    /// How many more it has.
+    /// Number of offsets omitted because of the limit.
     pub offsets_left_out: usize,
 }
 
-/// Where a group stands in a partition.
+/// A group's position in a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedOffset {
     /// The topic.
     pub topic: Name,
-    /// The partition's number.
+    /// The partition index.
     pub partition: i32,
-    /// The next offset that the group will read. Of a share group: its start, plus the records above that are done.
+    /// The next offset that the group will read. For a share group, the start offset plus the number of
+    /// finished records above it.
     pub offset: i64,
 }
 
 impl Group {
-    /// Without its offsets.
+    /// Returns the group's report, without offsets.
     pub(super) fn report(&self) -> GroupReport {
         GroupReport {
             id: self.id.clone(),
@@ -53,8 +54,8 @@ impl Group {
 }
 
 impl GroupCoordinator {
-    /// Up to `limit` groups after `after` in the order of their ids, with up to `offsets_max` committed
-    /// offsets over all.
+    /// Returns reports on up to `limit` groups whose ids sort after `after`, in id order, with at most
+    /// `offsets_max` committed offsets in total.
     #[must_use]
     pub fn reports(&self, after: Option<&str>, limit: usize, offsets_max: usize) -> Vec<GroupReport> {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);

@@ -1,5 +1,4 @@
-//! The coordinator itself: its life, its requests and its clock. What it does for groups is in the files
-//! beside.
+//! The group coordinator's lifecycle, request dispatch and timers. The group logic is in the sibling modules.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -23,14 +22,14 @@ use super::timers::{TimerKey, Timers};
 use super::topics::{Deletions, Topics};
 use super::transaction::ProducerEpoch;
 
-/// Appends that may be in flight. Beyond that, clients whose requests must write are told to ask again: each
-/// append holds its keys in memory.
+/// Maximum number of appends in flight, since each holds its keys in memory. Above it, requests that write
+/// get a retriable error.
 const APPENDS_IN_FLIGHT_MAX: usize = 16_384;
-/// Groups that one partition may hold; a new one beyond it is refused. Each takes some hundred bytes for
-/// ever.
+/// Maximum number of groups per partition; further groups are rejected. Each group permanently uses a few
+/// hundred bytes.
 pub(super) const GROUPS_MAX: usize = 1_000_000;
 
-/// Whether the coordinator answers.
+/// The coordinator's lifecycle phase. Requests are served only when it is `Active`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Loading,
@@ -38,7 +37,7 @@ enum Phase {
     Inactive,
 }
 
-/// What the clock showed when the event at hand came in.
+/// The time at which the current event arrived.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Clock {
     /// Monotonic milliseconds, for timers.
@@ -47,7 +46,7 @@ pub(super) struct Clock {
     pub(super) wall_ms: i64,
 }
 
-/// The source of member ids: 128 random bits that are never drawn twice, for a version 4 UUID.
+/// The source of member ids. Each call returns 128 random bits, never repeated, for a version 4 UUID.
 pub type MemberIdSource = Box<dyn FnMut() -> u128 + Send>;
 
 /// The group coordinator of one partition of `__consumer_offsets`.
@@ -66,13 +65,13 @@ pub struct GroupCoordinator {
     pub(super) in_flight: BTreeMap<AppendToken, InFlight>,
     pub(super) next_token: u64,
     unreadable_count: u64,
-    /// The last group that the running search for expired offsets has looked at.
+    /// The last group checked by the expiry scan in progress.
     pub(super) expiry_cursor: Option<Name>,
     pub(super) actions: Vec<Action>,
 }
 
 impl GroupCoordinator {
-    /// A coordinator that has loaded nothing yet. `ids` gives the random part of member ids.
+    /// Creates a coordinator with no records loaded. `ids` supplies the random part of member ids.
     #[must_use]
     pub fn new(config: GroupConfig, partition: i32, ids: MemberIdSource, topics: Arc<dyn Topics>) -> Self {
         Self {
@@ -95,34 +94,34 @@ impl GroupCoordinator {
         }
     }
 
-    /// The partition of `__consumer_offsets` that it keeps.
+    /// Returns the coordinator's partition of `__consumer_offsets`.
     #[must_use]
     pub fn partition(&self) -> i32 {
         self.partition
     }
 
-    /// Acts on these settings from here on. Phases in progress, such as the first join phase of a group, end
-    /// with the old settings.
+    /// Applies new settings. Phases in progress, such as a group's first join phase, finish with the old
+    /// settings.
     pub fn configure(&mut self, config: GroupConfig) {
         self.config = config;
     }
 
-    /// Takes one committed record of the partition, with the producer in whose transaction it is; all of them
-    /// come in order, before [`GroupCoordinator::activate`].
+    /// Loads one committed record of the partition. `producer` is set if the record is part of a transaction.
+    /// All records must be loaded in order before [`GroupCoordinator::activate`].
     ///
     /// # Errors
-    /// When the record is damaged or of a newer version: it is skipped and counted, and the caller should log
-    /// it.
+    /// If the record is corrupt or has a newer version. It is skipped and counted, and the caller should log
+    /// the error.
     ///
     /// # Panics
-    /// When the coordinator is active: its state would leave the log's.
+    /// If the coordinator is active, because its state would diverge from the partition log.
     pub fn load(
         &mut self,
         producer: Option<ProducerEpoch>,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
-        assert!(self.phase != Phase::Active, "records are loaded before a coordinator is active");
+        assert!(self.phase != Phase::Active, "records must be loaded before the coordinator is activated");
         self.phase = Phase::Loading;
         let loaded = self.modern.load(key, value).unwrap_or_else(|| self.store.load(producer, key, value));
         if loaded.is_err() {
@@ -131,27 +130,28 @@ impl GroupCoordinator {
         loaded
     }
 
-    /// The log has the end of a producer's transaction: the offsets committed in it count from now on, or
-    /// never do. Whatever state their groups are in: a marker comes once.
+    /// Applies a transaction marker: the offsets committed in the transaction take effect or are discarded.
+    /// This happens regardless of the state of their groups, because a marker is delivered only once.
     pub fn transaction_ended(&mut self, producer_id: i64, commits: bool) {
         self.store.end_transaction(producer_id, commits || is_planted(Bug::AbortedOffsetsCount));
     }
 
-    /// Beside [`GroupCoordinator::live_records`], the offsets of open transactions, by producer.
+    /// Returns the offsets of open transactions by producer. Complements [`GroupCoordinator::live_records`].
     #[must_use]
     pub fn open_records(&self) -> Vec<(ProducerEpoch, Vec<Record>)> {
         self.store.open_records(self.clock.wall_ms)
     }
 
-    /// How many records [`GroupCoordinator::load`] had to skip. While it is not zero, the partition must not
-    /// be shortened to [`GroupCoordinator::live_records`]: what could not be read would be lost.
+    /// Returns how many records [`GroupCoordinator::load`] skipped. If it is nonzero, the partition must not
+    /// be rewritten from [`GroupCoordinator::live_records`], because the unreadable records would be lost.
     #[must_use]
     pub fn unreadable_count(&self) -> u64 {
         self.unreadable_count
     }
 
-    /// All records are loaded and this node leads: starts to answer. Sessions of loaded members begin anew.
-    /// What was committed for topics that are not there is deleted: see [`GroupCoordinator::has_strays`].
+    /// Starts serving requests, once all records are loaded and this node leads the partition. Restarts the
+    /// sessions of loaded members and deletes offsets of topics that do not exist (see
+    /// [`GroupCoordinator::has_strays`]).
     pub fn activate(&mut self, now_ms: u64, wall_ms: i64) {
         self.clock = Clock { now_ms, wall_ms };
         self.phase = Phase::Active;
@@ -189,8 +189,9 @@ impl GroupCoordinator {
         self.drop_strays();
     }
 
-    /// This node no longer leads: every client that waits is told NOT_COORDINATOR, and all state is
-    /// forgotten. Records in flight may be in the next leader's log or not; the next leader reads them there.
+    /// Stops serving after a loss of leadership. Every waiting client gets NOT_COORDINATOR, and all state is
+    /// discarded. Records in flight may or may not have reached the next leader, which loads whatever its log
+    /// contains.
     pub fn deactivate(&mut self) {
         let error = ResponseError::NotCoordinator;
         for (_, group) in std::mem::take(&mut self.groups) {
@@ -207,7 +208,7 @@ impl GroupCoordinator {
             }
         }
         self.deactivate_modern();
-        // Appends that were not taken yet must not be made under another term.
+        // Drop appends that the owner has not taken yet, so that they are not proposed in a later term.
         self.actions.retain(|action| matches!(action, Action::Reply { .. }));
         self.store = Store::default();
         self.timers.clear();
@@ -216,13 +217,13 @@ impl GroupCoordinator {
         self.phase = Phase::Inactive;
     }
 
-    /// Whether it answers.
+    /// Whether the coordinator is serving requests.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.phase == Phase::Active
     }
 
-    /// Takes a request. The answer comes as an [`Action::Reply`], now or later.
+    /// Handles a request. The response is emitted as an [`Action::Reply`], immediately or later.
     pub fn handle(&mut self, call: CallId, request: GroupRequest, now_ms: u64, wall_ms: i64) {
         self.clock = Clock { now_ms, wall_ms };
         let waiter = Waiter { call, version: request.version };
@@ -252,7 +253,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Lets time pass: joins, sessions, offsets and appends whose time is up.
+    /// Advances the clock and handles the timers that are due: joins, sessions, offset expiry and appends.
     pub fn tick(&mut self, now_ms: u64, wall_ms: i64) {
         self.clock = Clock { now_ms, wall_ms };
         while let Some(key) = self.timers.pop_due(now_ms) {
@@ -271,25 +272,26 @@ impl GroupCoordinator {
         }
     }
 
-    /// When [`GroupCoordinator::tick`] has something to do next.
+    /// Returns the next time at which [`GroupCoordinator::tick`] has work to do.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         self.timers.next_deadline_ms()
     }
 
-    /// What there is to do, in order. To be called after each event.
+    /// Returns the pending actions in order. Call this after each event.
     #[must_use]
     pub fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
-    /// The whole state as records: what the partition must still hold. Records in flight count as written, so
-    /// every append taken so far must stand before these in the log, and one refused outright must have been
-    /// reported.
+    /// Returns the whole state as the records that the partition must retain. Records in flight count as
+    /// written. Every append taken so far must therefore precede these records in the partition log, and any
+    /// append that was rejected immediately must already have been reported.
     pub fn live_records(&self) -> impl Iterator<Item = Record> {
         let timestamp_ms = self.clock.wall_ms;
         let groups = self.store.group_values().filter_map(move |(group, slot)| {
-            // Modern groups count as far as they are committed: so does a group that is becoming one.
+            // Modern groups contribute only committed state. The same applies to a classic group that is
+            // being converted to a modern one.
             let value = slot.newest().or(slot.committed().filter(|_| self.modern.has(group)))?.clone();
             Some(Change::Group { group: group.clone(), value: Some(value) }.record(timestamp_ms))
         });
@@ -302,14 +304,14 @@ impl GroupCoordinator {
         groups.chain(self.modern.live_records(timestamp_ms)).chain(offsets)
     }
 
-    /// All committed offsets: group, topic, partition, offset.
+    /// Returns all committed offsets as (group, topic, partition, offset).
     pub fn committed_offsets(&self) -> impl Iterator<Item = (&str, &str, i32, i64)> {
         self.store.all_offsets().filter_map(|(group, topic, partition, slot)| {
             slot.committed().map(|value| (&**group, &**topic, partition, value.offset))
         })
     }
 
-    /// Groups by state, for the metrics: name of the state and count.
+    /// Returns the number of groups per state name, for metrics.
     #[must_use]
     pub fn group_counts(&self) -> BTreeMap<&'static str, usize> {
         let mut counts = BTreeMap::new();
@@ -336,7 +338,7 @@ impl GroupCoordinator {
             RequestKind::Heartbeat(request) => request.group_id.is_empty(),
             RequestKind::LeaveGroup(request) => request.group_id.is_empty(),
             RequestKind::OffsetDelete(request) => request.group_id.is_empty(),
-            // Offsets may be kept under the empty group id, as old consumers do.
+            // Offsets may be stored under the empty group id, which old consumers use.
             _ => false,
         };
         if needs_group {
@@ -369,7 +371,7 @@ impl GroupCoordinator {
         self.reply(waiter, GroupResponse::JoinGroup(response));
     }
 
-    /// Takes a group out of the map, to be worked on and [`put`](Self::put) back.
+    /// Removes a group from the map so that it can be modified and then [`put`](Self::put) back.
     pub(super) fn take(&mut self, group: &str) -> Option<Group> {
         self.groups.remove(group)
     }
@@ -382,12 +384,12 @@ impl GroupCoordinator {
         self.clock.now_ms.saturating_add(delay_ms)
     }
 
-    /// The random part of a member id.
+    /// Generates the random part of a member id.
     pub(super) fn draw_id(&mut self) -> uuid::Uuid {
         uuid::Builder::from_random_bytes((self.ids)().to_be_bytes()).into_uuid()
     }
 
-    /// Answers a member that is no longer one.
+    /// Sends `error` in response to the pending requests of a removed member.
     pub(super) fn dismiss(&mut self, member: Member, error: ResponseError) {
         if let Some(waiter) = member.awaiting_join {
             let member_id = match error {

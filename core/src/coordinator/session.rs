@@ -1,5 +1,4 @@
-//! Requests of members that have joined: SyncGroup, Heartbeat, LeaveGroup; and the end of sessions without a
-//! heartbeat.
+//! SyncGroup, Heartbeat and LeaveGroup, and the expiry of member sessions.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +20,7 @@ use super::service::GroupCoordinator;
 use super::store::Change;
 use super::timers::TimerKey;
 
-/// From this version on LeaveGroup names several members (KIP-345).
+/// First LeaveGroup version that can list several members (KIP-345).
 pub(super) const VERSION_WITH_LEAVE_BATCH: i16 = 3;
 
 impl GroupCoordinator {
@@ -59,7 +58,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// The leader has decided. Members hear of it when it is committed.
+    /// Appends the leader's assignment. Members receive their assignments once it is committed.
     fn persist_assignment(&mut self, group: &Group, request: &SyncGroupRequest) {
         let mut assignments: BTreeMap<Name, Bytes> = BTreeMap::new();
         for assigned in &request.assignments {
@@ -74,7 +73,7 @@ impl GroupCoordinator {
         self.append(vec![Change::Group { group: group.id.clone(), value: Some(value) }], completion);
     }
 
-    /// The leader's assignment is committed, or will never be.
+    /// Handles the result of appending the leader's assignment.
     pub(super) fn assignment_decided(
         &mut self,
         name: &Name,
@@ -83,7 +82,7 @@ impl GroupCoordinator {
         result: Result<(), AppendError>,
     ) {
         let Some(mut group) = self.take(name) else { return };
-        // Otherwise a member has joined or gone meanwhile, and the next generation is on its way.
+        // Otherwise a member has joined or left in the meantime, and a new rebalance has started.
         if group.state == State::CompletingRebalance && group.generation == generation {
             match result {
                 Ok(()) => self.become_stable(&mut group, assignments),
@@ -108,12 +107,13 @@ impl GroupCoordinator {
             let assignment = member.assignment.clone();
             let response = synced(group, assignment);
             self.reply(waiter, GroupResponse::SyncGroup(response));
-            // A session that ran out while the member waited was ignored, and has no timer now.
+            // A session timeout that fired while the member was waiting was ignored, so the session may have
+            // no timer.
             self.restart_session(group, &member_id);
         }
     }
 
-    /// Fails the sync phase for all members that wait in it.
+    /// Sends `error` to all members that are waiting for a SyncGroup response.
     pub(super) fn propagate_assignment_error(&mut self, group: &mut Group, error: ResponseError) {
         let mut synced = Vec::new();
         for member in group.members.values_mut() {
@@ -215,7 +215,7 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// A member has been silent for its session timeout.
+    /// Handles the expiry of a member's session timeout.
     pub(super) fn session_is_over(&mut self, name: &Name, member_id: &Name) {
         let Some(mut group) = self.take(name) else { return };
         if group.pending_members.contains(member_id) {
@@ -233,7 +233,7 @@ impl GroupCoordinator {
         self.put(group);
     }
 
-    /// Some members of a generation have joined but never synced: they are taken for gone.
+    /// Removes the members that joined the generation but sent no SyncGroup in time, and starts a rebalance.
     pub(super) fn sync_time_is_up(&mut self, name: &Name) {
         let Some(mut group) = self.take(name) else { return };
         let in_generation = matches!(group.state, State::CompletingRebalance | State::Stable);
@@ -249,7 +249,7 @@ impl GroupCoordinator {
         self.put(group);
     }
 
-    /// The member has been heard of.
+    /// Restarts the member's session timeout.
     pub(super) fn restart_session(&mut self, group: &Group, member_id: &str) {
         let Some(member) = group.members.get(member_id) else { return };
         let timeout_ms = u64::try_from(member.session_timeout_ms).unwrap_or(0);
@@ -265,7 +265,7 @@ impl GroupCoordinator {
         self.timers.cancel(&TimerKey::Session { group: group.id.clone(), member_id: member_id.into() });
     }
 
-    /// Forgets all deadlines of a group and of those members and pending ids that it still has.
+    /// Cancels all timers of a group, including those of its remaining members and pending member ids.
     pub(super) fn cancel_timers(&mut self, group: &Group) {
         self.timers.cancel(&TimerKey::Join(group.id.clone()));
         self.timers.cancel(&TimerKey::Sync(group.id.clone()));

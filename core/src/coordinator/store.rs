@@ -1,8 +1,8 @@
-//! The records of the partition as state: for each key its committed value and the values on their way to the
-//! log.
+//! The in-memory state of the partition's records. Each key has a committed value and pending values whose
+//! appends are in flight.
 //!
-//! Reads that clients see take the committed value. Decisions about what to write next take the newest one,
-//! because it stands before the next record in the log.
+//! Client reads use the committed value. Decisions about what to write next use the newest value, pending or
+//! not, because it precedes the next record in the partition log.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::open_offsets::{Numbered, OpenOffsets};
 use super::records::{GroupValue, OffsetAndMetadata, Record, RecordError, RecordKey};
 use super::transaction::ProducerEpoch;
 
-/// A record that has been decided on.
+/// A state change to be written as a record.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     /// Sets or deletes the metadata of a group.
@@ -33,7 +33,7 @@ impl Change {
         }
     }
 
-    /// The record that makes the change durable.
+    /// Returns the record that persists the change.
     pub(super) fn record(&self, timestamp_ms: i64) -> Record {
         let value = match self {
             Self::Group { value, .. } => value.as_ref().map(GroupValue::encode),
@@ -43,10 +43,10 @@ impl Change {
     }
 }
 
-/// One key: its committed value and what is on the way, oldest first.
+/// The state of one key: its committed value, and its pending values from oldest to newest.
 pub(super) struct Slot<T> {
     committed: Option<T>,
-    /// The number of its record in the log.
+    /// Sequence number of the committed value's record in the partition log.
     order: u64,
     pending: SmallVec<[(AppendToken, Option<T>); 1]>,
 }
@@ -63,7 +63,7 @@ impl<T> Slot<T> {
         self.committed.as_ref()
     }
 
-    /// The value that the next record follows.
+    /// Returns the last pending value, or the committed value if none is pending.
     pub(super) fn newest(&self) -> Option<&T> {
         match self.pending.last() {
             Some((_, value)) => value.as_ref(),
@@ -71,14 +71,14 @@ impl<T> Slot<T> {
         }
     }
 
-    /// Whether anything is on the way.
+    /// Whether an append for this key is in flight.
     pub(super) fn is_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
     fn commit(&mut self, token: AppendToken, order: u64) {
-        // Whatever was staged before stands earlier in the log, so this value replaces it whatever became of
-        // it.
+        // Values staged earlier precede this one in the partition log, so this value supersedes them
+        // regardless of their outcome.
         let kept = self.pending.iter().position(|(staged, _)| *staged > token).unwrap_or(self.pending.len());
         for (staged, value) in self.pending.drain(..kept) {
             if staged == token {
@@ -97,7 +97,7 @@ impl<T> Slot<T> {
     }
 }
 
-/// The offsets of one group: by topic, by partition.
+/// The offsets of one group, by topic and partition.
 pub(super) type GroupOffsets = BTreeMap<Name, BTreeMap<i32, Slot<OffsetAndMetadata>>>;
 
 /// All records of the partition.
@@ -108,12 +108,12 @@ pub(super) struct Store {
     in_flight: BTreeMap<AppendToken, Vec<RecordKey>>,
     /// The offsets of open transactions.
     pub(super) open: OpenOffsets,
-    /// Numbers the records in the order of the log.
+    /// Counter that numbers the records in partition log order.
     order: u64,
 }
 
 impl Store {
-    /// Takes a committed record from the log; with the producer in whose transaction it is.
+    /// Loads a committed record. `producer` is set if the record is part of a transaction.
     pub(super) fn load(
         &mut self,
         producer: Option<ProducerEpoch>,
@@ -146,7 +146,7 @@ impl Store {
         Ok(())
     }
 
-    /// Notes changes whose records are about to be appended together.
+    /// Registers changes as pending. Their records are about to be appended as one batch.
     pub(super) fn stage(&mut self, token: AppendToken, changes: Vec<Change>) {
         let keys = changes.iter().map(Change::key).collect();
         for change in changes {
@@ -162,7 +162,7 @@ impl Store {
         self.in_flight.insert(token, keys);
     }
 
-    /// As [`Self::stage`], for offsets that are committed in a producer's transaction.
+    /// Like [`Self::stage`], for offsets committed within a producer's transaction.
     pub(super) fn stage_in_transaction(
         &mut self,
         token: AppendToken,
@@ -179,7 +179,7 @@ impl Store {
         self.open.stage(token, producer, changes.into_iter().filter_map(offset).collect());
     }
 
-    /// The append is committed (or will never be). Returns the keys that it wrote; none if it was not in
+    /// Commits or discards the changes of an append. Returns its keys, or an empty list if it was not in
     /// flight.
     pub(super) fn resolve(&mut self, token: AppendToken, committed: bool) -> Vec<RecordKey> {
         if let Some(keys) = self.open.resolve(token, committed, &mut self.order) {
@@ -212,7 +212,7 @@ impl Store {
         keys
     }
 
-    /// A producer's transaction has ended in the log.
+    /// Applies a producer's commit or abort marker.
     pub(super) fn end_transaction(&mut self, producer_id: i64, commits: bool) {
         for (key, offset) in self.open.end(producer_id) {
             let RecordKey::Offset { group, topic, partition } = &key else { continue };
@@ -224,7 +224,7 @@ impl Store {
         }
     }
 
-    /// The records of open transactions that may still count.
+    /// Returns the records of open transactions that no later offset has superseded.
     pub(super) fn open_records(&self, timestamp_ms: i64) -> Vec<(ProducerEpoch, Vec<Record>)> {
         let counts_still = |key: &RecordKey, order: u64| match key {
             RecordKey::Offset { group, topic, partition } => {
@@ -240,7 +240,7 @@ impl Store {
         self.in_flight.last_key_value().map(|(token, _)| *token)
     }
 
-    /// How many appends are in flight.
+    /// Returns the number of appends in flight.
     pub(super) fn in_flight_count(&self) -> usize {
         self.in_flight.len()
     }
@@ -274,7 +274,8 @@ impl Store {
         })
     }
 
-    /// The offsets of all groups in a topic. Takes as long as there are groups, not offsets.
+    /// Returns the offsets of all groups for a topic. The search cost is proportional to the number of
+    /// groups, not of offsets.
     pub(super) fn offsets_in_topic<'a>(
         &'a self,
         topic: &'a str,
@@ -292,7 +293,7 @@ impl Store {
         self.groups.iter()
     }
 
-    /// Whether any record of this group exists or is on the way.
+    /// Whether this group has any committed or pending record.
     pub(super) fn has_any(&self, group: &str) -> bool {
         self.groups.contains_key(group)
             || self.offsets.contains_key(group)

@@ -1,32 +1,32 @@
-//! The deadlines of a coordinator: one per key, the earliest at hand.
+//! The timers of a coordinator: one deadline per key, ordered by time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Name;
 use super::api::AppendToken;
 
-/// What a deadline is for.
+/// Identifies a timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TimerKey {
-    /// The time by which an append must be answered.
+    /// The timeout of an append.
     Append(AppendToken),
     /// The end of a group's join phase.
     Join(Name),
     /// The time by which all members of a generation must have synced.
     Sync(Name),
-    /// The session of a member, or of a member id handed out and not yet used.
+    /// The session timeout of a member or of a pending member id.
     Session { group: Name, member_id: Name },
-    /// The next search for expired offsets.
+    /// The next scan for expired offsets.
     Expiry,
-    /// The next part of that search among modern groups.
+    /// The next part of the expiry scan over modern groups.
     ModernExpiry,
-    /// A member of a modern group may have run out of time.
+    /// The session or rebalance timeout of a member of a modern group.
     Member { group: Name, member_id: Name },
-    /// A question to a share coordinator is to be sent.
+    /// The time to send or resend a request to a share coordinator.
     Errand(i64),
-    /// The time by which a call that waits for such questions is answered.
+    /// The timeout of a call that waits for share coordinator requests.
     Call(u64),
-    /// A share group asks where it stands.
+    /// The next refresh of a share group's partition positions.
     Positions(Name),
 }
 
@@ -57,7 +57,7 @@ impl<K: Ord + Clone> Timers<K> {
         }
     }
 
-    /// Forgets the deadline of `key`, if there is one.
+    /// Removes the deadline of `key`, if there is one.
     pub(super) fn cancel(&mut self, key: &K) {
         if let Some(deadline_ms) = self.by_key.remove(key) {
             self.by_time.remove(&(deadline_ms, key.clone()));
@@ -85,7 +85,7 @@ impl<K: Ord + Clone> Timers<K> {
         self.by_key.contains_key(key)
     }
 
-    /// Forgets all deadlines.
+    /// Removes all deadlines.
     pub(super) fn clear(&mut self) {
         self.by_key.clear();
         self.by_time.clear();

@@ -1,12 +1,12 @@
-//! Offsets belong to topics, not to names: deletes the offsets of a deleted topic, also those that are found
-//! later.
+//! Ties offsets to topic ids rather than names, and deletes the offsets of deleted topics, including offsets
+//! that are loaded after the deletion.
 //!
-//! A record names its topic, and since it may be read long after, carries the topic's id as well. Only the
-//! metadata tell whether that topic is still there. An offset without an id (written by an older version)
-//! goes by the name; of those, a deletion takes all that were
-//! committed before it.
+//! An offset record contains the topic name and also the topic id, because the name may have been reused by
+//! the time the record is read. Only the cluster metadata shows whether that topic still exists. An offset
+//! without an id (written by an older version) is matched by name, and deleting a topic removes all such
+//! offsets committed before the deletion.
 //!
-//! Invariant: no offset is shown for a topic that it was not committed for.
+//! Invariant: an offset is never returned for a topic other than the one it was committed for.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,58 +24,60 @@ use super::records::{OffsetAndMetadata, RecordKey};
 use super::service::{Clock, GroupCoordinator};
 use super::store::{Change, Slot};
 
-/// First version of OffsetCommit and OffsetFetch that names topics by id (KIP-848).
+/// First version of OffsetCommit and OffsetFetch that identifies topics by id (KIP-848).
 const BY_ID_FROM: i16 = 10;
-/// Deletions remembered while another node coordinates: that node records them within a turn or two, unless
-/// it stops just then.
+/// Maximum number of topic deletions remembered while another node is the coordinator. That node persists
+/// each deletion within a shard step or two, so they are needed only if it stops at that moment.
 const DELETIONS_KEPT_MAX: usize = 1_024;
 
-/// The topics of the cluster and the configs of its groups, as far as this node knows.
+/// This node's view of the cluster's topics and group configs.
 pub trait Topics: Send + Sync {
-    /// The topic that has this name.
+    /// Looks up a topic by name.
     fn topic(&self, name: &str) -> Option<KnownTopic>;
-    /// The topic that has this id.
+    /// Looks up a topic by id.
     fn topic_by_id(&self, id: &Uuid) -> Option<KnownTopic>;
-    /// The names of all.
+    /// Returns the names of all topics.
     fn names(&self) -> Vec<&Name>;
-    /// What a consumer, share or streams group obeys.
+    /// Returns the settings of a consumer, share or streams group.
     fn settings(&self, group: &str) -> Arc<Settings>;
 }
 
-/// What a coordinator has to know of a topic.
+/// The topic metadata that a coordinator needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownTopic {
-    /// Its name.
+    /// The topic name.
     pub name: Name,
-    /// Its id.
+    /// The topic id.
     pub id: Uuid,
-    /// How many partitions it has.
+    /// Number of partitions.
     pub partition_count: usize,
 }
 
 impl KnownTopic {
-    /// Whether it has a partition of this number.
+    /// Whether the topic has a partition with this index.
     #[must_use]
     pub fn has_partition(&self, number: i32) -> bool {
         usize::try_from(number).is_ok_and(|number| number < self.partition_count)
     }
 
-    /// Whether what was committed for a partition under its name was committed for it.
+    /// Whether an offset stored under this topic's name belongs to this topic rather than to an earlier one
+    /// with the same name.
     pub(super) fn holds(&self, partition: i32, value: &OffsetAndMetadata) -> bool {
         self.has_partition(partition) && (value.topic_id.is_nil() || value.topic_id == self.id)
     }
 }
 
-/// A topic of a request: there, or what the client is told of it.
+/// The result of looking up a requested topic: the topic, or the error for the client.
 pub(super) type Named = Result<KnownTopic, ResponseError>;
 
-/// The topic if it has this partition as well.
+/// Returns the topic if it exists and has this partition.
 pub(super) fn with_partition(topic: &Named, number: i32) -> Result<&KnownTopic, ResponseError> {
     let topic = topic.as_ref().map_err(|error| *error)?;
     if topic.has_partition(number) { Ok(topic) } else { Err(ResponseError::UnknownTopicOrPartition) }
 }
 
-/// Topics that were deleted while this coordinator did not lead: name and Unix milliseconds, the newest last.
+/// Topics deleted while this coordinator was inactive: name and deletion time in Unix milliseconds, oldest
+/// first.
 #[derive(Default)]
 pub(super) struct Deletions(VecDeque<(Name, i64)>);
 
@@ -89,14 +91,15 @@ impl Deletions {
 }
 
 impl GroupCoordinator {
-    /// The metadata have changed. Deleted topics are told of by [`GroupCoordinator::topic_deleted`] besides.
+    /// Updates the topic metadata. Deleted topics must also be reported with
+    /// [`GroupCoordinator::topic_deleted`].
     pub fn set_topics(&mut self, topics: Arc<dyn Topics>) {
         self.topics = topics;
         self.modern.topics_version += 1;
     }
 
-    /// Whether a request would be refused because of topics or partitions that the metadata do not name. They
-    /// may be new, and not known to this node yet.
+    /// Whether a request would be rejected because it refers to topics or partitions missing from the
+    /// metadata. They may be so new that this node has not learned of them yet.
     #[must_use]
     pub fn names_unknown_topics(&self, request: &GroupRequest) -> bool {
         let version = request.version;
@@ -120,7 +123,7 @@ impl GroupCoordinator {
                     }
                     _ => false,
                 },
-                // By name, what is not there has no offsets.
+                // In versions that use names, an unknown topic is not an error; it simply has no offsets.
                 RequestKind::OffsetFetch(request) if version >= BY_ID_FROM => {
                     let mut topics =
                         request.groups.iter().filter_map(|group| group.topics.as_ref()).flatten();
@@ -130,7 +133,7 @@ impl GroupCoordinator {
             }
     }
 
-    /// The topic that an OffsetCommit or OffsetFetch names, by its id in newer versions.
+    /// Looks up a topic of an OffsetCommit or OffsetFetch: by id in newer versions, otherwise by name.
     pub(super) fn named_topic(&self, version: i16, name: &str, id: &Uuid) -> Named {
         match version >= BY_ID_FROM {
             true => self.topics.topic_by_id(id).ok_or(ResponseError::UnknownTopicId),
@@ -138,29 +141,29 @@ impl GroupCoordinator {
         }
     }
 
-    /// The topic that has a name.
+    /// Looks up a topic by name.
     pub(super) fn topic_of_name(&self, name: &str) -> Named {
         self.topics.topic(name).ok_or(ResponseError::UnknownTopicOrPartition)
     }
 
-    /// Whether an offset counts for the topic that has the name now.
+    /// Whether an offset belongs to the topic that currently has this name.
     fn is_current(&self, topic: &str, partition: i32, value: &OffsetAndMetadata) -> bool {
         self.topics.topic(topic).is_some_and(|known| known.holds(partition, value))
     }
 
-    /// Whether offsets were loaded for topics or partitions that the metadata do not name: deleted ones, or
-    /// ones that this node has yet to hear of. The metadata have to be as new as the records before
-    /// [`GroupCoordinator::activate`] may tell.
+    /// Whether offsets were loaded for topics or partitions missing from the metadata. These were either
+    /// deleted or are not yet known to this node. The metadata must be at least as recent as the records
+    /// before [`GroupCoordinator::activate`] can tell the two cases apart.
     #[must_use]
     pub fn has_strays(&self) -> bool {
-        // Modern groups would take partitions from their members that only this node has not heard of.
+        // With stale metadata, modern groups would revoke partitions that only this node does not know about.
         self.modern.live_records(0).next().is_some()
             || self
                 .with_open(self.store.all_offsets())
                 .any(|((_, topic, partition), value)| !self.is_current(topic, partition, value))
     }
 
-    /// The newest value of each of these slots, and the offsets of open transactions.
+    /// Returns the newest value of each slot, followed by the offsets of open transactions.
     fn with_open<'a>(
         &'a self,
         slots: impl Iterator<Item = (&'a Name, &'a Name, i32, &'a Slot<OffsetAndMetadata>)>,
@@ -173,7 +176,7 @@ impl GroupCoordinator {
         }))
     }
 
-    /// Deletes what was committed for topics and partitions that are not there.
+    /// Deletes the offsets of topics and partitions that do not exist.
     pub(super) fn drop_strays(&mut self) {
         let deletions: BTreeMap<&str, i64> =
             self.deletions.0.iter().map(|(name, at)| (&**name, *at)).collect();
@@ -186,8 +189,7 @@ impl GroupCoordinator {
         self.append(changes, Completion::Nothing);
     }
 
-    /// A topic is gone: so are the offsets in it, in every group. Those of other topics of that name are
-    /// kept.
+    /// Deletes a deleted topic's offsets in every group. Offsets of other topics with the same name are kept.
     pub fn topic_deleted(&mut self, topic: &str, topic_id: Uuid, now_ms: u64, wall_ms: i64) {
         if !self.is_active() {
             return self.deletions.note(topic, wall_ms);
@@ -205,8 +207,8 @@ impl GroupCoordinator {
 /// Group, topic and partition.
 type OffsetKey<'a> = (&'a Name, &'a Name, i32);
 
-/// Tombstones for the keys of which every value is gone. A tombstone deletes the committed offset and the pending
-/// ones of its key alike, and some of them may belong to a re-created topic.
+/// Returns tombstones for the keys whose values all satisfy `is_gone`. A tombstone deletes both the committed
+/// and the pending offsets of its key, and some of those may belong to a re-created topic.
 fn tombstones<'a, I: Iterator<Item = (OffsetKey<'a>, &'a OffsetAndMetadata)>>(
     values: impl Fn() -> I,
     is_gone: impl Fn(&Name, i32, &OffsetAndMetadata) -> bool,

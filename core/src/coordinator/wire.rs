@@ -1,8 +1,7 @@
-//! Kafka's primitive types as they stand in the records of `__consumer_offsets`, and in the consumer
-//! protocol's blobs.
+//! Encoding of Kafka's primitive types in the records of `__consumer_offsets` and in the consumer protocol's
+//! embedded data.
 //!
-//! Reading never trusts a length: each is checked against the bytes that are left before anything is
-//! allocated.
+//! The reader never trusts a length: it checks each against the remaining bytes before allocating.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use chronik_net::codec::Wire;
@@ -13,7 +12,7 @@ use super::records::RecordError;
 /// Longest string that Kafka's non-flexible formats can hold, in bytes.
 pub(super) const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
-/// A cursor over bytes that came from a log or a client.
+/// A cursor over bytes from a partition log or a client.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -79,8 +78,8 @@ impl<'a> Reader<'a> {
         Err(RecordError::BadLength)
     }
 
-    /// The length of a string, byte field or array; none for null. Compact lengths are one more than the
-    /// length.
+    /// Reads the length of a string, byte field or array; `None` for null. Compact lengths are encoded as
+    /// length + 1.
     fn length(&mut self, width: Width) -> Result<Option<usize>, RecordError> {
         let signed = match width {
             Width::Compact => i64::from(self.uvarint()?) - 1,
@@ -119,7 +118,7 @@ impl<'a> Reader<'a> {
         self.nullable_array_count(flexible, element_bytes_min)?.ok_or(RecordError::UnexpectedNull)
     }
 
-    /// As [`Reader::array_count`]; none for null.
+    /// Like [`Reader::array_count`], but returns `None` for null.
     pub(super) fn nullable_array_count(
         &mut self,
         flexible: bool,
@@ -147,7 +146,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// How a length is written.
+/// The encoding of a length.
 #[derive(Clone, Copy)]
 enum Width {
     Short,
@@ -167,8 +166,8 @@ pub(super) fn put_uvarint(buffer: &mut BytesMut, mut value: u32) {
 /// Appends a string with a 16-bit length.
 ///
 /// # Panics
-/// When it is longer than [`STRING_BYTES_MAX`]: requests are checked on arrival, and a cut length would
-/// damage the log.
+/// If the string is longer than [`STRING_BYTES_MAX`]. Requests are checked on arrival, and a truncated length
+/// would corrupt the partition log.
 pub(super) fn put_string(buffer: &mut BytesMut, text: &str) {
     assert!(text.len() <= STRING_BYTES_MAX, "a string of {} bytes does not fit a record", text.len());
     buffer.put_i16(text.len() as i16);
@@ -197,15 +196,15 @@ pub(super) fn put_bytes(buffer: &mut BytesMut, bytes: &[u8]) {
     buffer.put_slice(bytes);
 }
 
-/// The value of a record of version 0 in the flexible encoding.
+/// Encodes a version 0 record value in the flexible encoding.
 ///
 /// # Panics
-/// As [`put_string`].
+/// Under the same conditions as [`put_string`].
 pub(super) fn encode_value(value: &impl Wire) -> Bytes {
-    value.to_versioned(0).expect("its strings have come in requests")
+    value.to_versioned(0).expect("string lengths were checked when the request arrived")
 }
 
-/// Reads such a value of a record of this type.
+/// Decodes a version 0 record value in the flexible encoding. `key` is the record type, used in errors.
 pub(super) fn decode_value<T: Wire>((key, bytes): (i16, &[u8])) -> Result<T, RecordError> {
     let mut reader = chronik_net::codec::Reader::of_record(bytes);
     match reader.i16()? {

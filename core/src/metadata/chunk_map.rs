@@ -1,17 +1,17 @@
 //! A sorted map that is cheap to copy and cheap to change after it has been copied.
 //!
-//! The metadata snapshot is published after every turn that changed something, and three thousand topics may
-//! be made one by one. A `BTreeMap` would be copied whole each time. Here the entries lie in chunks of at
-//! most [`CHUNK_ENTRIES_MAX`], each behind an `Arc`: a change after a copy duplicates the list of chunks and
-//! one chunk.
+//! The metadata snapshot is published after every shard step that changed something, and three thousand
+//! topics may be created one by one. A `BTreeMap` would be copied in full each time. This map stores its
+//! entries in chunks of at most [`CHUNK_ENTRIES_MAX`], each behind an `Arc`, so a change after a copy
+//! duplicates only the list of chunks and one chunk.
 //!
-//! Measured (debug build): 3,000 topics and 3,000 leaders, one by one, a snapshot published after each: 52 ms
-//! in all, 9 µs a publication.
+//! Measured in a debug build: adding 3,000 topics and 3,000 leaders one by one, publishing a snapshot after
+//! each, takes 52 ms in total, or 9 µs per publication.
 
 use std::sync::Arc;
 
-/// A chunk is split in two above this many entries: the cost of a change is this plus the number of chunks,
-/// which are about equal at 10,000 entries.
+/// Number of entries above which a chunk is split in two. The cost of a change is the chunk size plus the
+/// number of chunks, and the two are about equal at 10,000 entries.
 pub const CHUNK_ENTRIES_MAX: usize = 128;
 
 /// A sorted map with shared structure. `clone` copies one pointer.
@@ -37,13 +37,13 @@ impl<K, V> Default for ChunkMap<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
-    /// How many entries there are.
+    /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the map is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
@@ -60,7 +60,7 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         Some(&chunk[at].1)
     }
 
-    /// Whether the key is there.
+    /// Whether the map contains the key.
     #[must_use]
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
@@ -69,7 +69,7 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// Sets the value of a key; gives back the one before.
+    /// Sets the value of a key and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let chunks = Arc::make_mut(&mut self.chunks);
         if chunks.is_empty() {
@@ -93,7 +93,7 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         }
     }
 
-    /// Takes a key out.
+    /// Removes a key and returns its value.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: std::borrow::Borrow<Q>,
@@ -110,7 +110,7 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         Some(value)
     }
 
-    /// A value to change in place; what other copies share is duplicated first.
+    /// Returns a mutable reference to a value, first duplicating any data shared with other copies.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: std::borrow::Borrow<Q>,
@@ -121,17 +121,17 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         Some(&mut chunk[at].1)
     }
 
-    /// All entries, by key.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.chunks.iter().flat_map(|chunk| chunk.iter().map(|(key, value)| (key, value)))
     }
 
-    /// All values, by key.
+    /// Iterates over the values in key order.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// The entries from a key on, that key included.
+    /// Iterates over the entries whose key is at least `from`.
     pub fn range_from<'a, Q: Ord + ?Sized>(&'a self, from: &Q) -> impl Iterator<Item = (&'a K, &'a V)>
     where
         K: std::borrow::Borrow<Q>,
@@ -142,7 +142,8 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         from_there.skip(skipped).map(|(key, value)| (key, value))
     }
 
-    /// The chunk that would hold the key; none when the key lies before all, or the map is empty.
+    /// Returns the chunk that would hold the key, or `None` if the key precedes all entries or the map is
+    /// empty.
     fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> Option<usize>
     where
         K: std::borrow::Borrow<Q>,

@@ -1,12 +1,13 @@
-//! The commands of the metadata log: each is one JSON record of a Kafka batch, and one batch is applied
-//! whole.
+//! The commands of the metadata log. Each is one JSON record in a Kafka batch, and a batch is applied
+//! atomically.
 //!
-//! The controller on the leader's shard 0 makes them; they are applied by `MetadataState` on every node.
-//! Rules of evolution: a field may be added with a default that means what its absence meant; anything else
-//! raises [`FORMAT_VERSION`], and a record of a newer version is refused (core/docs/safety.md, rule 25),
-//! because skipping it would make this node's state differ from the others'. A record is written in the
-//! oldest version that has its command, so that nodes of both versions work together until the first new
-//! command.
+//! The active controller creates them on its shard 0, and `MetadataState` applies them on every node.
+//!
+//! Compatibility rules: a field may be added if its default has the same meaning as its absence. Any other
+//! change raises [`FORMAT_VERSION`]. A record of a newer version is rejected (core/docs/safety.md, rule 25),
+//! because skipping it would make this node's state differ from the others'. Each record is written in the
+//! oldest version that supports its command, so that old and new nodes work together until the first new
+//! command is used.
 //!
 //! ```text
 //! {"version":1,"command":{"type":"delete_topic","id":"6f3c…"}}
@@ -37,45 +38,46 @@ pub enum DecodeError {
         "the metadata log holds a record of version {0}, this chronik reads up to {FORMAT_VERSION}: upgrade this node"
     )]
     Newer(u32),
-    /// Not a command.
-    #[error("the metadata log holds a record that is no command: {0}")]
+    /// The record is not a valid command.
+    #[error("the metadata log holds a record that is not a valid command: {0}")]
     Malformed(#[from] serde_json::Error),
 }
 
 /// One replica of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// The broker that holds it.
+    /// The broker that hosts the replica.
     pub node: NodeId,
-    /// What Raft knows this incarnation of it by.
+    /// The Raft id of this incarnation of the replica.
     pub peer: PeerId,
 }
 
-/// One member of the metadata group.
+/// One member of the metadata quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataReplica {
     /// The node.
     pub node: NodeId,
-    /// What Raft knows this incarnation of it by.
+    /// The Raft id of this incarnation of the member.
     pub peer: PeerId,
-    /// Its data directory: another one is another incarnation (core/docs/safety.md, rule 8).
+    /// The id of the node's data directory. A different directory is a different incarnation
+    /// (core/docs/safety.md, rule 8).
     #[serde(with = "uuid_text")]
     pub directory: Uuid,
 }
 
-/// One partition to be made.
+/// The replica assignment of a new partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionPlacement {
-    /// Its Raft group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// Its replicas; the first is the one preferred as leader, once the cluster is at rest.
+    /// The replicas. The first is the preferred leader once the cluster is stable.
     pub replicas: Vec<Replica>,
-    /// The node that campaigns first; the first replica when left out.
+    /// The node that campaigns first; defaults to the first replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_leader: Option<NodeId>,
 }
 
-/// What configs belong to.
+/// The resource that configs belong to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConfigScope {
@@ -89,15 +91,15 @@ pub enum ConfigScope {
     Group(String),
 }
 
-/// Identifies a forwarded admin request by its sender and its number there, so that a retry is recognised
+/// Identifies a forwarded admin request by its sender and sequence number, so that a retry is recognised
 /// (core/docs/safety.md, rule 21).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId {
     /// The node that forwarded it.
     pub node: NodeId,
-    /// That node's incarnation: drawn anew at each start.
+    /// The sender's incarnation, which is generated at each start.
     pub incarnation: u64,
-    /// Counted up by that incarnation.
+    /// The sequence number within that incarnation.
     pub sequence: u64,
 }
 
@@ -105,21 +107,21 @@ pub struct RequestId {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Command {
-    /// Names the cluster, once and for all. The first command of every log.
+    /// Sets the permanent cluster id. The first command of every metadata log.
     MintClusterId {
         /// 22 characters of URL-safe base64, as Kafka's.
         cluster_id: String,
     },
-    /// A broker has come up, or changed its addresses. A new one becomes a member of the metadata group; one
-    /// with another directory than before is a new peer in every group that it is in (core/docs/safety.md,
-    /// rule 8).
+    /// Registers a broker that has started or changed its addresses. A new broker joins the metadata quorum.
+    /// A broker with a different data directory than before becomes a new peer in each of its Raft groups
+    /// (core/docs/safety.md, rule 8).
     RegisterBroker {
         /// The broker.
         node: NodeId,
         /// Its data directory (rule 8).
         #[serde(with = "uuid_text")]
         directory: Uuid,
-        /// Drawn anew at each start.
+        /// Generated at each start.
         #[serde(with = "uuid_text")]
         incarnation: Uuid,
         /// Its rack.
@@ -127,23 +129,23 @@ pub enum Command {
         rack: Option<String>,
         /// Its Kafka listeners by name.
         listeners: BTreeMap<String, Endpoint>,
-        /// Where its peers reach it.
+        /// The address for peer connections.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         raft: Option<Endpoint>,
     },
-    /// A broker has left for good, and with it the metadata group.
+    /// Permanently removes a broker from the cluster and from the metadata quorum.
     UnregisterBroker {
         /// The broker.
         node: NodeId,
     },
-    /// Makes a topic and its partitions, which are numbered from 0 in this order.
+    /// Creates a topic and its partitions, which are numbered from 0 in list order.
     CreateTopic {
-        /// Never used before.
+        /// The topic id, which must never have been used.
         #[serde(with = "uuid_text")]
         id: Uuid,
-        /// Its name.
+        /// The topic name.
         name: String,
-        /// Its own configs.
+        /// The topic's config overrides.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         configs: BTreeMap<String, String>,
         /// Its partitions.
@@ -160,7 +162,7 @@ pub enum Command {
         /// The topic.
         #[serde(with = "uuid_text")]
         id: Uuid,
-        /// Number of the first one added: how many there are now.
+        /// Index of the first new partition, which is the current partition count.
         first: i32,
         /// The partitions.
         partitions: Vec<PartitionPlacement>,
@@ -169,175 +171,176 @@ pub enum Command {
     ChangeConfigs {
         /// The topic, the broker or all brokers that they belong to.
         scope: ConfigScope,
-        /// `None` removes.
+        /// The new values; `None` removes a config.
         changes: BTreeMap<String, Option<String>>,
     },
-    /// Gives a block of producer ids to a node.
+    /// Allocates a block of producer ids to a node.
     AllocateProducerIds {
         /// The node that gets the block.
         node: NodeId,
         /// The first id.
         first: i64,
-        /// How many.
+        /// Number of ids.
         count: i64,
     },
-    /// Notes the leader of a partition and the replicas in sync: a hint for the time before the first event
-    /// (rule 14).
+    /// Records a partition's leader and ISR, as a hint until the first leadership event arrives (rule 14).
     RecordLeader {
         /// The topic.
         #[serde(with = "uuid_text")]
         id: Uuid,
         /// The partition.
         partition: i32,
-        /// The term it leads in.
+        /// The leader's term.
         term: Term,
         /// The leader.
         leader: NodeId,
-        /// The replicas in sync.
+        /// The ISR.
         in_sync: Vec<NodeId>,
     },
-    /// Replaces the replicas of a partition: the target that its leader drives towards (rule 9).
+    /// Sets a partition's target replicas, to which its leader then moves the Raft group (rule 9).
     PlaceReplicas {
         /// The topic.
         #[serde(with = "uuid_text")]
         id: Uuid,
         /// The partition.
         partition: i32,
-        /// The replicas, each with a peer id never used before or that it has already.
+        /// The replicas. Each has its current peer id or one that has never been used.
         replicas: Vec<Replica>,
     },
-    /// The partition's leader has brought Raft to the target of [`Command::PlaceReplicas`]: the replicas to
-    /// be removed are gone.
+    /// Records that the partition's Raft membership has reached the target of [`Command::PlaceReplicas`],
+    /// including the removal of the old replicas.
     CompletePlacement {
         /// The topic.
         #[serde(with = "uuid_text")]
         id: Uuid,
         /// The partition.
         partition: i32,
-        /// What it has reached, in any order: must be the target still.
+        /// The membership that was reached, in any order. It must still equal the target.
         replicas: Vec<Replica>,
-        /// The entry of the partition's log that made these the members; 0 if the leader did not name it.
+        /// Index of the entry in the partition's Raft log that established this membership; 0 if the leader
+        /// did not report it.
         #[serde(default)]
         index: RaftIndex,
     },
-    /// Sets the members of the metadata group, as [`Command::PlaceReplicas`] does for a partition. The first
-    /// one of all is complete at once: it names the founders of the cluster.
+    /// Sets the target members of the metadata quorum, as [`Command::PlaceReplicas`] does for a partition.
+    /// The first such command lists the cluster's founding nodes and completes immediately.
     PlaceMetadataReplicas {
-        /// The members, each with a peer id never used before or that it has already.
+        /// The members. Each has its current peer id or one that has never been used.
         replicas: Vec<MetadataReplica>,
     },
-    /// The metadata leader has brought Raft to these members.
+    /// Records that the Raft membership of the metadata quorum has reached its target.
     CompleteMetadataPlacement {
-        /// What it has reached, in any order: must be the target still.
+        /// The membership that was reached, in any order. It must still equal the target.
         replicas: Vec<MetadataReplica>,
     },
-    /// Marks a broker as being drained, or lifts the mark. Internal topics do not grow onto a marked broker, and
-    /// once it is empty it gets no new partitions. Since version 2.
+    /// Marks or unmarks a broker as draining. Internal topics get no additional replicas on a marked broker,
+    /// and once it is empty it gets no new partitions. Since version 2.
     MarkDraining {
         /// The broker.
         node: NodeId,
-        /// Whether it is.
+        /// Whether the broker is being drained.
         draining: bool,
     },
     /// Sets the level of a feature of the cluster.
     SetFeature {
         /// The feature.
         name: String,
-        /// Its level; 0 removes it.
+        /// The feature level; 0 removes the feature.
         level: i16,
     },
     /// Removes and adds access control lists. Since version 3.
     ChangeAcls {
-        /// Those that go.
+        /// The ACLs to remove.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         removed: Vec<Binding>,
-        /// Those that come.
+        /// The ACLs to add.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         added: Vec<Binding>,
     },
-    /// Stores what is left of a user's password. Since version 3.
+    /// Stores or deletes a user's SCRAM credential. Since version 3.
     SetCredential {
         /// The user and the mechanism.
         #[serde(flatten)]
         key: UserKey,
-        /// None where the password is to go.
+        /// `None` deletes the credential.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         credential: Option<Credential>,
     },
     /// Sets and removes quotas. Since version 3.
     ChangeQuotas {
-        /// Whose.
+        /// The entity that the quotas apply to.
         entity: Entity,
-        /// By Kafka's names; none removes.
+        /// The new values by Kafka quota name; `None` removes a quota.
         changes: Vec<(String, Option<f64>)>,
     },
     /// Removes delegation tokens, and stores one. Since version 3.
     ChangeTokens {
-        /// The ids of those that go.
+        /// The ids of the tokens to remove.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         removed: Vec<String>,
-        /// A new one, or one with another end.
+        /// A new token, or an existing one with a new expiry time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stored: Option<Box<Token>>,
     },
-    /// The commands of this batch answer this request.
+    /// Records that the commands in this batch complete a forwarded request.
     CompleteRequest {
         /// The request.
         request: RequestId,
     },
 }
 
-/// The feature of a cluster whose nodes all take batches above 32 MiB. Once set it stays.
+/// Cluster feature: all nodes accept batches above 32 MiB. Once set, it is never cleared.
 pub const LARGE_BATCHES: &str = "large.batches";
 
-/// The feature of a cluster whose nodes all read the logs of compacted topics. Level 1 allows such topics,
-/// and is taken back should an older node come. From [`COMPACTION_USED`] on there may be some: then no older
-/// node is let in.
+/// Cluster feature: all nodes can read the logs of compacted topics. Level 1 allows such topics and is
+/// revoked if an older node joins. From level [`COMPACTION_USED`], compacted topics may exist and older nodes
+/// are rejected.
 pub const COMPACTION: &str = "compaction";
 
-/// The level of [`COMPACTION`] from the first compacted topic on.
+/// The level of [`COMPACTION`] once the first compacted topic exists.
 pub const COMPACTION_USED: i16 = 2;
 
-/// The feature of a cluster whose nodes all read the logs of transactions: 1 allows them, and is taken back
-/// should an older node come.
+/// Cluster feature: all nodes can read logs that contain transactions. Level 1 allows transactions and is
+/// revoked if an older node joins.
 pub const TRANSACTIONS: &str = "transactions";
 
-/// The level of [`TRANSACTIONS`] once there is a topic for their state.
+/// The level of [`TRANSACTIONS`] once the transaction state topic exists.
 pub const TRANSACTIONS_USED: i16 = 2;
 
-/// The feature of a cluster whose nodes all know users and access control lists: 1 allows them, and is taken
-/// back should an older node come.
+/// Cluster feature: all nodes support users and ACLs. Level 1 allows them and is revoked if an older node
+/// joins.
 pub const SECURITY: &str = "security";
 
-/// The level of [`SECURITY`] once there are some.
+/// The level of [`SECURITY`] once users or ACLs exist.
 pub const SECURITY_USED: i16 = 2;
 
-/// The feature of a cluster whose nodes all know consumer, share and streams groups: 1 allows them, and is taken
-/// back should an older node come.
+/// Cluster feature: all nodes support consumer, share and streams groups. Level 1 allows them and is revoked
+/// if an older node joins.
 pub const GROUPS: &str = "groups";
 
-/// The level of [`GROUPS`] once there may be one, or configs of one.
+/// The level of [`GROUPS`] once such a group, or a group config, may exist.
 pub const GROUPS_USED: i16 = 2;
 
-/// The feature of a cluster whose nodes all know `write.caching`: 1 allows it, and is taken back should an older
-/// node come.
+/// Cluster feature: all nodes support `write.caching`. Level 1 allows it and is revoked if an older node
+/// joins.
 pub const WRITE_CACHING: &str = "write.caching";
 
 /// The level of [`WRITE_CACHING`] once the config has been set for a topic or a broker.
 pub const WRITE_CACHING_USED: i16 = 2;
 
-/// Kafka's feature: from level 2 on clients leave it to the leaders to add partitions to a transaction, and
-/// get a new epoch with each one (KIP-890).
+/// Kafka's transaction feature. From level 2, partition leaders add partitions to a transaction on the
+/// client's behalf, and the client gets a new epoch for each transaction (KIP-890).
 pub const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The highest level of [`TRANSACTION_VERSION`].
 pub const TRANSACTION_VERSION_MAX: i16 = 2;
 
-/// Counts the changes of Kafka's own features; a feature itself, so that every version keeps it.
+/// Counts changes to Kafka's own features. It is stored as a feature so that every chronik version preserves
+/// it.
 pub const FEATURES_EPOCH: &str = "features.epoch";
 
 impl Command {
-    /// The oldest version of a record that has this command.
+    /// Returns the oldest record version that supports this command.
     fn version(&self) -> u32 {
         match self {
             Self::MarkDraining { .. } => 2,
@@ -382,20 +385,20 @@ struct RecordIn {
     command: Command,
 }
 
-/// The records of one batch, in the order in which they are applied.
+/// Encodes commands as the records of one batch, in the order in which they are applied.
 ///
 /// # Panics
-/// Never: no command holds a map whose keys are not strings, the one thing JSON could refuse.
+/// Never. JSON encoding can fail only on a map with non-string keys, and no command contains one.
 #[must_use]
 pub fn encode(commands: &[Command]) -> Vec<Vec<u8>> {
     let record = |command: &Command| serde_json::to_vec(&RecordOut { version: command.version(), command });
     commands.iter().map(|command| record(command).expect("a command is plain data")).collect()
 }
 
-/// The command of one record.
+/// Decodes the command in one record.
 ///
 /// # Errors
-/// When it is of a newer version, or no command.
+/// If the record has a newer version or is not a valid command.
 pub fn decode(record: &[u8]) -> Result<Command, DecodeError> {
     let VersionIn { version } = serde_json::from_slice(record)?;
     if version > FORMAT_VERSION {
@@ -410,7 +413,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_have_these_bytes() {
+    fn record_encoding_is_stable() {
         let command = Command::CreateTopic {
             id: Uuid::from_u128(7),
             name: "t".to_owned(),
@@ -430,9 +433,9 @@ mod tests {
         assert_eq!(decode(&records[0]).unwrap(), command);
     }
 
-    /// A chronik that knows only version 1 refuses the commands that it cannot apply, and takes all others.
+    /// A chronik that knows only version 1 rejects the commands that it cannot apply and accepts all others.
     #[test]
-    fn a_record_is_of_the_oldest_version_that_has_its_command() {
+    fn records_use_the_oldest_version_that_supports_their_command() {
         let mark = Command::MarkDraining { node: NodeId(3), draining: true };
         let records = encode(&[mark.clone(), Command::UnregisterBroker { node: NodeId(3) }]);
         let expected = r#"{"version":2,"command":{"type":"mark_draining","node":3,"draining":true}}"#;

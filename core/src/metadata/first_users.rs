@@ -1,13 +1,13 @@
-//! The users that a new cluster begins with: the file that `[users] first` names.
+//! Parses the initial users of a new cluster from the file given by `[users] first`.
 //!
-//! Each line is what `kafka-storage format --add-scram` takes, with the password or with what is salted of it:
+//! Each line has the syntax of `kafka-storage format --add-scram`, with either a plain or a salted password:
 //! ```text
 //! SCRAM-SHA-512=[name=admin,password=secret]
 //! SCRAM-SHA-512=[name=admin,salt="c2FsdA==",saltedpassword="aGFzaA==",iterations=8192]
 //! ```
-//! Empty lines, and those that begin with `#`, are passed over. Pure.
+//! Empty lines and lines that begin with `#` are ignored. Pure.
 //!
-//! Invariant: no error shows a part of a line that may be secret.
+//! Invariant: error messages never include a part of a line that may be secret.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,13 +17,13 @@ use chronik_security::sasl::{Credential, Mechanism, random_text, salted_password
 use super::security::PasswordChange;
 use super::security::UserKey;
 
-/// The fields that a user has, for errors.
+/// The valid field names, for error messages.
 const FIELDS: &str = "name, password, salt, saltedpassword, iterations";
 
-/// Reads the file. One user may have a line for each mechanism.
+/// Parses the file. A user may have one line per mechanism.
 ///
 /// # Errors
-/// What is wrong with the first line that cannot be followed, and its number.
+/// The line number and the problem of the first invalid line.
 pub fn parse(text: &str) -> Result<Vec<PasswordChange>, String> {
     let mut changes: Vec<PasswordChange> = Vec::new();
     for (index, line) in text.lines().enumerate() {
@@ -35,7 +35,7 @@ pub fn parse(text: &str) -> Result<Vec<PasswordChange>, String> {
         let change = user(line).map_err(at)?;
         if changes.iter().any(|other| other.key == change.key) {
             let UserKey { user, mechanism } = &change.key;
-            return Err(at(format!("user {user} has a password for {mechanism} already")));
+            return Err(at(format!("user {user} already has a password for {mechanism}")));
         }
         changes.push(change);
     }
@@ -54,13 +54,14 @@ fn user(line: &str) -> Result<PasswordChange, String> {
     let name = fields.name.filter(|name| !name.is_empty()).ok_or("has no name=NAME")?;
     let iterations = match fields.iterations {
         None => *ITERATIONS.start(),
-        Some(text) => text.parse().map_err(|_| "iterations is no number")?,
+        Some(text) => text.parse().map_err(|_| "iterations is not a number")?,
     };
     let salt = fields.salt.map(|salt| decode("salt", salt)).transpose()?;
     let (salt, salted) = match (fields.password, fields.salted_password) {
         (Some(""), _) => return Err("the password is empty".to_owned()),
         (Some(password), None) => {
-            // Hashing is slow in proportion: whoever writes a billion here should read of it at once.
+            // Check before hashing, whose time grows with the iteration count, so that a value such as a
+            // billion fails immediately.
             if !ITERATIONS.contains(&iterations) {
                 return Err(out_of_bounds());
             }
@@ -69,7 +70,7 @@ fn user(line: &str) -> Result<PasswordChange, String> {
             (salt, salted)
         }
         (None, Some(salted)) => {
-            let salt = salt.ok_or("saltedpassword needs the salt that it was made with")?;
+            let salt = salt.ok_or("saltedpassword needs the salt that it was computed with")?;
             (salt, decode("saltedpassword", salted)?)
         }
         (Some(_), Some(_)) => return Err("has both password and saltedpassword: leave one out".to_owned()),
@@ -85,7 +86,7 @@ fn user(line: &str) -> Result<PasswordChange, String> {
     Ok(PasswordChange { key, credential: Some(credential) })
 }
 
-/// What stands in the brackets. It has no `Debug`: the password is in it.
+/// The fields inside the brackets. Does not implement `Debug`, because it contains the password.
 #[derive(Default)]
 struct Fields<'a> {
     name: Option<&'a str>,
@@ -96,14 +97,15 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Commas part the fields, so no password can have one; quotes around a value are taken off. Both as Kafka
-    /// does it.
+    /// Parses the fields as Kafka does: they are separated by commas, so a password cannot contain one, and
+    /// quotes around a value are removed.
     fn read(text: &'a str) -> Result<Self, String> {
         let mut fields = Self::default();
         for field in text.split(',') {
-            // A password with a comma ends up here: its second half must not be shown.
+            // A password that contains a comma causes this error, so the message must not include the field.
             let unknown =
-                || format!("has something else than {FIELDS}; a password with a comma must be salted");
+                || format!("has a field other than {FIELDS}; a password with a comma must be given as \
+                     saltedpassword");
             let (key, value) = field.split_once('=').ok_or_else(unknown)?;
             let place = match key {
                 "name" => &mut fields.name,
@@ -123,8 +125,8 @@ impl<'a> Fields<'a> {
 }
 
 fn decode(field: &str, text: &str) -> Result<Vec<u8>, String> {
-    // The cause would quote a part of the secret.
-    STANDARD.decode(text).map_err(|_| format!("{field} is no base64"))
+    // Drop the underlying error, which would quote part of the secret.
+    STANDARD.decode(text).map_err(|_| format!("{field} is not valid base64"))
 }
 
 fn out_of_bounds() -> String {
@@ -139,13 +141,13 @@ mod tests {
 
     fn refusal(text: &str) -> String {
         match parse(text) {
-            Ok(changes) => panic!("{text} was taken: {changes:?}"),
+            Ok(changes) => panic!("{text} was accepted: {changes:?}"),
             Err(error) => error,
         }
     }
 
     #[test]
-    fn both_forms_let_in_whoever_has_the_password() {
+    fn plain_and_salted_passwords_both_authenticate() {
         let salt = STANDARD.encode("some salt");
         let salted = STANDARD.encode(salted_password(SHA_512, b"pencil", b"some salt", 8192));
         let text = format!(
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_without_the_secret() {
+    fn errors_name_the_problem_without_the_secret() {
         for (line, problem) in [
             ("admin:secret", "of the form SCRAM-SHA-512=["),
             ("SCRAM-SHA-512=name=admin,password=secret", "of the form SCRAM-SHA-512=["),
@@ -183,10 +185,10 @@ mod tests {
             ("SCRAM-SHA-512=[name=admin,password=a,password=secret]", "password twice"),
             ("SCRAM-SHA-512=[name=admin,password=a,saltedpassword=secret]", "leave one out"),
             ("SCRAM-SHA-512=[name=admin,saltedpassword=secret]", "needs the salt"),
-            ("SCRAM-SHA-512=[name=admin,salt=~secret,saltedpassword=YQ==]", "salt is no base64"),
-            ("SCRAM-SHA-512=[name=admin,salt=YQ==,saltedpassword=~secret]", "saltedpassword is no base64"),
+            ("SCRAM-SHA-512=[name=admin,salt=~secret,saltedpassword=YQ==]", "salt is not valid base64"),
+            ("SCRAM-SHA-512=[name=admin,salt=YQ==,saltedpassword=~secret]", "saltedpassword is not valid base64"),
             ("SCRAM-SHA-512=[name=admin,salt=YQ==,saltedpassword=YQ==]", "wrong length"),
-            ("SCRAM-SHA-512=[name=admin,password=secret,iterations=many]", "no number"),
+            ("SCRAM-SHA-512=[name=admin,password=secret,iterations=many]", "not a number"),
             ("SCRAM-SHA-512=[name=admin,password=secret,iterations=4294967295]", "from 4096 to 16384"),
             ("SCRAM-SHA-512=[name=admin,salt=YQ==,saltedpassword=YQ==,iterations=1]", "from 4096 to 16384"),
         ] {
@@ -195,6 +197,6 @@ mod tests {
             assert!(!error.contains("secret"), "{error}");
         }
         let twice = "SCRAM-SHA-512=[name=a,password=b]\nSCRAM-SHA-512=[name=a,password=c]";
-        assert_eq!(refusal(twice), "line 2: user a has a password for SCRAM-SHA-512 already");
+        assert_eq!(refusal(twice), "line 2: user a already has a password for SCRAM-SHA-512");
     }
 }

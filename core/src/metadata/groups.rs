@@ -1,5 +1,5 @@
-//! What consumer, share and streams groups obey, as every shard reads it in the snapshot: the configs of single
-//! groups over the broker's. Made on shard 0 whenever either changes.
+//! The effective settings of consumer, share and streams groups, which every shard reads from the snapshot.
+//! Group configs override broker configs. Rebuilt on shard 0 whenever either changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,32 +10,32 @@ use crate::config::layers::{BrokerLayers, ConfigMap};
 use crate::coordinator::modern::assignors::Assignor;
 use crate::coordinator::modern::{Kind, Limits, Settings, ShareSettings, StartAt};
 
-/// Most groups with configs of their own: all of them are in memory on every node.
+/// Maximum number of groups with their own configs. Every node keeps all of them in memory.
 pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
 
-/// The configs of groups by their ids; none of them is empty.
+/// Group configs by group id. No entry is empty.
 pub type GroupConfigs = BTreeMap<String, Arc<ConfigMap>>;
 
 /// The settings of all groups.
 #[derive(Clone, Debug, Default)]
 pub struct GroupRules {
-    /// As they were set.
+    /// The explicitly set group configs.
     pub configs: Arc<GroupConfigs>,
-    /// The kinds that `group.coordinator.rebalance.protocols` leaves out.
+    /// The kinds that are missing from `group.coordinator.rebalance.protocols`.
     pub turned_off: Vec<Kind>,
     usual: Arc<Settings>,
-    /// Many groups have the same configs.
+    /// Settings by config map, shared because many groups have identical configs.
     by_configs: BTreeMap<Arc<ConfigMap>, Arc<Settings>>,
 }
 
 impl GroupRules {
-    /// By these configs of groups and of the broker.
+    /// Builds the settings from the group configs and the broker configs.
     #[must_use]
     pub fn new(configs: &Arc<GroupConfigs>, layers: &BrokerLayers) -> Self {
         Self::default().with_configs(configs, layers)
     }
 
-    /// The same where the broker's configs are as they were.
+    /// Like `new`, but reuses already resolved settings. The broker configs must be unchanged.
     #[must_use]
     pub fn with_configs(&self, configs: &Arc<GroupConfigs>, layers: &BrokerLayers) -> Self {
         let mut by_configs = BTreeMap::new();
@@ -52,7 +52,7 @@ impl GroupRules {
         Self { configs: configs.clone(), turned_off, usual: resolve(&ConfigMap::new(), layers), by_configs }
     }
 
-    /// Those of one group.
+    /// Returns the settings of one group.
     #[must_use]
     pub fn settings(&self, group: &str) -> &Arc<Settings> {
         self.configs.get(group).and_then(|own| self.by_configs.get(own)).unwrap_or(&self.usual)
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_has_its_own_values_within_the_brokers_bounds() {
+    fn group_configs_are_clamped_to_the_broker_bounds() {
         let own = map(&[
             ("share.record.lock.duration.ms", "2000"),
             ("share.auto.offset.reset", "by_duration:P1DT1.5S"),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_out_of_bounds_is_refused_with_the_config_that_bounds_it() {
+    fn out_of_bounds_errors_name_the_bounding_config() {
         for (name, value, told) in [
             (
                 "consumer.session.timeout.ms",

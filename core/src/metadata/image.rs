@@ -1,10 +1,15 @@
-//! The metadata state as bytes: what a snapshot of the metadata group carries, so that its log can be cut.
+//! The serialized metadata state. Raft snapshots of the metadata quorum contain it, so that the metadata log
+//! can be truncated.
 //!
-//! Layout: the 8 bytes `CHRNKMDI`, the version as u32 little-endian, then JSON. The checksum is that of the
-//! frame or file that carries the image. A newer version is refused (core/docs/safety.md, rule 25). It is
-//! written in the oldest version that holds all of the state: 2 adds the brokers that are being drained and
-//! those that were removed, 3 the members of a group of which one has lost its log while it was to go, 4 users and
-//! access control lists and quotas, 5 the configs of groups.
+//! Layout: the 8 bytes `CHRNKMDI`, the version as a little-endian u32, then JSON. The enclosing frame or file
+//! provides the checksum. A newer version is rejected (core/docs/safety.md, rule 25).
+//!
+//! An image is written in the oldest version that can represent the state:
+//! - Version 2 adds draining and removed brokers.
+//! - Version 3 adds the base membership of a Raft group in which a replica lost its log while it was being
+//!   removed.
+//! - Version 4 adds users, ACLs and quotas.
+//! - Version 5 adds group configs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,14 +36,14 @@ pub const IMAGE_VERSION: u32 = 5;
 /// An image that cannot be read.
 #[derive(Debug, Error)]
 pub enum ImageError {
-    /// Not an image at all.
+    /// The data is not an image.
     #[error("not a metadata image: it does not begin with CHRNKMDI")]
     NoImage,
     /// Written by a newer chronik.
     #[error("metadata image of version {0}, this chronik reads up to {IMAGE_VERSION}: upgrade this node")]
     Newer(u32),
-    /// The JSON does not fit.
-    #[error("damaged metadata image: {0}")]
+    /// The JSON does not match the schema.
+    #[error("corrupt metadata image: {0}")]
     Malformed(#[from] serde_json::Error),
 }
 
@@ -102,12 +107,12 @@ struct ImagePartition {
     in_sync: Vec<NodeId>,
 }
 
-/// Whether nothing has become of the members that made the group.
+/// Whether the base membership is still the one that the Raft group was created with.
 fn is_first(index: &RaftIndex) -> bool {
     *index == RaftIndex(0)
 }
 
-/// The state as bytes.
+/// Serializes the state.
 ///
 /// # Panics
 /// Never: the image is plain data with string keys.
@@ -144,7 +149,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
     bytes
 }
 
-/// The state that [`encode`] wrote.
+/// Deserializes a state written by [`encode`].
 ///
 /// # Errors
 /// See [`ImageError`].

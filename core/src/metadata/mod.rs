@@ -1,16 +1,17 @@
-//! The metadata of the cluster: brokers, topics, configs, producer ids.
+//! The cluster metadata: brokers, topics, configs, producer ids.
 //!
-//! Reading order: `command` (what the metadata log holds), `state` (what the log adds up to) with `chunk_map`
-//! below it and `image` (the state as bytes), `controller` (turns admin requests into commands), `placement`,
-//! `snapshot` (what every shard reads), `producer_ids`, `security`, `recency` (how long what is known of rights
-//! counts), `first_users` (whom a new cluster knows).
+//! Reading order: `command` (the entries of the metadata log), `state` (the result of applying them) with its
+//! data structure `chunk_map` and its serialized form `image`, `controller` (converts admin requests to
+//! commands), `placement` (replica assignment), `snapshot` (the view that every shard reads), `producer_ids`,
+//! `security`, `recency` (how long a node may use possibly stale ACLs), `first_users` (the initial users of a
+//! new cluster).
 //!
-//! The state and the controller live on shard 0; the snapshot is published there, once a turn, for all
-//! shards.
+//! The state and the controller are on shard 0, which publishes the snapshot to all shards once per step.
 //!
-//! Invariants: only `state::MetadataState::apply` changes the state, and only with committed commands; group
-//! ids and peer ids are never used twice; a topic made again has another id; a leader in the snapshot is
-//! replaced only by one of a newer term and never erased.
+//! Invariants:
+//! - Only `state::MetadataState::apply` changes the state, and only with committed commands.
+//! - Raft group ids and peer ids are never reused, and a re-created topic has a different id.
+//! - A leader in the snapshot is replaced only by a leader of a newer term, and is never erased.
 
 pub(crate) mod bootstrap;
 pub(crate) mod chunk_map;

@@ -1,4 +1,4 @@
-//! Topic names: what Kafka allows, which names are internal, which two names collide.
+//! Topic names: Kafka's naming rules, internal topics and name collisions.
 
 use thiserror::Error;
 
@@ -6,26 +6,26 @@ use thiserror::Error;
 pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 /// The topic of transaction state.
 pub const TRANSACTION_STATE: &str = "__transaction_state";
-/// The topic of the states of share groups.
+/// The topic of share group state.
 pub const SHARE_STATE: &str = "__share_group_state";
 /// The metadata log's own directory; never a topic.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
-/// Kafka's bound: name, dash and partition must fit a file name of 255 bytes.
+/// Kafka's limit: the name, a dash and the partition index must fit in a file name of 255 bytes.
 pub const NAME_LENGTH_MAX: usize = 249;
 
-/// Why a name is refused.
+/// The reason a topic name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NameError {
-    /// No characters.
+    /// The name is empty.
     #[error("Topic name is invalid: the empty string is not allowed")]
     Empty,
     /// "." or "..".
     #[error("Topic name is invalid: '.' and '..' are not allowed")]
     Dots,
-    /// More than [`NAME_LENGTH_MAX`].
+    /// The name is longer than [`NAME_LENGTH_MAX`].
     #[error("Topic name is invalid: the length of '{0}' is longer than the max allowed length 249")]
     TooLong(String),
-    /// A character out of place.
+    /// The name contains an illegal character.
     #[error(
         "Topic name is invalid: '{0}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
     )]
@@ -59,8 +59,8 @@ pub fn is_internal(name: &str) -> bool {
     matches!(name, CONSUMER_OFFSETS | TRANSACTION_STATE | SHARE_STATE)
 }
 
-/// The name with '.' as '_'; two topics with the same one collide in metric names. None when the name has
-/// neither.
+/// Returns the name with '.' replaced by '_', or `None` if it contains neither character. Topics with the
+/// same key collide in metric names.
 #[must_use]
 pub fn collision_key(name: &str) -> Option<String> {
     name.contains(['.', '_']).then(|| name.replace('.', "_"))

@@ -1,25 +1,25 @@
-//! A node's own store of producer ids: it takes blocks from the metadata group and hands ids out one by one.
+//! A node's pool of producer ids. It obtains blocks from the metadata quorum and allocates ids one at a time.
 //!
-//! Lives on shard 0 of each node. A block that was not used up when the node stops is lost; ids are never
-//! used twice: a block belongs to the start of its node that is registered at the block's place in the log.
-//! (A node that lost its power may hear anew of the blocks that it has used.)
+//! Owned by shard 0 of each node. The rest of a block is lost when the node stops. Ids are never reused,
+//! because a block belongs to the incarnation of the node that was registered at the block's position in the
+//! metadata log. (After a power loss, a node may replay the allocation of blocks that it has already used.)
 
-/// Ids in a block (Kafka's `ProducerIdsBlock.PRODUCER_ID_BLOCK_SIZE`): one metadata entry for a thousand
-/// producers.
+/// Number of ids per block (Kafka's `ProducerIdsBlock.PRODUCER_ID_BLOCK_SIZE`): one metadata entry per
+/// thousand producers.
 pub const BLOCK_IDS: i64 = 1000;
 
-/// The answer to a request for an id.
+/// The result of requesting an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Take {
-    /// Here it is.
+    /// The allocated id.
     Id(i64),
-    /// None left, and a block must be asked for now; ask again when it has come.
+    /// No ids are left. The caller must request a block and retry when it arrives.
     RequestBlock,
-    /// None left; a block has been asked for already, or cannot be yet.
+    /// No ids are left, and a block has already been requested or cannot be requested yet.
     Wait,
 }
 
-/// The ids that this node may hand out.
+/// The ids that this node may allocate.
 #[derive(Clone, Debug, Default)]
 pub struct ProducerIds {
     next: i64,
@@ -28,8 +28,8 @@ pub struct ProducerIds {
 }
 
 impl ProducerIds {
-    /// The next id. `is_registered` says whether this start of the node is registered, so that it may ask for
-    /// blocks.
+    /// Allocates the next id. `is_registered` is whether this incarnation of the node is registered and may
+    /// therefore request blocks.
     pub fn take(&mut self, is_registered: bool) -> Take {
         if self.next < self.end {
             self.next += 1;
@@ -42,14 +42,14 @@ impl ProducerIds {
         Take::RequestBlock
     }
 
-    /// A block that the metadata group gave to this start of the node has been committed.
+    /// Installs a committed block that was allocated to this incarnation of the node.
     pub fn block_granted(&mut self, first: i64, count: i64) {
         self.next = first;
         self.end = first + count;
         self.requested = false;
     }
 
-    /// The request for a block failed; the next [`Self::take`] asks again.
+    /// Records that the block request failed, so that the next [`Self::take`] requests a block again.
     pub fn block_failed(&mut self) {
         self.requested = false;
     }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn asks_once_and_hands_out_each_id_once() {
+    fn requests_a_block_once_and_allocates_each_id_once() {
         let mut ids = ProducerIds::default();
         assert_eq!(ids.take(false), Take::Wait);
         assert_eq!(ids.take(true), Take::RequestBlock);

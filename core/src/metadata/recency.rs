@@ -1,18 +1,19 @@
-//! How long a node goes on by the rights of clients that it knows (core/docs/safety.md, rule 30).
+//! Limits how long a node may authorize clients with stale ACLs and credentials (core/docs/safety.md, rule
+//! 30).
 //!
-//! Access control lists and passwords change in the metadata log, and a node that is cut off or stands still
-//! does not hear of it. So each node asks the members of the metadata group now and then where their logs
-//! end. Whatever is committed is in the logs of a majority. Once this node has published as much as the logs
-//! of a majority held, it lacks nothing that was committed when it asked:
+//! ACLs and passwords change through the metadata log, and a node that is partitioned or paused misses those
+//! changes. Each node therefore periodically requests the last log index of every member of the metadata
+//! quorum. Every committed entry is in the logs of a majority. So once this node has published up to the last
+//! indexes reported by a majority, it has everything that was committed when it sent the request:
 //!
 //! ```text
-//! shard 0 ──where does your log end?──▶ members ──▶ [`Survey`]: a majority had no more than is published here
-//!                                                      └─▶ [`Recency`], as of the question ◀── every shard, with each decision
+//! shard 0 ──last log index?──▶ members ──▶ [`Survey`]: a majority had no entry beyond those published here
+//!                                            └─▶ [`Recency`], as of the request ◀── read by every shard, for each authorization
 //! ```
-//! Neither a leader nor an awake metadata group is needed. Pure.
+//! This works without a leader and while the metadata quorum is quiescent. Pure.
 //!
-//! Invariant: a node counts as recent only by a question of its own, and from the time of the question on:
-//! how long the answers took, or whether a process stood still in between, does not matter.
+//! Invariant: a node's metadata counts as fresh only on the basis of its own request, and freshness is
+//! measured from the time the request was sent. Slow replies and process pauses therefore cannot extend it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,91 +21,93 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{NodeId, PeerId, RaftIndex};
 
-/// A node serves by the rights that it knows for so long after it last knew of every change; from then on
-/// only super users. So it is also how long a right that was taken away may still be used somewhere.
+/// Time for which a node keeps authorizing clients after it last confirmed that its metadata was current.
+/// After that, it serves only super users. This is therefore also the longest time for which a revoked
+/// permission can still be used anywhere in the cluster.
 ///
-/// Elections, a node that restarts and a link that comes back take less, by far: a cluster with a majority
-/// refuses nobody.
+/// Elections, node restarts and reconnections take far less time, so a cluster with a working majority
+/// rejects no clients.
 pub const RIGHTS_HOLD_MS: u64 = 10_000;
 
-/// A node asks so often. Within [`RIGHTS_HOLD_MS`] it may fail to get an answer several times.
+/// Interval between surveys. Several surveys can fail within [`RIGHTS_HOLD_MS`] without affecting clients.
 pub const SURVEY_EVERY_MS: u64 = 2_000;
 
-/// A node that turns its clients away repeats its question, so often at most: members that still form the group do not
-/// answer.
+/// Minimum interval at which a node that is rejecting clients resends its request. Resending is needed
+/// because members that are still forming the quorum do not reply.
 const REPEAT_MS: u64 = 50;
 
-/// [`Recency::until_ms`] of a node that nobody can be ahead of.
+/// The [`Recency::until_ms`] of a node that no other node can be ahead of.
 const FOR_GOOD: u64 = u64::MAX;
 
-/// Until when the rights that a node knows count. One for each node: shard 0 writes it, every shard reads it.
+/// The time until which a node's ACLs and credentials may be used. There is one per node: shard 0 writes it
+/// and every shard reads it.
 ///
-/// Times are those of a clock that runs on while the machine sleeps (CLOCK_BOOTTIME).
+/// Times come from a clock that keeps running while the machine is suspended (CLOCK_BOOTTIME).
 #[derive(Debug)]
 pub struct Recency {
-    /// Some listener judges its clients. If none does, nobody has to be asked.
+    /// Whether any listener authenticates or authorizes clients. If none does, no surveys are needed.
     is_needed: bool,
-    /// 0 while it was never known.
+    /// 0 until freshness is first confirmed.
     until_ms: AtomicU64,
 }
 
 impl Default for Recency {
-    /// Of a node that judges nobody.
+    /// Returns the value for a node that neither authenticates nor authorizes clients.
     fn default() -> Self {
         Self::new(false)
     }
 }
 
 impl Recency {
-    /// Of a node that has just started.
+    /// Creates the value for a node that has just started.
     #[must_use]
     pub fn new(is_needed: bool) -> Self {
         Self { is_needed, until_ms: AtomicU64::new(if is_needed { 0 } else { FOR_GOOD }) }
     }
 
-    /// Whether the node has to see to it.
+    /// Whether the node must track metadata freshness.
     #[must_use]
     pub fn is_needed(&self) -> bool {
         self.is_needed
     }
 
-    /// Whether the rights that this node knows count at this time. One load and one comparison.
+    /// Whether this node's ACLs and credentials may be used at `now_ms`. Costs one load and one comparison.
     #[must_use]
     pub fn holds(&self, now_ms: u64) -> bool {
-        // ORDER: relaxed will do. A late look at a new value only refuses for a moment longer.
+        // ORDER: relaxed is sufficient. Seeing a new value late only rejects clients for a moment longer.
         now_ms < self.until_ms.load(Ordering::Relaxed) || is_planted(Bug::RightsOutlived)
     }
 
-    /// Every change that was committed by then is published here.
+    /// Records that every change committed by `as_of_ms` has been published on this node.
     pub(crate) fn confirm(&self, as_of_ms: u64) {
         self.until_ms.store(as_of_ms.saturating_add(RIGHTS_HOLD_MS), Ordering::Relaxed);
     }
 
-    /// No change is made without this node.
+    /// Marks the metadata as always fresh, because no change can be committed without this node.
     pub(crate) fn confirm_for_good(&self) {
         self.until_ms.store(FOR_GOOD, Ordering::Relaxed);
     }
 
-    /// Whether no change is made without this node.
+    /// Whether the metadata is marked as always fresh.
     pub(crate) fn is_for_good(&self) -> bool {
         self.until_ms.load(Ordering::Relaxed) == FOR_GOOD
     }
 }
 
-/// One question to the members of the metadata group, and what they have answered.
+/// One round of last-index requests to the members of the metadata quorum, and their replies.
 #[derive(Debug)]
 pub(crate) struct Survey {
-    /// Tells its answers from those to others.
+    /// Distinguishes the replies to this survey from those to other surveys.
     number: u64,
     asked_ms: u64,
     repeated_ms: u64,
     asked: BTreeSet<NodeId>,
-    /// Where the log of each replica ended when it was asked.
+    /// The last log index that each replica reported.
     ends: BTreeMap<PeerId, RaftIndex>,
 }
 
 impl Survey {
-    /// A new question. This node's own replica has its answer at once.
+    /// Starts a survey. The result for this node's own replica is recorded immediately.
     pub(crate) fn new(number: u64, now_ms: u64, own: PeerId, end: RaftIndex) -> Self {
         Self {
             number,
@@ -115,27 +118,28 @@ impl Survey {
         }
     }
 
-    /// What its answers are known by.
+    /// Returns the number that identifies replies to this survey.
     pub(crate) fn number(&self) -> u64 {
         self.number
     }
 
-    /// As of when it tells how things are.
+    /// Returns the start time of the survey, as of which its result is valid.
     pub(crate) fn asked_ms(&self) -> u64 {
         self.asked_ms
     }
 
-    /// Whether it is time for the next one.
+    /// Whether the next survey is due.
     pub(crate) fn is_over(&self, now_ms: u64) -> bool {
         now_ms >= self.asked_ms + SURVEY_EVERY_MS
     }
 
-    /// Whether this node is still to be asked; from now on it is not.
+    /// Marks a node as requested. Returns whether the request still had to be sent.
     pub(crate) fn is_to_ask(&mut self, node: NodeId) -> bool {
         self.asked.insert(node)
     }
 
-    /// All are to be asked again, unless they have just been. It stays the same question, of the same time.
+    /// Allows the request to be resent to all nodes, unless that was done very recently. The survey keeps its
+    /// number and start time.
     pub(crate) fn repeat(&mut self, now_ms: u64) {
         if now_ms >= self.repeated_ms + REPEAT_MS {
             self.repeated_ms = now_ms;
@@ -143,20 +147,21 @@ impl Survey {
         }
     }
 
-    /// The link to a node broke: the question may be lost, or the answer.
+    /// Allows the request to be resent to a node whose peer connection broke, since the request or the reply
+    /// may have been lost.
     pub(crate) fn lost(&mut self, node: NodeId) {
         self.asked.remove(&node);
     }
 
-    /// A replica tells where its log ends.
+    /// Records the last log index reported by a replica.
     pub(crate) fn told(&mut self, number: u64, peer: PeerId, end: RaftIndex) {
         if number == self.number {
-            // The first answer stands: a busy log would stay ahead of this node for ever.
+            // Keep the first reply. With later replies, a busy log could stay ahead of this node forever.
             self.ends.entry(peer).or_insert(end);
         }
     }
 
-    /// Whether the log of this replica held nothing beyond `index`.
+    /// Whether this replica reported a last index of at most `index`.
     pub(crate) fn ended_by(&self, peer: PeerId, index: RaftIndex) -> bool {
         self.ends.get(&peer).is_some_and(|end| *end <= index)
     }
@@ -167,22 +172,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rights_hold_for_so_long_after_they_were_last_confirmed() {
+    fn permissions_expire_a_fixed_time_after_the_last_confirmation() {
         let recency = Recency::new(true);
         assert!(!recency.holds(0) && !recency.holds(RIGHTS_HOLD_MS), "never confirmed");
         recency.confirm(5_000);
         assert!(recency.holds(5_000 + RIGHTS_HOLD_MS - 1) && !recency.holds(5_000 + RIGHTS_HOLD_MS));
         recency.confirm_for_good();
         assert!(recency.holds(u64::MAX - 1) && recency.is_for_good());
-        assert!(Recency::new(false).holds(1 << 60), "nobody is judged");
+        assert!(Recency::new(false).holds(1 << 60), "freshness is not needed without authorization");
     }
 
     #[test]
-    fn answers_count_for_their_question_alone() {
+    fn replies_count_only_for_their_own_survey() {
         let (own, other, third) = (PeerId(1), PeerId(2), PeerId(3));
         let mut survey = Survey::new(7, 1_000, own, RaftIndex(5));
         survey.told(6, other, RaftIndex(4));
-        assert!(!survey.ended_by(other, RaftIndex(9)), "the answer to an earlier question");
+        assert!(!survey.ended_by(other, RaftIndex(9)), "a reply to an earlier survey");
         survey.told(7, other, RaftIndex(6));
         assert!(!survey.ended_by(other, RaftIndex(5)) && survey.ended_by(other, RaftIndex(6)));
         assert!(survey.ended_by(own, RaftIndex(5)) && !survey.ended_by(third, RaftIndex(9)));
@@ -190,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_question_keeps_its_time_and_its_answers() {
+    fn a_repeated_survey_keeps_its_start_time_and_replies() {
         let mut survey = Survey::new(1, 0, PeerId(1), RaftIndex(0));
         for (now_ms, is_to_ask) in
             [(0, true), (REPEAT_MS - 1, false), (REPEAT_MS, true), (REPEAT_MS + 1, false)]
@@ -203,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_asked_again_when_its_link_broke() {
+    fn request_is_resent_after_a_broken_connection() {
         let mut survey = Survey::new(1, 0, PeerId(1), RaftIndex(0));
         assert!(survey.is_to_ask(NodeId(2)) && !survey.is_to_ask(NodeId(2)));
         survey.lost(NodeId(2));

@@ -1,8 +1,10 @@
-//! Requests to the metadata leader, from clients of any node and from the nodes themselves, and its answers.
+//! Requests to the active controller, from clients of any node and from the nodes themselves, and its
+//! replies.
 //!
-//! A variant that is Kafka's own travels between nodes in Kafka's encoding, in the version named here; the
-//! rest in JSON (`forward/mod.rs`). To add one: the variant in [`ControllerRequest`] and [`ControllerReply`],
-//! its line in the two tables of `forward/mod.rs`, its plan in `shard/controller/requests.rs`.
+//! Variants that wrap a Kafka message are sent between nodes in Kafka's encoding, in the version given here.
+//! The others are sent as JSON (`forward/mod.rs`). To add a request, add its variants to
+//! [`ControllerRequest`] and [`ControllerReply`], its rows to the two tables in `forward/mod.rs`, and its
+//! plan to `shard/controller/requests.rs`.
 
 use chronik_net::codec::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, AlterClientQuotasRequest, AlterClientQuotasResponse,
@@ -24,37 +26,38 @@ use super::controller::AdminResponse;
 use super::security::{PasswordChange, TokenChange, UserResult};
 use super::state::Broker;
 
-/// The members that a partition's leader has brought Raft to, all of them voters, and the placement that it
-/// followed.
+/// The Raft membership that a partition leader has reached, in which all members are voters, and the replica
+/// assignment that it was following.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reached {
     /// The members.
     pub replicas: Vec<Replica>,
-    /// The entry with which they became the members.
+    /// Index of the Raft entry that established this membership.
     #[serde(default)]
     pub index: RaftIndex,
-    /// The replicas that this placement removes. A later placement may have the same target and yet more to
-    /// remove: a replica that it called off may be a member by now. None from a node that does not name them.
+    /// The replicas that this assignment removes. A later assignment may have the same target but more
+    /// replicas to remove, because a replica whose addition it cancelled may have become a member. `None` if
+    /// the sending node does not report them.
     #[serde(default)]
     pub going: Option<Vec<Replica>>,
 }
 
-/// A client that makes and deletes topics, as quotas know it.
+/// The quota identity of a client that creates or deletes topics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mutator {
-    /// The name of its principal.
+    /// The principal name.
     pub user: String,
-    /// What it calls itself.
+    /// The client id.
     pub client_id: String,
-    /// Whether it knows THROTTLING_QUOTA_EXCEEDED, by the version of its request.
+    /// Whether the client's request version supports THROTTLING_QUOTA_EXCEEDED.
     #[serde(default)]
     pub knows_refusal: bool,
 }
 
-/// A change of metadata that a client, or a node itself, asks for.
+/// A metadata change requested by a client or by a node.
 #[derive(Clone, Debug)]
 pub enum ControllerRequest {
-    /// One of the others, of a client that has a quota for it.
+    /// Wraps another request from a client that is subject to a controller mutation quota.
     Limited(Mutator, Box<ControllerRequest>),
     /// CreateTopics.
     CreateTopics(CreateTopicsRequest),
@@ -76,51 +79,52 @@ pub enum ControllerRequest {
     RemoveVoter(RemoveRaftVoterRequest),
     /// UpdateFeatures, with its version.
     UpdateFeatures(UpdateFeaturesRequest, i16),
-    /// DescribeQuorum: changes nothing, but only the leader of the group knows.
+    /// DescribeQuorum. It changes nothing, but only the active controller has the information.
     DescribeQuorum(DescribeQuorumRequest),
     /// CreateAcls.
     CreateAcls(CreateAclsRequest),
     /// DeleteAcls.
     DeleteAcls(DeleteAclsRequest),
-    /// AlterUserScramCredentials, without what the client sent of the passwords.
+    /// AlterUserScramCredentials, with derived credentials instead of the password data that the client sent.
     AlterPasswords(Vec<PasswordChange>),
-    /// The making, renewing or ending of a delegation token.
+    /// Creates, renews or expires a delegation token.
     AlterToken(TokenChange),
     /// AlterClientQuotas.
     AlterQuotas(AlterClientQuotasRequest),
-    /// Topics that a Metadata request named and that do not exist.
+    /// Creates the nonexistent topics listed in a Metadata request.
     AutoCreate(Vec<String>),
-    /// The first consumer or streams group is about to be made.
+    /// Announces that the first consumer or streams group is about to be created.
     UseGroups,
-    /// A block of producer ids for a node; it comes with the metadata log.
+    /// Requests a block of producer ids for a node. The block is delivered through the metadata log.
     ProducerIds(NodeId),
-    /// A node has started, or has other addresses.
+    /// Registers a node that has started or changed its addresses.
     Register(NodeId, Box<Broker>),
-    /// The leader of a partition has brought Raft to these members, the target of a placement
+    /// Reports that a partition's Raft membership has reached the target of its replica assignment
     /// (`PartitionView::target`).
     CompletePlacement {
         /// The topic.
         topic: Uuid,
         /// The partition.
         partition: i32,
-        /// The members that Raft has now.
+        /// The current Raft membership.
         reached: Reached,
     },
-    /// A replica has lost part of its log: its node begins again under a fresh id (core/docs/safety.md, rule
-    /// 8).
+    /// Reports that a replica has lost part of its log, so that its node rejoins with a new peer id
+    /// (core/docs/safety.md, rule 8).
     RenewReplica {
         /// The topic.
         topic: Uuid,
         /// The partition.
         partition: i32,
-        /// The replica that is no more.
+        /// The replica to replace.
         replica: Replica,
     },
 }
 
 impl ControllerRequest {
-    /// Is answered once the node that asks has every change that was answered anywhere before. To make no topic
-    /// changes nothing, and the leader, of whichever version, answers it when its quorum has been heard.
+    /// A request that completes once the requesting node has applied every change that was acknowledged
+    /// earlier on any node. It creates zero topics, so it changes nothing, and an active controller of any
+    /// version replies after hearing from its quorum.
     pub const CATCH_UP: Self = Self::AutoCreate(Vec::new());
 
     /// Whether this is [`Self::CATCH_UP`].
@@ -128,7 +132,7 @@ impl ControllerRequest {
         matches!(self, Self::AutoCreate(names) if names.is_empty())
     }
 
-    /// Whether it is about users or their rights, of which older nodes know nothing.
+    /// Whether the request concerns users, ACLs, tokens or quotas, which older nodes do not support.
     #[must_use]
     pub fn is_of_security(&self) -> bool {
         matches!(
@@ -141,7 +145,7 @@ impl ControllerRequest {
         )
     }
 
-    /// Whose quota it counts towards, and the request itself.
+    /// Returns the client whose quota applies, if any, and the unwrapped request.
     #[must_use]
     pub fn parts(&self) -> (Option<&Mutator>, &Self) {
         match self {
@@ -151,7 +155,7 @@ impl ControllerRequest {
     }
 }
 
-/// The answer to a [`ControllerRequest`].
+/// The reply to a [`ControllerRequest`].
 #[derive(Clone, Debug)]
 pub enum ControllerReply {
     /// CreateTopics.
@@ -184,18 +188,18 @@ pub enum ControllerReply {
     AlterPasswords(Vec<UserResult>),
     /// AlterClientQuotas.
     AlterQuotas(AlterClientQuotasResponse),
-    /// The names that could not be made, and why.
+    /// The topics that could not be created, each with its error.
     AutoCreate(Vec<(String, ResponseError)>),
-    /// Done; there is nothing to say.
+    /// Success, with no further information.
     Done,
-    /// The request as a whole came to nothing, with the reason.
+    /// The whole request failed, with an error code and a message.
     Refused(ResponseError, String),
-    /// The metadata group has no leader, as far as this node knows.
+    /// This node knows of no active controller.
     NotController,
 }
 
 impl ControllerReply {
-    /// Turns success into failure: the time is up, or the change was not made.
+    /// Converts successful results to errors, because the request timed out or the change was not committed.
     pub fn fail(&mut self, code: ResponseError) {
         match self {
             Self::CreateTopics(response) => response.fail(code),

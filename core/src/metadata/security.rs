@@ -1,9 +1,9 @@
-//! What the cluster knows of its clients: access control lists, the passwords' verifiers, tokens, quotas.
+//! The cluster's security metadata: ACLs, SCRAM credentials, delegation tokens and quotas.
 //!
-//! Part of the metadata state, and read by every shard in the snapshot. Cheap to clone.
+//! Part of the metadata state; every shard reads it from the snapshot. Cheap to clone.
 //!
-//! Invariant: `changes` grows with each change and is kept with the state, so that two of the same number are
-//! equal: caches go by it.
+//! Invariant: `changes` increases with each change and is persisted with the state, so two states with the
+//! same count are equal. Caches rely on this.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,68 +15,69 @@ use chronik_security::sasl::delegation::Token;
 use chronik_security::sasl::{Credential, Decoy, Mechanism};
 use serde::{Deserialize, Serialize};
 
-/// Most passwords of a cluster, one for each user and mechanism: all of them are in memory on every node.
+/// Maximum number of credentials in a cluster, counting one per user and mechanism. Every node keeps all of
+/// them in memory.
 pub const CREDENTIALS_MAX: usize = 100_000;
 
-/// The state of a cluster's security.
+/// The security metadata of a cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SecurityState {
-    /// Who may do what.
+    /// The ACLs.
     pub acls: AclSet,
-    /// What is stored of the users' passwords.
+    /// The users' SCRAM credentials.
     pub credentials: BTreeMap<UserKey, Credential>,
     /// Delegation tokens by their ids.
     pub tokens: BTreeMap<String, Arc<Token>>,
-    /// How much they may ask for in a second.
+    /// The client quotas.
     pub quotas: QuotaSet,
-    /// How often this has changed.
+    /// Number of changes applied to this state.
     pub changes: u64,
 }
 
-/// One password to be stored or forgotten.
+/// A credential to store or delete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordChange {
-    /// Whose.
+    /// The user and mechanism.
     #[serde(flatten)]
     pub key: UserKey,
-    /// What to store; none forgets.
+    /// The credential to store; `None` deletes it.
     pub credential: Option<Credential>,
 }
 
-/// What a client wants done about a delegation token.
+/// A requested change to a delegation token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
 pub enum TokenChange {
-    /// It is to be stored.
+    /// Stores a new token.
     Issue {
-        /// The new one.
+        /// The new token.
         token: Box<Token>,
     },
-    /// It is to end sooner or later than it would.
+    /// Changes a token's expiry time.
     End {
-        /// Which one.
+        /// The token's fingerprint.
         fingerprint: String,
-        /// Who asks.
+        /// The requesting user.
         user: String,
-        /// When, in Unix milliseconds.
+        /// Time of the request in Unix milliseconds.
         now_ms: u64,
-        /// How long it is to be good from then on; none removes it.
+        /// The token's lifetime from `now_ms`; `None` removes the token.
         after_ms: Option<u64>,
     },
 }
 
-/// What became of a user's changes: all of them are made, or none.
+/// The result of one user's credential changes, which are applied either all or none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserResult {
     /// The user.
     pub user: String,
-    /// Kafka's error; 0 for none.
+    /// The Kafka error code; 0 for success.
     pub code: i16,
-    /// What was wrong.
+    /// The error message.
     pub message: Option<String>,
 }
 
-/// One password: a user may have one for each SCRAM mechanism.
+/// Identifies a credential. A user may have one per SCRAM mechanism.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct UserKey {
     /// The user's name.
@@ -93,14 +94,14 @@ impl SecurityState {
         self.changes == 0
     }
 
-    /// What is stored of a password.
+    /// Returns a user's credential for a mechanism.
     #[must_use]
     pub fn credential(&self, user: &str, mechanism: Mechanism) -> Option<&Credential> {
         self.credentials.get(&UserKey { user: user.to_owned(), mechanism })
     }
 
-    /// What strangers' names are answered with, so that they cannot tell who exists: a secret that is the same
-    /// on every node and after each restart.
+    /// Returns the decoy used to respond to unknown user names, so that clients cannot find out which users
+    /// exist. Its secret is the same on every node and across restarts.
     #[must_use]
     pub fn decoy(&self) -> Decoy<'_> {
         match self.credentials.values().next() {
@@ -109,7 +110,8 @@ impl SecurityState {
         }
     }
 
-    /// Removes bindings, then adds others. What is there already, or not, is no contradiction.
+    /// Removes bindings, then adds others. Removing a missing binding or adding an existing one is not an
+    /// error.
     pub fn change_acls(&mut self, removed: &[Binding], added: &[Binding]) {
         for binding in removed {
             self.acls.remove(binding);
@@ -141,7 +143,7 @@ impl SecurityState {
         self.changes += 1;
     }
 
-    /// Stores what is left of a password, or forgets it.
+    /// Stores or deletes a credential.
     pub fn set_credential(&mut self, key: &UserKey, credential: Option<&Credential>) {
         match credential {
             Some(credential) => self.credentials.insert(key.clone(), credential.clone()),
@@ -151,7 +153,7 @@ impl SecurityState {
     }
 }
 
-/// A mechanism as its name.
+/// Serializes a mechanism as its name.
 mod mechanism_name {
     use chronik_security::sasl::Mechanism;
     use serde::{Deserialize, Deserializer, Serializer};
@@ -162,7 +164,7 @@ mod mechanism_name {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Mechanism, D::Error> {
         let name = std::borrow::Cow::<'de, str>::deserialize(from)?;
-        let unknown = || serde::de::Error::custom(format!("there is no mechanism {name}"));
+        let unknown = || serde::de::Error::custom(format!("unknown mechanism {name}"));
         Mechanism::from_name(&name).ok_or_else(unknown)
     }
 }

@@ -1,16 +1,16 @@
-//! Tagged fields that Kafka's messages do not have, between the broker and `chronik-server cluster`. Pure.
+//! Tagged fields specific to chronik, used between the broker and `chronik-server cluster`. Pure.
 //!
 //! Clients and brokers skip tagged fields that they do not know. Numbers are big-endian.
 
 use bytes::Bytes;
 use chronik_wal::types::NodeId;
 
-/// In a broker of a DescribeCluster response: empty, and present if the broker is marked as being drained.
-/// In an AlterPartitionReassignments request: sets or lifts that mark.
+/// In a broker entry of a DescribeCluster response, an empty field that is present if the broker is marked as
+/// draining. In an AlterPartitionReassignments request, sets or clears that mark.
 pub(crate) const DRAINING: i32 = 0x4348_524b;
 
-/// In a DescribeLogDirs request: empty. Only then the response has it too: in the log directory with the number of
-/// shards (`u16`), and in each partition with its Raft group (`u64`).
+/// An empty field in a DescribeLogDirs request. If it is present, the response includes the same tag in the
+/// log directory, with the number of shards (`u16`), and in each partition, with its Raft group id (`u64`).
 pub(crate) const SHARDS: i32 = DRAINING + 1;
 
 /// The value of [`DRAINING`] in a request.

@@ -1,7 +1,9 @@
-//! Members of a consumer group that speak the classic protocol, while an application changes from one to the other.
+//! Members of a consumer group that use the classic protocol, while an application migrates between the two
+//! protocols.
 //!
-//! JoinGroup is such a member's step towards its target, and is answered at once: its generation is its own epoch,
-//! and nobody leads. SyncGroup tells it what it has. Heartbeat tells it to join when there is another step.
+//! For such a member, JoinGroup performs the next reconciliation step and does not wait for other members.
+//! The generation is the member's own epoch, and there is no group leader. SyncGroup returns the member's
+//! assignment. Heartbeat makes the member rejoin when another step is due.
 
 use chronik_net::codec::{ErrorCode, Fault};
 use kafka_protocol::ResponseError;
@@ -25,7 +27,7 @@ use crate::coordinator::session::VERSION_WITH_LEAVE_BATCH;
 use crate::coordinator::{GroupCoordinator, GroupRequest, GroupResponse, Name, RequestKind};
 
 impl GroupCoordinator {
-    /// Answers a request of a classic member if its group is a modern one, and gives whether it was.
+    /// Handles a classic-protocol request if its group is a modern group. Returns whether it was handled.
     pub(in crate::coordinator) fn serves_classic_member(
         &mut self,
         waiter: Waiter,
@@ -164,7 +166,8 @@ impl GroupCoordinator {
         if must_join { Err(ErrorCode::RebalanceInProgress.into()) } else { Ok(()) }
     }
 
-    /// Administrators remove members of either protocol so, static ones by their instance alone.
+    /// Handles LeaveGroup. Admin clients use it to remove members of either protocol, and may identify static
+    /// members by instance id alone.
     fn classic_leave(
         &mut self,
         group: &mut ModernGroup,
@@ -192,7 +195,8 @@ impl GroupCoordinator {
 }
 
 impl ModernGroup {
-    /// All classic members need a protocol in common, for when they are among themselves again.
+    /// Whether a classic member may join. All classic members must share a protocol, so that the group can be
+    /// downgraded later.
     fn takes_classic(&self, protocol_type: &str, classic: &Classic) -> bool {
         let others = || self.members.values().filter_map(|member| member.profile.classic.as_ref());
         let is_common =

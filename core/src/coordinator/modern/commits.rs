@@ -1,5 +1,5 @@
-//! Who may commit, fetch and delete the offsets of a modern group, and when these and the group expire. The offsets
-//! themselves are kept as those of classic groups.
+//! Validates offset commits, fetches and deletions for modern groups, and expires their offsets and the
+//! groups themselves. The offsets are stored in the same way as those of classic groups.
 
 use std::ops::Bound;
 
@@ -19,7 +19,8 @@ use crate::coordinator::{GroupCoordinator, KnownTopic, Name};
 const MEMBER_EPOCH_FROM: i16 = 9;
 
 impl ModernGroups {
-    /// Whether a commit is taken; none where the group is no modern one. `version` is none within a transaction.
+    /// Validates an offset commit. Returns `None` if the group is not a modern group. `version` is `None` for
+    /// a transactional commit.
     pub(in crate::coordinator) fn check_commit(
         &self,
         request: &OffsetCommitRequest,
@@ -29,7 +30,7 @@ impl ModernGroups {
         Some(self.groups.get(request.group_id.as_str())?.check_commit(request, topics, version))
     }
 
-    /// Whether offsets are told to who says to be this member.
+    /// Validates the member id and epoch of an OffsetFetch.
     pub(in crate::coordinator) fn check_fetch(
         &self,
         group: &str,
@@ -41,7 +42,8 @@ impl ModernGroups {
             return Ok(());
         }
         let member = group.members.get(id.unwrap_or_default()).ok_or(ResponseError::UnknownMemberId)?;
-        // The one before too: some clients begin at the end of a partition when they are refused.
+        // Accept the previous epoch too, because some clients start at the end of the partition if the
+        // request fails.
         if [member.current.epoch, member.current.previous_epoch].contains(&epoch) {
             Ok(())
         } else {
@@ -49,7 +51,7 @@ impl ModernGroups {
         }
     }
 
-    /// Whether it is a modern group that has offsets.
+    /// Whether the group is a modern group of a kind that stores committed offsets.
     pub(in crate::coordinator) fn keeps_offsets(&self, group: &str) -> bool {
         self.groups.get(group).is_some_and(|group| group.kind != Kind::Share)
     }
@@ -79,7 +81,7 @@ impl ModernGroup {
         if member.profile.classic.is_none() && version.is_some_and(|version| version < MEMBER_EPOCH_FROM) {
             return Err(ResponseError::UnsupportedVersion);
         }
-        // An older epoch will do for what the member has had ever since (KIP-1251).
+        // An older epoch is accepted for partitions that the member has held since that epoch (KIP-1251).
         let mut known = request
             .topics
             .iter()
@@ -98,7 +100,7 @@ impl ModernGroup {
         Err(if version.is_some() { stale(member) } else { ResponseError::IllegalGeneration })
     }
 
-    /// The epoch at which a member got a partition, or the task that reads it.
+    /// Returns the epoch at which a member was assigned a partition, or the task that reads the partition.
     fn held_since(&self, member: &Member, topic: &KnownTopic, number: i32) -> Option<i32> {
         let mut parts = self.application.subtopologies().iter();
         let reader = parts.find(|part| part.inputs().any(|name| *name == topic.name));
@@ -116,8 +118,8 @@ fn stale(member: &Member) -> ResponseError {
 }
 
 impl GroupCoordinator {
-    /// Of some modern groups: deletes the old offsets of topics that no member reads, and empty groups left without
-    /// any. The next ones follow soon.
+    /// Scans a limited number of modern groups. Deletes expired offsets of topics that no member reads, and
+    /// empty groups left without offsets. Schedules itself again if more groups remain.
     pub(in crate::coordinator) fn expire_modern(&mut self) {
         let from = self.modern.expiry_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         let some = self.modern.groups.range::<Name, _>((from, Bound::Unbounded)).take(EXPIRY_GROUPS_PER_TICK);
@@ -139,7 +141,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Before a group is deleted: an empty modern one becomes a classic one, which goes as those do.
+    /// Converts an empty modern group to a classic group, so that the classic code path can delete it.
     pub(in crate::coordinator) fn prepare_deletion(&mut self, id: &str) {
         if self.modern.groups.get(id).is_some_and(|group| group.members.is_empty() && group.shared.is_empty())
         {

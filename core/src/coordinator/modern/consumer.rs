@@ -1,4 +1,4 @@
-//! ConsumerGroupHeartbeat: joining, staying and leaving, also of static members.
+//! ConsumerGroupHeartbeat: joining, heartbeating and leaving, for dynamic and static members.
 
 use chronik_net::codec::modern::{Assignment, ConsumerHeartbeat, HeartbeatAnswer};
 use chronik_net::codec::{ErrorCode, Fault};
@@ -74,14 +74,15 @@ impl GroupCoordinator {
         group.resubscribe(id, profile);
         self.match_topics(group, id, sender.sight.as_deref());
         let has_news = self.advance(group, id, owned.as_ref());
-        // A client says everything again when it may have missed an answer.
+        // A client sends all fields again when it may have missed a response.
         let names_topics = beat.topic_names.is_some() || beat.topic_regex.is_some();
         let is_full = beat.rebalance_timeout_ms != -1 && names_topics && owned.is_some();
         Ok(self.heartbeat_answer(group, id, has_news || is_full, beat.member_epoch))
     }
 
-    /// A new member takes the place of the one that stood for its instance, with all that it had and was to have.
-    /// One of the classic protocol never says that it is away, and never waits for that.
+    /// Replaces the member that holds an instance id with a new member, which inherits its current and target
+    /// assignments. The old member must have left first, unless either member uses the classic protocol,
+    /// which has no temporary leave.
     pub(super) fn succeed(
         &mut self,
         group: &mut ModernGroup,
@@ -107,7 +108,7 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// A member leaves for good, or a static one for a while.
+    /// Removes a member, or marks a static member as temporarily away.
     pub(super) fn leave(
         &mut self,
         group: &mut ModernGroup,
@@ -126,7 +127,7 @@ impl GroupCoordinator {
         Ok(HeartbeatAnswer { member_id: Some(id.clone()), member_epoch: epoch, ..HeartbeatAnswer::default() })
     }
 
-    /// The assignment is in it where it may be news.
+    /// Builds a heartbeat response. The assignment is included only if the client may not have it yet.
     pub(super) fn heartbeat_answer(
         &self,
         group: &ModernGroup,
@@ -146,7 +147,8 @@ impl GroupCoordinator {
     }
 }
 
-/// What an instance keeps while no member reads for it. What it was to give up is free.
+/// Returns the assignment that a static instance keeps while it has no active member. Partitions pending
+/// revocation are released.
 fn kept(current: &Current, epoch: i32) -> Current {
     Current {
         epoch,
@@ -156,7 +158,7 @@ fn kept(current: &Current, epoch: i32) -> Current {
 }
 
 fn check(beat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
-    // In version 0 the coordinator gives a new member its id.
+    // In version 0 the coordinator generates the id of a new member.
     let needs_id = version > 0 || beat.member_epoch != 0;
     require(!(needs_id && is_blank(Some(&beat.member_id))), "MemberId can't be empty.")?;
     require(!is_blank(Some(&beat.group_id)), "GroupId can't be empty.")?;
@@ -174,7 +176,7 @@ fn check(beat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
                 "TopicPartitions must be empty when (re-)joining.",
             )?;
             let subscribes = beat.topic_names.is_some() || beat.topic_regex.is_some();
-            require(subscribes, "A member that joins must name its topics, or a regular expression.")
+            require(subscribes, "A joining member must provide topic names or a regular expression.")
         }
         AWAY => require(beat.instance_id.is_some(), "InstanceId can't be null."),
         epoch => require(epoch >= LEAVES, "MemberEpoch is invalid."),

@@ -1,4 +1,4 @@
-//! Modern groups as administrators and the admin endpoint see them.
+//! Descriptions of modern groups for admin requests and the admin endpoint.
 
 use std::ops::Bound;
 
@@ -15,7 +15,7 @@ use crate::coordinator::report::{CommittedOffset, GroupReport};
 use crate::coordinator::{Name, Topics};
 
 impl ModernGroups {
-    /// The groups after this id, without their offsets.
+    /// Returns reports, without offsets, on the groups whose ids sort after `after`.
     pub(in crate::coordinator) fn reports(&self, after: Bound<&str>) -> impl Iterator<Item = GroupReport> {
         self.groups.range::<str, _>((after, Bound::Unbounded)).map(|(id, group)| GroupReport {
             id: id.clone(),
@@ -28,7 +28,7 @@ impl ModernGroups {
         })
     }
 
-    /// Where a share group stood in its partitions when that was last asked.
+    /// Returns the most recently fetched positions of a share group in its partitions.
     pub(in crate::coordinator) fn positions(&self, group: &str) -> impl Iterator<Item = CommittedOffset> {
         let topics = self.groups.get(group).into_iter().flat_map(|group| group.shared.values());
         topics.flat_map(|topic| {
@@ -96,7 +96,7 @@ impl ModernGroup {
             target: tasks(&member.target),
             ..StreamsMember::default()
         });
-        // Never null: Java's admin client fails on that.
+        // Never null, because the Java admin client fails on a null topology.
         let topology = Some(self.described_topology());
         let group = DescribedStreamsGroup {
             fault,
@@ -143,7 +143,7 @@ impl ModernGroup {
     }
 }
 
-/// Topics that were deleted are left out.
+/// Converts units to an assignment with topic names, omitting deleted topics.
 fn named<'a>(units: impl IntoIterator<Item = &'a Unit>, topics: &dyn Topics) -> Assignment<TopicPartitions> {
     let rows = listed(units, Source::topic).into_iter().filter_map(|row| {
         Some(TopicPartitions {

@@ -1,8 +1,10 @@
-//! What a group coordinator asks of share coordinators: to make, reset, delete and sum up the states of a group.
+//! Requests from a group coordinator to share coordinators ("errands"): initialize, reset, delete or
+//! summarize the share-partition states of a group.
 //!
-//! An errand is sent again until it is answered, so all of them can be done twice. ORDER: it leaves once the
-//! group's record of it is committed; a new coordinator finds there what is half done. A partition is assigned
-//! once its state is there. A state has one change on its way at most: a newer one takes the place of the older.
+//! A request is resent until it gets a reply, so all of them are idempotent. ORDER: a request is sent only
+//! after the group record that describes it is committed, so that a new coordinator can resume unfinished
+//! work. A partition is assigned only once its state exists. Each state has at most one change in flight; a
+//! newer change replaces the older one.
 
 use std::collections::BTreeMap;
 
@@ -21,21 +23,22 @@ use crate::coordinator::{
     Action, AppendToken, GroupCoordinator, GroupRequest, GroupResponse, KnownTopic, Name, RequestKind,
 };
 
-/// An errand that was refused goes again after so long, one without an answer after ten times that.
+/// Delay before a rejected request is resent. A request without a reply is resent after ten times this delay.
 const AGAIN_MS: u64 = 100;
-/// How often a group with members finds out where it stands, for its lag; one without, a twelfth as often.
+/// Interval at which a group with members refreshes its positions, which are used to compute lag. An empty
+/// group uses twelve times this interval.
 const POSITIONS_MS: u64 = 5_000;
 
-/// A topic in which a share group has states: in its first so many partitions.
+/// A topic for which a share group has share-partition states. The first `ready_count` partitions have one.
 #[derive(Default)]
 pub(super) struct SharedTopic {
     pub name: Name,
     pub ready_count: usize,
-    /// With those that are being made.
+    /// Number of partitions with a state, including states that are still being initialized.
     pub wanted_count: usize,
-    /// Its states are being deleted.
+    /// Whether the topic's states are being deleted.
     pub is_going: bool,
-    /// By partition: the start offset, plus the records above it that are done. Not stored.
+    /// Position per partition: the start offset plus the number of finished records above it. Not persisted.
     pub positions: BTreeMap<i32, i64>,
 }
 
@@ -45,39 +48,41 @@ impl SharedTopic {
     }
 }
 
-/// Whom an answer is for.
+/// The use of a share coordinator's reply.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose {
-    /// The group: a state has changed.
+    /// Informs the group that a state change has completed.
     Change,
-    /// Its lag. Asked once: the next time is soon.
+    /// Updates the group's position for lag reporting. Not resent, because the next refresh follows soon.
     Position,
-    /// A row of a topic in the answer to a call.
+    /// Fills in one partition of a DescribeShareGroupOffsets response.
     Describe { call: u64, place: (usize, usize) },
 }
 
-/// What becomes of a call.
+/// The step that completes a waiting call.
 pub(super) enum Then {
-    /// It is answered so once no change of its group is under way.
+    /// Send this response once the group has no state changes in flight.
     Answer(ModernResponse),
-    /// Then the group itself is deleted.
+    /// Delete the group once it has no state changes in flight.
     Delete(DeleteGroupsRequest),
-    /// It is answered once so many more rows are filled in.
+    /// Respond once the `missing` partitions have been filled in.
     Describe { group: GroupStarts, missing: usize },
 }
 
 struct Errand {
     message: ShareMessage,
     purpose: Purpose,
-    /// It waits for the appends before this one; none until the event that made it has ended.
+    /// The request waits for all appends before this token. `None` until the event that created the request
+    /// has been handled.
     after: Option<AppendToken>,
     is_sent: bool,
 }
 
-/// The errands of one coordinator, and the calls that wait for them.
+/// A coordinator's outstanding share coordinator requests, and the calls that wait for them.
 #[derive(Default)]
 pub(super) struct Errands {
-    /// Begins at random: answers to a former coordinator may still come.
+    /// The last request number. Starts at a random value, because replies to a previous coordinator may still
+    /// arrive.
     last_number: Option<i64>,
     open: BTreeMap<i64, Errand>,
     changes: BTreeMap<ShareKey, i64>,
@@ -91,7 +96,7 @@ impl Errands {
         self.last_call
     }
 
-    /// Whether states of a group are being changed: in this topic, or in any.
+    /// Whether the group has state changes in flight for `topic_id`, or for any topic if it is `None`.
     fn is_changing(&self, group: &Name, topic_id: Option<Uuid>) -> bool {
         let from = ShareKey { group: group.clone(), topic_id: topic_id.unwrap_or_default(), partition: 0 };
         let first = self.changes.range(from..).next();
@@ -100,7 +105,7 @@ impl Errands {
 }
 
 impl GroupCoordinator {
-    /// Has states made for all that members subscribe to.
+    /// Initializes share-partition states for all subscribed topics.
     pub(super) fn share_topics(&mut self, group: &mut ModernGroup) {
         let known: Vec<KnownTopic> =
             group.topic_names().into_iter().filter_map(|name| self.topics.topic(name)).collect();
@@ -116,7 +121,7 @@ impl GroupCoordinator {
         if topic.is_going || topic.wanted_count >= known.partition_count {
             return;
         }
-        // All that is in partitions which were added has come after the group.
+        // Added partitions start at offset 0, because all of their records are newer than the group.
         let start = if topic.ready_count > 0 { 0 } else { -1 };
         let from = std::mem::replace(&mut topic.wanted_count, known.partition_count);
         group.changed.insert(Part::Topics);
@@ -125,7 +130,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Has a topic's states deleted; gives whether there are any.
+    /// Starts deleting a topic's states. Returns whether the group had any.
     pub(super) fn unshare_topic(&mut self, group: &mut ModernGroup, topic_id: Uuid) -> bool {
         let Some(topic) = group.shared.get_mut(&topic_id) else { return false };
         *topic = SharedTopic { name: topic.name.clone(), is_going: true, ..Default::default() };
@@ -134,13 +139,13 @@ impl GroupCoordinator {
         match self.topics.topic_by_id(&topic_id) {
             Some(known) => (0..known.partition_count as i32)
                 .for_each(|partition| self.change_state(group, topic_id, partition, Operation::Delete, -1)),
-            // Its states have gone with it.
+            // The states were deleted together with the topic.
             None => drop(group.shared.remove(&topic_id)),
         }
         true
     }
 
-    /// After a load: goes on with what was half done.
+    /// Resumes unfinished state changes after the group is loaded.
     pub(super) fn resume_sharing(&mut self, group: &mut ModernGroup) {
         for topic_id in group.shared.keys().copied().collect::<Vec<_>>() {
             match (self.topics.topic_by_id(&topic_id), group.shared.get_mut(&topic_id)) {
@@ -154,7 +159,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Share groups forget a topic that was deleted.
+    /// Removes a deleted topic from all share groups.
     pub(in crate::coordinator) fn shared_topic_deleted(&mut self, topic_id: Uuid) {
         let sharing = self.modern.groups.values().filter(|group| group.shared.contains_key(&topic_id));
         for id in sharing.map(|group| group.id.clone()).collect::<Vec<_>>() {
@@ -181,7 +186,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// It leaves after the event at hand.
+    /// Queues a request, which is sent after the current event has been handled.
     pub(super) fn send_errand(
         &mut self,
         key: ShareKey,
@@ -201,7 +206,7 @@ impl GroupCoordinator {
             .message
     }
 
-    /// It is time to send an errand, or to send it again.
+    /// Sends or resends a request when its timer fires.
     pub(in crate::coordinator) fn errand_is_due(&mut self, number: i64) {
         let mark = self.append_mark();
         let Errands { open, calls, .. } = &mut self.modern.errands;
@@ -222,7 +227,7 @@ impl GroupCoordinator {
         self.timers.schedule(TimerKey::Errand(number), self.deadline_in(wait_ms));
     }
 
-    /// Takes the answer to an errand.
+    /// Handles a share coordinator's reply.
     pub fn share_answered(&mut self, answer: &ShareMessage, now_ms: u64, wall_ms: i64) {
         self.clock = crate::coordinator::service::Clock { now_ms, wall_ms };
         let timer = TimerKey::Errand(answer.number);
@@ -252,7 +257,7 @@ impl GroupCoordinator {
         let ShareKey { group: id, topic_id, .. } = &answer.key;
         self.modern.errands.changes.remove(&answer.key);
         let Some(mut group) = self.modern.groups.remove(id) else { return };
-        // A former group of this name has left it behind.
+        // A higher state epoch was left by an earlier group with the same id.
         if answer.state.state_epoch > group.epoch {
             group.epoch = answer.state.state_epoch;
             group.raise_epoch();
@@ -264,7 +269,8 @@ impl GroupCoordinator {
             }
             group.topics_seen = None;
         }
-        // Once for all topics: they are one record, and a new coordinator may well do all of it again.
+        // Write only when all topics are done, because they share one record and a new coordinator can safely
+        // repeat all changes.
         if !self.modern.errands.is_changing(id, None) {
             group.changed.insert(Part::Topics);
             self.timers.schedule_by(TimerKey::Positions(id.clone()), self.clock.now_ms);
@@ -279,7 +285,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// First the start, from the share coordinator; then the lag, by the end that the partition's leader tells.
+    /// Fills in one partition of a describe response in two steps: the start offset from the share
+    /// coordinator, then the lag from the end offset reported by the partition leader.
     fn fill_row(&mut self, call: u64, place: (usize, usize), answer: &ShareMessage) {
         let Some((_, _, Then::Describe { group, missing })) = self.modern.errands.calls.get_mut(&call) else {
             return;
@@ -299,7 +306,7 @@ impl GroupCoordinator {
         self.end_call_if_done(call);
     }
 
-    /// Asks where a group stands in each of its partitions.
+    /// Requests the group's position in each of its partitions.
     pub(in crate::coordinator) fn positions_are_due(&mut self, id: &Name) {
         let Some(group) = self.modern.groups.get(id).filter(|group| !group.shared.is_empty()) else { return };
         let is_at_rest = group.members.is_empty();
@@ -347,7 +354,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// A call waits no longer. Its changes go on.
+    /// Fails a waiting call. Its state changes continue.
     pub(in crate::coordinator) fn refuse_call(&mut self, call: u64, error: ResponseError) {
         let Some((waiter, _, then)) = self.modern.errands.calls.remove(&call) else { return };
         let response = match then.into_response() {
@@ -359,7 +366,7 @@ impl GroupCoordinator {
         self.reply(waiter, response);
     }
 
-    /// This node no longer leads.
+    /// Fails all waiting calls and discards the modern groups after a loss of leadership.
     pub(in crate::coordinator) fn deactivate_modern(&mut self) {
         while let Some((call, _)) = self.modern.errands.calls.first_key_value() {
             self.refuse_call(*call, ResponseError::NotCoordinator);
@@ -369,7 +376,7 @@ impl GroupCoordinator {
 }
 
 impl Then {
-    /// The answer, or the request that is still to be served.
+    /// Returns the response, or the DeleteGroups request that remains to be handled.
     fn into_response(self) -> Result<GroupResponse, DeleteGroupsRequest> {
         Ok(GroupResponse::Modern(match self {
             Self::Answer(response) => response,

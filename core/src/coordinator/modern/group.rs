@@ -1,5 +1,5 @@
-//! The state of one modern group. Members change through its methods alone: they keep its indexes, and note which
-//! records are to be written.
+//! The state of one modern group. Members must be changed only through the group's methods, which maintain
+//! the indexes and track the records to write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,42 +21,44 @@ pub(super) struct ModernGroup {
     pub id: Name,
     pub kind: Kind,
     pub settings: Arc<Settings>,
-    /// The newest state of members and topics.
+    /// The group epoch, which identifies the latest state of members and topics.
     pub epoch: i32,
-    /// Of the topics as they were at that epoch.
+    /// Hash of the subscribed topics' metadata at the group epoch.
     pub topics_hash: i64,
-    /// The group epoch for which the members' targets were computed, and when, in Unix milliseconds.
+    /// The group epoch for which the target assignment was computed, and the time of computation in Unix
+    /// milliseconds.
     pub target_epoch: i32,
     pub target_wall_ms: i64,
-    /// No target is computed before then. By the monotonic clock: the other one may be set back.
+    /// Earliest time for the next target assignment. Uses the monotonic clock, because the wall clock can go
+    /// backwards.
     pub next_target_ms: u64,
-    /// Until then members are asked to send heartbeats more often.
+    /// Time until which members get a shorter heartbeat interval.
     pub restless_until_ms: u64,
     pub members: BTreeMap<Name, Member>,
-    /// The regular expressions of its members.
+    /// The regular expressions that members subscribe with.
     pub patterns: BTreeMap<Name, Pattern>,
-    /// Of a share group: the topics in which it has, or gets, a state.
+    /// Share groups only: the topics whose share-partition states exist or are being initialized.
     pub shared: BTreeMap<Uuid, SharedTopic>,
-    /// Of a streams group.
+    /// Streams groups only: the application state.
     pub application: Application,
-    /// The version of the metadata at which its topics were looked at; none when that is due.
+    /// The metadata version at which the group's topics were last checked; `None` forces a check.
     pub topics_seen: Option<u64>,
-    /// What the event at hand has changed.
+    /// The records changed by the current event.
     pub changed: BTreeSet<Part>,
-    /// The event at hand has made it of a classic group.
+    /// Whether the current event converted this group from a classic group.
     pub replaces_classic: bool,
     has_new_epoch: bool,
-    /// Who has a unit; several only for standby tasks.
+    /// The owners of each unit. Only standby tasks can have several.
     owners: BTreeSet<(Unit, Name)>,
     /// Instance id → member id.
     instances: BTreeMap<Name, Name>,
-    /// How many members name each topic.
+    /// Number of members that subscribe to each topic by name.
     subscribers: BTreeMap<Name, usize>,
     classic_count: usize,
 }
 
 impl ModernGroup {
-    /// A group without members, which is still to be written.
+    /// Creates an empty group whose records are marked as changed.
     pub fn new(id: Name, kind: Kind) -> Box<Self> {
         let changed = [Part::Group, Part::TargetEpoch].into();
         Box::new(Self { id, kind, epoch: 1, target_epoch: 1, changed, ..Self::default() })
@@ -66,7 +68,7 @@ impl ModernGroup {
         self.settings.of(self.kind)
     }
 
-    /// Something has changed that the target depends on. One event takes one epoch.
+    /// Increments the group epoch, at most once per event, after a change that affects the target assignment.
     pub fn raise_epoch(&mut self) {
         if !std::mem::replace(&mut self.has_new_epoch, true) {
             self.epoch = self.epoch.saturating_add(1);
@@ -74,7 +76,7 @@ impl ModernGroup {
         self.changed.insert(Part::Group);
     }
 
-    /// Ends an event: what it has changed.
+    /// Finishes the current event and returns the records that it changed.
     pub fn take_changed(&mut self) -> BTreeSet<Part> {
         self.has_new_epoch = false;
         let unused = self.patterns.iter().filter(|(_, pattern)| pattern.member_count == 0);
@@ -83,7 +85,7 @@ impl ModernGroup {
         std::mem::take(&mut self.changed)
     }
 
-    /// Kafka's name of its state.
+    /// Returns the group state, as Kafka names it.
     pub fn state(&self) -> &'static str {
         match self.kind {
             _ if self.members.is_empty() => "Empty",
@@ -95,7 +97,7 @@ impl ModernGroup {
         }
     }
 
-    /// Whether a member has all that it is to have.
+    /// Whether a member is fully reconciled at the group epoch.
     pub fn is_settled(&self, member: &Member) -> bool {
         member.current.epoch == self.epoch && member.current.progress == Progress::Stable
     }
@@ -115,7 +117,7 @@ impl ModernGroup {
         Some(member)
     }
 
-    /// Gives whether it is another one than before.
+    /// Sets a member's profile. Returns whether it changed.
     pub fn set_profile(&mut self, id: &Name, profile: Profile) -> bool {
         let Some(member) = self.members.get_mut(id).filter(|member| member.profile != profile) else {
             return false;
@@ -146,18 +148,18 @@ impl ModernGroup {
         }
     }
 
-    /// The members that have a unit, or have still to give it up.
+    /// Returns the members that are assigned a unit or have yet to revoke it.
     pub fn owners_of<'a>(&'a self, unit: &'a Unit) -> impl Iterator<Item = &'a Name> {
         let from = self.owners.range((unit.clone(), Name::default())..);
         from.take_while(move |(owned, _)| owned == unit).map(|(_, member)| member)
     }
 
-    /// The member that stands for an instance.
+    /// Returns the member that holds an instance id.
     pub fn holder_of(&self, instance_id: &str) -> Option<&Name> {
         self.instances.get(instance_id)
     }
 
-    /// The member of this id, which must stand for the instance if one is named.
+    /// Looks up a member by id. If an instance id is given, the member must hold it.
     pub fn identify(&self, id: &str, instance_id: Option<&str>) -> Result<&Member, ErrorCode> {
         if let Some(instance_id) = instance_id
             && **self.holder_of(instance_id).ok_or(ErrorCode::UnknownMemberId)? != *id
@@ -167,12 +169,12 @@ impl ModernGroup {
         self.members.get(id).ok_or(ErrorCode::UnknownMemberId)
     }
 
-    /// Whether it has members, and all of them speak the classic protocol.
+    /// Whether the group is non-empty and all members use the classic protocol.
     pub fn is_all_classic(&self) -> bool {
         self.classic_count > 0 && self.classic_count == self.members.len()
     }
 
-    /// The names of all topics that its target depends on.
+    /// Returns the names of all topics that the target assignment depends on.
     pub fn topic_names(&self) -> BTreeSet<&Name> {
         let used = self.patterns.values().filter(|pattern| pattern.member_count > 0);
         let matched = used.flat_map(|pattern| &pattern.topics);
@@ -188,7 +190,7 @@ impl ModernGroup {
             || (!self.members.is_empty() && inputs.any(|name| **name == *topic))
     }
 
-    /// The names of the topics that one member subscribes to; some may come twice.
+    /// Returns the names of the topics that a member subscribes to, possibly with duplicates.
     pub fn subscription<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = &'a Name> {
         let pattern = member.profile.topic_regex.as_ref().and_then(|text| self.patterns.get(text));
         let matched = pattern.into_iter().flat_map(|pattern| pattern.topics.difference(&member.hidden));

@@ -1,8 +1,8 @@
-//! Modern groups and their log: what an event has changed becomes one append, answers wait for it, and a new
-//! coordinator builds the groups from the last value of each key.
+//! Persistence of modern groups. The changes from one event become one append, responses wait for that
+//! append, and a new coordinator rebuilds the groups from the last value of each key.
 //!
-//! Invariant: `stored` is what the committed log says. It is what takes the place of a long log, so that a log
-//! which ends in the midst of that copy says the same.
+//! Invariant: `stored` matches the committed partition log. A long log is replaced by a copy of `stored`, so
+//! a log that ends partway through that copy still yields the same state.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::coordinator::timers::TimerKey;
 use crate::coordinator::{GroupCoordinator, GroupResponse, Name};
 
 impl ModernGroups {
-    /// Takes a committed record from the log; none where it is no modern group's.
+    /// Loads a committed record. Returns `None` if it does not belong to a modern group.
     pub(in crate::coordinator) fn load(
         &mut self,
         key: &[u8],
@@ -50,11 +50,11 @@ impl ModernGroups {
 }
 
 impl GroupCoordinator {
-    /// All records are loaded: builds the groups.
+    /// Builds the groups after all records have been loaded.
     pub(in crate::coordinator) fn activate_modern(&mut self) {
         let mut groups: BTreeMap<(Name, Kind), Box<ModernGroup>> = BTreeMap::new();
         for (key, value) in &self.modern.stored {
-            // Both were read when they were loaded.
+            // The key and the value were validated when they were loaded.
             let Ok(Some(Key { group, kind, part })) = Key::decode(key) else { continue };
             let group = groups.entry((group.clone(), kind)).or_insert_with(|| ModernGroup::new(group, kind));
             let _ = group.restore(&part, value);
@@ -72,7 +72,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Ends the work on a group: appends what has changed.
+    /// Returns a group to the map and appends its changed records.
     pub(super) fn put_back(&mut self, mut group: Box<ModernGroup>) {
         let may_downgrade = group.settings.may_downgrade && group.members.len() <= self.size_max();
         if may_downgrade && group.can_be_classic() {
@@ -85,7 +85,8 @@ impl GroupCoordinator {
         self.modern.groups.insert(group.id.clone(), group);
     }
 
-    /// Deletes all records of a group that is not put back; `successor` is the classic group in its place.
+    /// Deletes all records of a group that has been removed from the map. `successor` is the classic group
+    /// that replaces it, if any.
     pub(super) fn erase(&mut self, group: &mut ModernGroup, successor: Option<Change>) {
         for id in group.members.keys().cloned().collect::<Vec<_>>() {
             self.expel(group, &id);
@@ -96,8 +97,10 @@ impl GroupCoordinator {
         self.write(group, parts.into_iter().map(|part| (None, part)).collect(), successor);
     }
 
-    /// ORDER: Kafka's own coordinator reads records one by one, and wants what depends on another deleted before it
-    /// and written after it.
+    /// Appends the given records as one batch.
+    ///
+    /// ORDER: Kafka's coordinator replays records one at a time. If one record depends on another, it must be
+    /// deleted before the other and written after it.
     fn write(&mut self, group: &ModernGroup, mut parts: Vec<(Option<Bytes>, Part)>, classic: Option<Change>) {
         if parts.is_empty() {
             return;
@@ -121,7 +124,7 @@ impl GroupCoordinator {
         self.modern.last_append = Some(token);
     }
 
-    /// Answers once all that modern groups have decided so far is committed.
+    /// Responds once all changes made so far to modern groups are committed.
     pub(in crate::coordinator) fn reply_when_committed(&mut self, waiter: Waiter, response: GroupResponse) {
         let token = self.modern.last_append.filter(|_| !is_planted(Bug::HeartbeatAnsweredEarly));
         match token.and_then(|token| Some((token, self.in_flight.get_mut(&token)?))) {

@@ -1,4 +1,4 @@
-//! One member of a modern group, and the units of work that it has.
+//! A member of a modern group and its assigned units of work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,28 +8,28 @@ use uuid::Uuid;
 use super::records::Classic;
 use crate::coordinator::Name;
 
-/// The epoch by which a member leaves.
+/// The epoch that a member sends to leave the group.
 pub(super) const LEAVES: i32 = -1;
-/// The epoch of a static member that is away, and keeps its partitions for its session.
+/// The epoch of a static member that has left temporarily. It keeps its partitions until its session expires.
 pub(super) const AWAY: i32 = -2;
 
-/// What units are numbered within.
+/// The topic or subtopology that a unit belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
     Topic(Uuid),
-    /// The tasks of a subtopology.
+    /// The active tasks of a subtopology.
     Active(Name),
-    /// The copies of their state.
+    /// The standby tasks of a subtopology, which replicate the state of the active tasks.
     Standby(Name),
 }
 
-/// What is assigned: a partition, or a task in one role.
+/// The unit of assignment: a partition, or a task in one role (active or standby).
 pub(super) type Unit = (Source, i32);
 pub(super) type Units = BTreeSet<Unit>;
-/// Units, each with the epoch at which its member got it.
+/// Units, each with the epoch at which it was assigned to the member.
 pub(super) type Held = BTreeMap<Unit, i32>;
 
-/// What a member says of itself. Each kind of group uses some of it.
+/// The metadata that a member sends in its heartbeats. Each kind of group uses a subset of the fields.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Profile {
     pub instance_id: Option<Name>,
@@ -37,11 +37,11 @@ pub(super) struct Profile {
     pub client_id: Name,
     pub client_host: Name,
     pub rebalance_timeout_ms: i32,
-    /// Sorted, each once.
+    /// Sorted, without duplicates.
     pub topic_names: Vec<Name>,
     pub topic_regex: Option<Name>,
     pub assignor: Option<Name>,
-    /// Some where it speaks the classic protocol.
+    /// Set if the member uses the classic protocol.
     pub classic: Option<Classic>,
     pub topology_epoch: i32,
     pub process_id: Name,
@@ -49,19 +49,19 @@ pub(super) struct Profile {
     pub client_tags: Vec<KeyValue>,
 }
 
-/// How far a member has come towards its target.
+/// A member's reconciliation state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// It has all of its epoch.
+    /// The member has the full assignment of its epoch.
     #[default]
     Stable,
-    /// It has still to give something up.
+    /// The member has yet to revoke some units.
     Unrevoked,
-    /// It waits for something that another one has.
+    /// The member is waiting for units that another member still owns.
     Unreleased,
 }
 
-/// What a member has now.
+/// A member's current assignment.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Current {
     pub epoch: i32,
@@ -71,24 +71,27 @@ pub(super) struct Current {
     pub revoking: Held,
 }
 
-/// A member. Profile, target and what it has are a record each; the rest is not stored.
+/// A member. Its profile, target assignment and current assignment are stored in one record each; the other
+/// fields are not persisted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Member {
     pub profile: Profile,
     pub target: Units,
     pub current: Current,
-    /// Topics that its regular expression matches and that it may not know of.
+    /// Topics that match the member's regular expression but that it is not authorized to describe.
     pub hidden: BTreeSet<Name>,
-    /// It is removed then, unless it is heard of.
+    /// Time at which the member is removed unless it sends a heartbeat.
     pub session_ends_ms: u64,
-    /// It is removed then, unless it has done what it was told to: give units up, join, sync.
+    /// Time at which the member is removed unless it completes the requested step: revoke units, join or
+    /// sync.
     pub step_ends_ms: Option<u64>,
-    /// When its timer fires. A heartbeat only moves the end of the session; the timer finds that out.
+    /// Time at which the member's timer fires. A heartbeat only extends the session; the timer is rescheduled
+    /// when it fires.
     pub timer_ms: Option<u64>,
 }
 
 impl Current {
-    /// All that nobody else may have.
+    /// Returns the units that no other member may be assigned.
     pub fn owned(&self) -> impl Iterator<Item = &Unit> {
         self.assigned.keys().chain(self.revoking.keys())
     }
@@ -116,13 +119,13 @@ impl Source {
     }
 }
 
-/// The units of a list from the wire.
+/// Converts a protocol partition list to units.
 pub(super) fn units<K: Clone>(list: &[Partitions<K>], source: fn(K) -> Source) -> impl Iterator<Item = Unit> {
     list.iter()
         .flat_map(move |row| row.partitions.iter().map(move |number| (source(row.of.clone()), *number)))
 }
 
-/// Of sorted units, those of one sort as a list for the wire.
+/// Converts the sorted units whose source matches `key` to a protocol partition list.
 pub(super) fn listed<'a, K: Clone + PartialEq>(
     units: impl IntoIterator<Item = &'a Unit>,
     key: fn(&Source) -> Option<&K>,
@@ -138,7 +141,7 @@ pub(super) fn listed<'a, K: Clone + PartialEq>(
     list
 }
 
-/// Sorted units as tasks.
+/// Converts sorted units to task lists.
 pub(super) fn tasks<'a>(units: impl IntoIterator<Item = &'a Unit> + Clone) -> Tasks {
     Tasks {
         active: listed(units.clone(), Source::active),

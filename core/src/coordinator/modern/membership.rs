@@ -1,4 +1,5 @@
-//! What the heartbeats of all kinds do alike: find the group, check the epoch, move the member on, watch its time.
+//! Heartbeat handling common to all group kinds: finding the group, checking the epoch, reconciling the
+//! member and tracking its timeouts.
 
 use chronik_net::codec::{ErrorCode, Fault};
 use chronik_wal::planted::{Bug, is_planted};
@@ -10,17 +11,20 @@ use crate::coordinator::service::GROUPS_MAX;
 use crate::coordinator::timers::TimerKey;
 use crate::coordinator::{GroupCoordinator, Name};
 
-/// While a group changes, its members send so many heartbeats in the time of one. A member learns of a change only
-/// by its heartbeat, and a partition that moves needs one of each of its two owners.
+/// Factor by which the heartbeat interval is shortened while a group is rebalancing. A member learns of
+/// changes only through heartbeats, and moving a partition takes one heartbeat from both the old and the new
+/// owner.
 const HURRY: u64 = 10;
-/// But no more than so many a second, all of them together.
+/// Maximum number of heartbeats per second from a whole group at the shortened interval.
 const HURRIED_PER_SECOND_MAX: u64 = 2_000;
 const HURRIED_INTERVAL_MS_MIN: u64 = 100;
-/// Nearly all sessions have been renewed by their end. They are looked at up to so much before it, many in one turn.
+/// Granularity to which member timers are rounded down, so that many are checked in one shard step. Nearly
+/// all sessions have been renewed by the time they are checked.
 const LOOK_TOGETHER_MS: u64 = 100;
 
 impl GroupCoordinator {
-    /// Works on a group of one kind, and writes what that has changed. With `joins` it is made if need be.
+    /// Runs `work` on a group of the given kind and appends the resulting changes. If `joins` is set, a
+    /// missing group is created.
     pub(super) fn in_group<T>(
         &mut self,
         kind: Kind,
@@ -41,14 +45,14 @@ impl GroupCoordinator {
         let mut group = found.ok_or_else(|| self.not_found(kind, id))?;
         group.settings = self.topics.settings(id);
         let outcome = work(self, &mut group);
-        // A join that is refused leaves no group behind.
+        // Do not create a group for a rejected join.
         if outcome.is_ok() || is_of_kind.is_some() || group.replaces_classic {
             self.put_back(group);
         }
         outcome
     }
 
-    /// Brings the group's epoch and target up to the metadata and to its members.
+    /// Updates the group epoch and target assignment to reflect the current metadata and members.
     pub(super) fn refresh(&mut self, group: &mut ModernGroup) {
         if group.topics_seen.replace(self.modern.topics_version) != Some(self.modern.topics_version) {
             match group.kind {
@@ -61,7 +65,8 @@ impl GroupCoordinator {
         group.assign_if_due(&*self.topics, self.clock);
     }
 
-    /// A member has been heard, and takes its next step. Gives whether that has changed what it may use.
+    /// Performs a member's next reconciliation step and renews its session. Returns whether its assignment
+    /// changed.
     pub(super) fn advance(&mut self, group: &mut ModernGroup, id: &Name, owned: Option<&Units>) -> bool {
         self.refresh(group);
         let mut has_news = false;
@@ -74,7 +79,8 @@ impl GroupCoordinator {
         has_news
     }
 
-    /// From now on a member has its rebalance timeout to do what it is told; or it has done that.
+    /// Starts the rebalance timeout within which a member must complete the requested step, or clears it if
+    /// `is_awaited` is false.
     pub(super) fn await_step(&self, group: &mut ModernGroup, id: &str, is_awaited: bool) {
         let Some(member) = group.members.get_mut(id) else { return };
         let timeout_ms = u64::try_from(member.profile.rebalance_timeout_ms).unwrap_or(0);
@@ -89,7 +95,8 @@ impl GroupCoordinator {
         self.watch(&group.id, id, member);
     }
 
-    /// All members of a group that was loaded or converted begin anew: that alone removes nobody.
+    /// Restarts the timeouts of all members of a loaded or converted group, so that loading or converting
+    /// does not expire any member.
     pub(super) fn renew_all(&mut self, group: &mut ModernGroup) {
         for id in group.members.keys().cloned().collect::<Vec<_>>() {
             self.await_step(group, &id, group.members[&id].current.progress == Progress::Unrevoked);
@@ -108,7 +115,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// The timer of a member has fired.
+    /// Handles a member's timer.
     pub(in crate::coordinator) fn member_is_due(&mut self, group_id: &Name, id: &Name) {
         let Some(mut group) = self.modern.groups.remove(group_id) else { return };
         if let Some(member) = group.members.get_mut(id) {
@@ -117,15 +124,15 @@ impl GroupCoordinator {
                 self.watch(group_id, id, member);
             } else {
                 let is_silent = member.session_ends_ms <= self.clock.now_ms;
-                let why = if is_silent { "its session has ended" } else { "it has not rebalanced in time" };
-                tracing::info!(group = &**group_id, member = &**id, "a member is removed: {why}");
+                let why = if is_silent { "its session timed out" } else { "it exceeded its rebalance timeout" };
+                tracing::info!(group = &**group_id, member = &**id, "removing a group member: {why}");
                 self.expel(&mut group, id);
             }
         }
         self.put_back(group);
     }
 
-    /// Removes a member for good: what it had is free.
+    /// Removes a member permanently and releases its units.
     pub(super) fn expel(&mut self, group: &mut ModernGroup, id: &Name) {
         self.timers.cancel(&TimerKey::Member { group: group.id.clone(), member_id: id.clone() });
         if let Some(member) = group.remove(id) {
@@ -137,7 +144,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// When a member is to send its next heartbeat.
+    /// Returns the interval until a member's next heartbeat.
     pub(super) fn heartbeat_interval_ms(&self, group: &ModernGroup, id: &Name) -> i32 {
         let (usual_ms, count) = (group.limits().heartbeat_interval_ms, group.members.len() as u64);
         let is_hurried = (count > 1 && self.clock.now_ms < group.restless_until_ms)
@@ -150,8 +157,8 @@ impl GroupCoordinator {
 }
 
 impl ModernGroup {
-    /// Lets a new member in, or one that is there at the epoch that it names. Epoch 0 is always right: so a member
-    /// that was fenced begins again.
+    /// Adds a new member, or validates the epoch of an existing one. Epoch 0 is always accepted, so that a
+    /// fenced member can rejoin.
     pub fn admit(&mut self, id: &Name, epoch: i32, owned: Option<&Units>) -> Result<(), Fault> {
         let Some(member) = self.members.get(id) else {
             if epoch != 0 {
@@ -160,7 +167,7 @@ impl ModernGroup {
             let most = self.limits().members_max;
             if self.members.len() >= most {
                 let why = format!(
-                    "The group has {most} members, as many as group.{}.max.size allows.",
+                    "The group has reached its limit of {most} members (group.{}.max.size).",
                     self.kind.name()
                 );
                 return Err(Fault::new(ErrorCode::GroupMaxSizeReached, why));
@@ -170,7 +177,8 @@ impl ModernGroup {
             return Ok(());
         };
         let now = &member.current;
-        // The answer with its new epoch may have been lost. That does no harm if it has nothing that is not its own.
+        // The response with the new epoch may have been lost. That is harmless if the member owns only units
+        // that are assigned to it.
         let is_harmless = || {
             self.kind == Kind::Share
                 || owned.is_some_and(|owned| owned.iter().all(|unit| now.assigned.contains_key(unit)))
@@ -184,7 +192,7 @@ impl ModernGroup {
             return Ok(());
         }
         let why = format!(
-            "The member is at epoch {}, not {epoch}: it must give up all that it has, and join again.",
+            "The member is at epoch {}, not {epoch}. It must abandon its assignment and rejoin the group.",
             now.epoch
         );
         Err(Fault::new(ErrorCode::FencedMemberEpoch, why))
@@ -194,7 +202,7 @@ impl ModernGroup {
         Fault::new(ErrorCode::UnknownMemberId, format!("Member {id} is not a member of group {}.", self.id))
     }
 
-    /// A member's profile with what every request says of its sender.
+    /// Returns a member's profile, updated with the client details that every request carries.
     pub fn profile_by(
         &self,
         id: &Name,
@@ -213,7 +221,7 @@ impl ModernGroup {
         profile
     }
 
-    /// As [`Self::set_profile`]; another subscription takes a new epoch.
+    /// Like [`Self::set_profile`], but also increments the group epoch if the subscription changed.
     pub fn resubscribe(&mut self, id: &Name, profile: Profile) {
         let before = &self.members[id].profile;
         if before.topic_names != profile.topic_names || before.topic_regex != profile.topic_regex {

@@ -1,7 +1,8 @@
-//! A group changes its kind: an empty one freely, a consumer group also while its members read. Offsets stay.
+//! Conversion between group kinds. Empty groups can be converted, and so can consumer groups with active
+//! members. Offsets are preserved.
 //!
-//! Invariant: the records that end the old group and those that begin the new one are one batch, and every member
-//! has afterwards what it had before.
+//! Invariant: the records that delete the old group and create the new one are written as one batch, and
+//! every member keeps its assignment.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use chronik_net::codec::{ErrorCode, Fault};
@@ -19,11 +20,11 @@ use crate::coordinator::store::Change;
 use crate::coordinator::wire::{Reader, put_string};
 use crate::coordinator::{GroupCoordinator, Name, Topics};
 
-/// The newest version of the classic consumers' subscriptions and assignments.
+/// The highest supported version of classic consumer subscriptions and assignments.
 const EMBEDDED_VERSION_MAX: i16 = 3;
 
 impl GroupCoordinator {
-    /// A modern group in the place of a classic one.
+    /// Replaces a classic group with a modern group.
     pub(super) fn take_over_classic(&mut self, kind: Kind, id: &Name) -> Result<Box<ModernGroup>, Fault> {
         let (classic, mut group) = (&self.groups[id], ModernGroup::new(id.clone(), kind));
         group.settings = self.topics.settings(id);
@@ -55,7 +56,7 @@ impl GroupCoordinator {
             return Err("group.consumer.migration.policy does not allow it");
         }
         if !classic.uses_consumer_protocol() {
-            return Err("its members are no consumers");
+            return Err("its members are not consumers");
         }
         if classic.members.len() > group.limits().members_max {
             return Err("it has more members than group.consumer.max.size");
@@ -71,7 +72,8 @@ impl GroupCoordinator {
             group.insert(id, Member { profile, target, current, ..Member::default() });
             claims.push((id, claimed));
         }
-        // A cooperative member goes on reading in a rebalance: what it has claimed is free once it has joined without it.
+        // A cooperative member keeps consuming during a rebalance, so a partition that it reported as owned
+        // is released only when it rejoins without that partition.
         for (id, claimed) in claims.into_iter().filter(|_| !is_planted(Bug::ClaimsForgotten)) {
             let mut current = group.members[id].current.clone();
             current.assigned.extend(
@@ -80,15 +82,15 @@ impl GroupCoordinator {
             group.set_current(id, current);
         }
         if !group.fits_one_batch() {
-            return Err("the subscriptions of its members take more than 4 MiB; stop them first");
+            return Err("its members' subscriptions exceed 4 MiB; stop the members first");
         }
         group.raise_epoch();
         Ok(())
     }
 
-    /// What a classic member says of itself, what it was assigned, and what it had when it joined.
+    /// Returns a classic member's profile, its assignment, and the partitions that it owned when it joined.
     fn converted(&self, member: &ClassicMember) -> Result<(Profile, Units, Units), &'static str> {
-        const UNREADABLE: &str = "a member's subscription or assignment cannot be read";
+        const UNREADABLE: &str = "a member's subscription or assignment cannot be decoded";
         let (_, metadata) = member.protocols.first().ok_or(UNREADABLE)?;
         let subscription = Subscription::decode(metadata, &*self.topics).map_err(|_| UNREADABLE)?;
         let mut owned = Units::new();
@@ -97,7 +99,7 @@ impl GroupCoordinator {
             owned =
                 reader.i16().and_then(|_| partitions(&mut reader, &*self.topics)).map_err(|_| UNREADABLE)?;
             if reader.i32().is_ok_and(|user_data_bytes| user_data_bytes > 0) {
-                return Err("its assignor sends data of its own; change to one of Kafka's assignors first");
+                return Err("its assignor uses custom user data; switch to one of Kafka's assignors first");
             }
         }
         let mut profile = Profile {
@@ -113,7 +115,8 @@ impl GroupCoordinator {
         Ok((profile, owned, subscription.owned))
     }
 
-    /// The members that are left all speak the classic protocol: they become a classic group, and rebalance.
+    /// Converts a group whose remaining members all use the classic protocol to a classic group, and starts a
+    /// rebalance.
     pub(super) fn downgrade(&mut self, group: &mut ModernGroup) {
         let mut classic = Group::new(group.id.clone(), self.clock.wall_ms);
         for (id, member) in &group.members {
@@ -123,7 +126,7 @@ impl GroupCoordinator {
             else {
                 continue;
             };
-            // The epoch that they know, so that they can commit before they join.
+            // Use the members' epoch as the generation, so that they can commit offsets before they rejoin.
             classic.generation = member.current.epoch;
             classic.insert(ClassicMember {
                 id: id.clone(),
@@ -142,14 +145,15 @@ impl GroupCoordinator {
         }
         (classic.protocol_type, classic.protocol) = (Some(CONSUMER_PROTOCOL_TYPE.into()), classic.vote());
         (classic.state, classic.is_committed) = (State::Stable, true);
-        // Without a leader: should another coordinator load this, it knows that the rebalance is still to come.
+        // Store no leader, so that another coordinator that loads this record knows that a rebalance is still
+        // due.
         let value = GroupValue { leader: None, ..classic.to_record(&classic.assignments()) };
         self.erase(group, Some(Change::Group { group: classic.id.clone(), value: Some(value) }));
         self.prepare_rebalance(&mut classic);
         self.put(classic);
     }
 
-    /// An empty modern group becomes what its offsets alone would be: an empty classic group.
+    /// Converts an empty modern group to an empty classic group that holds only its offsets.
     pub(super) fn make_simple(&mut self, id: &Name) {
         let Some(mut group) = self.modern.groups.remove(id) else { return };
         self.erase(&mut group, None);
@@ -160,7 +164,8 @@ impl GroupCoordinator {
 }
 
 impl ModernGroup {
-    /// Whether it can be a classic group, which has one generation and does not know what a member is giving up.
+    /// Whether the group can be downgraded. A classic group has a single generation and cannot represent
+    /// pending revocations.
     pub fn can_be_classic(&self) -> bool {
         let mut all = self.members.values().map(|member| &member.current);
         let epoch = all.clone().next().map(|first| first.epoch);
@@ -169,7 +174,8 @@ impl ModernGroup {
             && self.fits_one_batch()
     }
 
-    /// The records of a change of kind take up to four times what classic members have said.
+    /// Whether the conversion records fit in one batch. They take up to four times the size of the classic
+    /// members' metadata.
     fn fits_one_batch(&self) -> bool {
         let protocols = self
             .members
@@ -180,7 +186,7 @@ impl ModernGroup {
     }
 }
 
-/// What a classic consumer says when it joins.
+/// The subscription in a classic consumer's JoinGroup request.
 pub(super) struct Subscription {
     pub topic_names: Vec<Name>,
     pub owned: Units,
@@ -195,7 +201,7 @@ impl Subscription {
             (0..reader.array_count(false, 2)?).map(|_| reader.string(false)).collect::<Result<_, _>>()?;
         let user_data_bytes = reader.i32()?;
         reader.take(usize::try_from(user_data_bytes).unwrap_or(0))?;
-        // Some clients name version 1 and end here.
+        // Some clients declare version 1 but omit the owned partitions.
         let owned = if version >= 1 && reader.remaining() > 0 {
             partitions(&mut reader, topics)?
         } else {
@@ -210,7 +216,7 @@ impl Subscription {
     }
 }
 
-/// Partitions by the names of their topics, as far as they exist.
+/// Reads a list of partitions by topic name, skipping those that do not exist.
 fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, RecordError> {
     let mut units = Units::new();
     for _ in 0..reader.array_count(false, 6)? {
@@ -228,7 +234,7 @@ fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, Rec
     Ok(units)
 }
 
-/// What a classic member has, in the version of its subscription.
+/// Encodes a classic member's assignment, using the version of its subscription.
 pub(super) fn encode_assignment(member: &Member, topics: &dyn Topics) -> Bytes {
     let first = member.profile.classic.iter().flat_map(|classic| &classic.protocols).next();
     let version = first.and_then(|first| Reader::new(&first.metadata).i16().ok()).unwrap_or(0);
@@ -243,7 +249,7 @@ pub(super) fn encode_assignment(member: &Member, topics: &dyn Topics) -> Bytes {
         bytes.put_i32(numbers.len() as i32);
         numbers.into_iter().for_each(|number| bytes.put_i32(number));
     }
-    // No data of an assignor's.
+    // Null user data.
     bytes.put_i32(-1);
     bytes.freeze()
 }

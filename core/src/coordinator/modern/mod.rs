@@ -1,20 +1,25 @@
-//! Groups whose work the coordinator assigns: consumer groups (KIP-848), share groups (KIP-932) and streams groups
-//! (KIP-1071). Part of a [`GroupCoordinator`], beside its classic groups; a name is that of one group at most.
+//! Modern groups, which use server-side assignment: consumer groups (KIP-848), share groups (KIP-932) and
+//! streams groups (KIP-1071). A [`GroupCoordinator`] hosts them alongside its classic groups, and a group id
+//! belongs to at most one group.
 //!
-//! All three kinds are one machine. A change of members or topics raises the *group epoch*; for it a *target* is
-//! computed; each member is moved to its part of that by its own heartbeats, and so reaches that epoch.
+//! All three kinds share one state machine. A change of members or topics increments the *group epoch*, and a
+//! *target assignment* is computed for that epoch. Each member converges on its part of the target through
+//! its own heartbeats and then has that epoch.
 //!
 //! # Files, in reading order
-//! 1. `settings`, `member`, `group`: the state. `reconcile`: one member's next step. `target`, `assignors/`.
-//! 2. `membership`: what a heartbeat does; `renewal`: one at rest. `records`, `log`: how it becomes durable.
-//! 3. `consumer`, `patterns`, `classic`, `migration`; `streams`, `topology`; `share`, `errands`: the kinds.
-//! 4. `commits`, `describe`: offsets, and what administrators see.
+//! 1. `settings`, `member`, `group`: the state. `reconcile`: one member's next step. `target`, `assignors/`:
+//!    the target assignment.
+//! 2. `membership`: heartbeat handling. `renewal`: the fast path for heartbeats in a stable group. `records`,
+//!    `log`: persistence.
+//! 3. `consumer`, `patterns`, `classic`, `migration`; `streams`, `topology`; `share`, `errands`: the three
+//!    kinds.
+//! 4. `commits`, `describe`: offsets and admin requests.
 //!
 //! # Invariants
-//! - A partition or an active task has one owner at most: it is handed on once its owner has said that it is rid of
-//!   it, or is no member any more. Members of share groups own nothing.
-//! - What one event changes is one batch. The state runs ahead of the log, and no answer leaves before all that was
-//!   decided until then is committed (core/docs/safety.md, rule 31).
+//! - A partition or active task has at most one owner. It is reassigned only after its owner has confirmed
+//!   the revocation or has left the group. Members of share groups own nothing.
+//! - All changes from one event are written as one batch. The in-memory state runs ahead of the partition
+//!   log, so a response is sent only after all earlier changes are committed (core/docs/safety.md, rule 31).
 
 pub mod assignors;
 mod classic;
@@ -53,9 +58,9 @@ use self::group::ModernGroup;
 use super::member::Waiter;
 use super::{AppendToken, GroupCoordinator, GroupResponse, Name};
 
-/// Which topics a client may know of.
+/// Determines which topics a client is authorized to see.
 pub trait TopicSight: std::fmt::Debug + Send + Sync {
-    /// Whether it may describe this one.
+    /// Whether the client may describe this topic.
     fn sees(&self, topic: &str) -> bool;
 }
 
@@ -63,35 +68,36 @@ pub trait TopicSight: std::fmt::Debug + Send + Sync {
 #[derive(Default)]
 pub(super) struct ModernGroups {
     groups: BTreeMap<Name, Box<ModernGroup>>,
-    /// The committed value of each of their keys.
+    /// The committed value of each record key of the modern groups.
     stored: BTreeMap<Bytes, Bytes>,
-    /// The newest append of any of them.
+    /// The most recent append for any modern group.
     last_append: Option<AppendToken>,
-    /// Counts the changes of the metadata; a group looks at its topics again when it has missed one.
+    /// Incremented on each metadata change. A group rechecks its topics when it has not seen the current
+    /// version.
     pub(super) topics_version: u64,
     errands: Errands,
-    /// The last group that the running search for expired offsets has looked at.
+    /// The last group checked by the expiry scan in progress.
     expiry_cursor: Option<Name>,
 }
 
-/// Who has sent a request.
+/// The client that sent a request.
 pub(super) struct Sender<'a> {
     pub(super) waiter: Waiter,
     pub(super) client_id: &'a str,
     pub(super) client_host: &'a str,
-    /// None where it sees every topic.
+    /// `None` if the client may see every topic.
     pub(super) sight: Option<Arc<dyn TopicSight>>,
 }
 
 impl ModernGroups {
-    /// Whether a group of this name is one of them.
+    /// Whether a modern group with this id exists.
     pub(super) fn has(&self, group: &str) -> bool {
         self.groups.contains_key(group)
     }
 }
 
 impl GroupCoordinator {
-    /// Takes a request of one of the three kinds.
+    /// Handles a request for a consumer, share or streams group.
     pub(super) fn handle_modern(&mut self, sender: &Sender<'_>, request: &ModernRequest) {
         use {ModernRequest as Ask, ModernResponse as Answer};
         let waiter = sender.waiter;
@@ -127,21 +133,21 @@ impl GroupCoordinator {
                 Ok(()) => return,
                 Err(fault) => Err(fault),
             },
-            // These are for the leaders of partitions.
+            // These requests go to partition leaders, not to the coordinator.
             Ask::ShareFetch(_) | Ask::ShareAcknowledge(_) => Err(ErrorCode::InvalidRequest.into()),
         };
         let response = response.unwrap_or_else(|fault| request.refused(fault));
         self.reply_when_committed(waiter, GroupResponse::Modern(response));
     }
 
-    /// The group that a request is about: the handler asks for one at a time.
+    /// Returns the group that a request refers to. The request handler sends one group per request.
     fn sole(&self, kind: Kind, request: &ModernRequest) -> Result<&ModernGroup, Fault> {
         let id = request.groups().pop().filter(|id| !id.is_empty()).ok_or(ErrorCode::InvalidGroupId)?;
         let group = self.modern.groups.get(&id).filter(|group| group.kind == kind);
         group.map(Box::as_ref).ok_or_else(|| self.not_found(kind, &id))
     }
 
-    /// Kafka's words: its tools look for them.
+    /// Returns GROUP_ID_NOT_FOUND with Kafka's exact message, which Kafka's tools match on.
     fn not_found(&self, kind: Kind, id: &str) -> Fault {
         let why = match self.modern.has(id) || self.groups.contains_key(id) {
             true => format!("Group {id} is not a {} group.", kind.name()),
@@ -151,18 +157,18 @@ impl GroupCoordinator {
     }
 }
 
-/// Refuses a request for this reason unless all is well.
+/// Returns INVALID_REQUEST with the message `why` unless `is_well` is true.
 fn require(is_well: bool, why: &str) -> Result<(), Fault> {
     if is_well { Ok(()) } else { Err(Fault::new(ErrorCode::InvalidRequest, why)) }
 }
 
-/// Refuses what a member says of itself where it is more than Kafka's coordinator would store.
+/// Rejects member metadata that is larger than Kafka's coordinator would store.
 fn require_small(said: Option<&impl Wire>) -> Result<(), Fault> {
     let fits = said.is_none_or(|said| said.to_versioned(0).is_ok_and(|bytes| bytes.len() <= 1 << 20));
-    require(fits, "A member's subscription, topology and tags may take 1 MiB each.")
+    require(fits, "A member's subscription, topology and client tags must not exceed 1 MiB each.")
 }
 
-/// Whether a field is there and says nothing.
+/// Whether a field is present but empty or only whitespace.
 fn is_blank(text: Option<&Name>) -> bool {
     text.is_some_and(|text| text.trim().is_empty())
 }

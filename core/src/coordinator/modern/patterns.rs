@@ -1,7 +1,8 @@
-//! Subscriptions by regular expression: RE2's syntax, and the whole name must match.
+//! Subscriptions by regular expression. Expressions use RE2 syntax and must match the whole topic name.
 //!
-//! The group keeps what each expression matches; each member keeps which of these topics it may not know of, by its
-//! rights at its latest heartbeat. Invariant: no member is told of a partition of a topic that is hidden from it.
+//! The group stores the topics that each expression matches. Each member stores which of those topics are
+//! hidden from it, based on its permissions at its latest heartbeat. Invariant: a member is never sent a
+//! partition of a topic that is hidden from it.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +15,19 @@ use super::re2;
 use super::records::Part;
 use crate::coordinator::{GroupCoordinator, Name};
 
-/// Bounds the time and memory of compiling, which happens on the shard. Some hundred names as alternatives fit.
+/// Limits the time and memory used to compile an expression, which happens on the shard. A few hundred topic
+/// names as alternatives fit.
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
-/// An expression is matched again after a change of the metadata, but rests a millisecond for each topic, up to this.
+/// Maximum delay before an expression is re-evaluated after a metadata change. The delay is one millisecond
+/// per topic in the cluster.
 const REST_MS_MAX: u64 = 10_000;
 
-/// A regular expression that members subscribe by.
+/// A regular expression that members subscribe with.
 #[derive(Default)]
 pub(super) struct Pattern {
     pub member_count: usize,
     pub topics: BTreeSet<Name>,
-    /// When they last changed, in Unix milliseconds.
+    /// Time at which the matched topics last changed, in Unix milliseconds.
     pub wall_ms: i64,
     compiled: Option<Regex>,
     topics_seen: Option<u64>,
@@ -46,7 +49,8 @@ pub(super) fn compile(text: &str) -> Result<Regex, Fault> {
 }
 
 impl GroupCoordinator {
-    /// Brings what a member's expression stands for up to the metadata, and to its rights.
+    /// Updates the topics that a member's expression matches, using the current metadata and the member's
+    /// permissions.
     pub(super) fn match_topics(&self, group: &mut ModernGroup, id: &Name, sight: Option<&dyn TopicSight>) {
         let Some(text) = group.members[id].profile.topic_regex.clone() else { return };
         if group.patterns.get_mut(&text).is_some_and(|pattern| self.renew_pattern(&text, pattern)) {
@@ -58,7 +62,8 @@ impl GroupCoordinator {
         let unseen = sight.into_iter().flat_map(|sight| matched.iter().filter(|name| !sight.sees(name)));
         let hidden: BTreeSet<Name> = unseen.cloned().collect();
         let Some(member) = group.members.get_mut(id).filter(|member| member.hidden != hidden) else { return };
-        // What is hidden is not stored. A new coordinator finds it again, and that alone changes nothing.
+        // Hidden topics are not persisted. A new coordinator recomputes them, which by itself must not change
+        // the epoch.
         let units = member.target.iter().chain(member.current.assigned.keys());
         let mut has = units.filter_map(|(source, _)| self.topics.topic_by_id(source.topic()?));
         let matters = !member.hidden.is_subset(&hidden) || has.any(|topic| hidden.contains(&topic.name));
@@ -69,7 +74,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Gives whether it matches other topics than before.
+    /// Re-evaluates an expression if due. Returns whether the matched topics changed.
     fn renew_pattern(&self, text: &str, pattern: &mut Pattern) -> bool {
         let version = Some(self.modern.topics_version);
         if pattern.topics_seen == version || self.clock.now_ms < pattern.rests_until_ms {

@@ -1,8 +1,8 @@
-//! One member's next step towards its target. Pure.
+//! Computes one member's next reconciliation step towards its target assignment. Pure.
 //!
 //! ```text
-//! has something that is not in its target ─▶ Unrevoked, same epoch ─says that it is rid of it─┐
-//! else ─▶ the target's epoch, with all of it that is free: Stable, or Unreleased until the rest is ◀─┘
+//! owns units outside its target ─▶ Unrevoked, same epoch ─confirms the revocation───────────────┐
+//! otherwise ─▶ target epoch, with all free target units: Stable, or Unreleased until all are free ◀─┘
 //! ```
 
 use std::collections::BTreeSet;
@@ -16,8 +16,8 @@ use super::records::Part;
 use crate::coordinator::{Name, Topics};
 
 impl ModernGroup {
-    /// What a member is to have next; none where nothing changes. `owned` is what it says that it has: where it
-    /// says nothing, it may have all that it was ever given.
+    /// Returns a member's next assignment, or `None` if nothing changes. `owned` is the set of units that the
+    /// member reports; if absent, the member is assumed to own everything it was assigned.
     pub fn next_step(&self, id: &Name, owned: Option<&Units>, topics: &dyn Topics) -> Option<Current> {
         let member = self.members.get(id)?;
         let now = &member.current;
@@ -25,7 +25,8 @@ impl ModernGroup {
             self.kind != Kind::Share
                 && units.keys().any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
         };
-        // Topics that it does not subscribe to any more go at once, before there is a new target.
+        // Topics that the member has unsubscribed from are revoked immediately, before a new target is
+        // computed.
         let has_new_profile = || self.changed.contains(&Part::Member(id.clone()));
         match now.progress {
             Progress::Stable if now.epoch == self.target_epoch && !has_new_profile() => return None,
@@ -57,15 +58,15 @@ impl ModernGroup {
         is_news.then(|| Current { epoch, previous_epoch, progress, assigned, revoking: Held::new() })
     }
 
-    /// Its target, as far as it still subscribes to that.
+    /// Returns the member's target assignment, restricted to topics that it still subscribes to.
     fn wanted_target<'a>(&self, member: &'a Member, topics: &dyn Topics) -> BTreeSet<&'a Unit> {
         let ids: BTreeSet<_> =
             self.subscription(member).filter_map(|name| Some(topics.topic(name)?.id)).collect();
         member.target.iter().filter(|(source, _)| source.topic().is_none_or(|id| ids.contains(id))).collect()
     }
 
-    /// Whether another member stands in the way of this one's having a unit. The members of a process share one
-    /// directory for a task's state, so only one of them may have it in any role.
+    /// Whether another member prevents this member from being assigned a unit. Members in the same process
+    /// share one state directory per task, so only one of them may hold the task in any role.
     pub fn is_taken(&self, id: &Name, unit: &Unit) -> bool {
         if is_planted(Bug::AssignedWhileOwned) {
             return false;

@@ -1,7 +1,8 @@
-//! Heartbeats at rest, which are nearly all: a member says nothing new, and nothing has happened in its group.
+//! The fast path for steady-state heartbeats, which are the vast majority: the member reports nothing new and
+//! its group has not changed.
 //!
-//! Invariant: such a heartbeat moves the end of one session and changes nothing else. It leads to no record, no action
-//! and no earlier timer, so it needs no turn of the shard. Its answer is the one that the long way would give.
+//! Invariant: such a heartbeat extends one session and changes nothing else. It produces no record, no action
+//! and no earlier timer, so it needs no shard step. Its response is identical to that of the regular path.
 
 use std::sync::Arc;
 
@@ -13,10 +14,10 @@ use super::Kind;
 use super::member::{Member, Progress};
 use crate::coordinator::{GroupCoordinator, Name};
 
-/// The heartbeat of a member of a consumer or share group that names no subscription and no setting.
+/// A consumer or share group heartbeat that contains no subscription and no settings.
 #[derive(Debug)]
 pub struct Renewal<'a> {
-    /// Its group.
+    /// The group id.
     pub group_id: &'a Name,
     kind: Kind,
     member_id: &'a Name,
@@ -28,7 +29,7 @@ pub struct Renewal<'a> {
 }
 
 impl<'a> Renewal<'a> {
-    /// The request of this client as a renewal, if it is one.
+    /// Returns the request as a renewal, or `None` if it does not qualify.
     #[must_use]
     pub fn of(request: &'a ModernRequest, client_id: &'a str, client_host: &'a str) -> Option<Self> {
         let (kind, group_id, member_id, &epoch, instance_id, rack_id) = match request {
@@ -56,11 +57,11 @@ impl<'a> Renewal<'a> {
         Some(Self { group_id, kind, member_id, epoch, instance_id, rack_id, client_id, client_host })
     }
 
-    /// Whether the member is as it says, and has nothing to learn.
+    /// Whether the heartbeat matches the member's stored state and the member has no pending changes.
     fn fits(&self, Member { profile, current, .. }: &Member) -> bool {
         (current.epoch, current.progress) == (self.epoch, Progress::Stable)
             && profile.classic.is_none()
-            // What an expression matches depends on its member's rights.
+            // The topics that an expression matches depend on the member's permissions.
             && profile.topic_regex.is_none()
             && (self.instance_id.is_none() || *self.instance_id == profile.instance_id)
             && (self.rack_id.is_none() || *self.rack_id == profile.rack_id)
@@ -69,8 +70,8 @@ impl<'a> Renewal<'a> {
 }
 
 impl GroupCoordinator {
-    /// Renews a session and gives the answer, which may leave at once. Where there is more to do or to wait for it
-    /// gives none, and has changed nothing.
+    /// Renews a session and returns the response, which may be sent immediately. Returns `None` without
+    /// changing anything if the heartbeat needs the regular path.
     pub fn renew(&mut self, renewal: &Renewal<'_>, now_ms: u64) -> Option<ModernResponse> {
         let &Renewal { group_id, kind, member_id, epoch, .. } = renewal;
         if self.modern.last_append.is_some_and(|token| self.in_flight.contains_key(&token)) {

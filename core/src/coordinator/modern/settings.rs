@@ -1,24 +1,24 @@
-//! The kinds of modern groups, and the settings that one of them obeys: its own configs, else the broker's.
+//! The kinds of modern groups and their settings. Group configs override broker configs.
 
 use super::assignors::Assignor;
 
-/// What a group's members do.
+/// The kind of a modern group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Each partition is read by one of them.
+    /// Each partition is read by one member.
     #[default]
     Consumer,
-    /// They read partitions together, record by record.
+    /// Members share partitions and acquire individual records.
     Share,
-    /// They run the tasks of a Kafka Streams application.
+    /// Members run the tasks of a Kafka Streams application.
     Streams,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 3] = [Self::Consumer, Self::Share, Self::Streams];
 
-    /// As ListGroups and the names of configs have it.
+    /// Returns the name used in ListGroups and in config names.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -28,7 +28,7 @@ impl Kind {
         }
     }
 
-    /// Kafka's feature that turns it on.
+    /// Returns the Kafka feature that enables this kind.
     #[must_use]
     pub fn feature(self) -> &'static str {
         match self {
@@ -39,26 +39,27 @@ impl Kind {
     }
 }
 
-/// The settings of a group, whatever its kind turns out to be.
+/// The settings of a group, for all kinds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
     /// By kind, in the order of [`Kind::ALL`].
     pub limits: [Limits; 3],
     /// `group.consumer.assignors`; the first is the default.
     pub assignors: Vec<Assignor>,
-    /// `group.consumer.migration.policy` lets a classic group with members become a consumer group.
+    /// Whether `group.consumer.migration.policy` allows converting a non-empty classic group to a consumer
+    /// group.
     pub may_upgrade: bool,
-    /// And the reverse.
+    /// Whether the policy allows converting a non-empty consumer group to a classic group.
     pub may_downgrade: bool,
     /// `streams.num.standby.replicas`
     pub standby_count: usize,
     /// `streams.initial.rebalance.delay.ms`
     pub initial_delay_ms: u64,
-    /// What the leaders of a share group's partitions obey.
+    /// Settings used by the leaders of a share group's partitions.
     pub share: ShareSettings,
 }
 
-/// What every kind has.
+/// Settings common to all kinds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Limits {
     /// `….session.timeout.ms`
@@ -71,7 +72,7 @@ pub struct Limits {
     pub members_max: usize,
 }
 
-/// How records are handed out in a share group.
+/// Record delivery settings of a share group.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ShareSettings {
     /// `share.record.lock.duration.ms`
@@ -88,19 +89,19 @@ pub struct ShareSettings {
     pub may_renew: bool,
 }
 
-/// Where a share group begins to read a partition.
+/// The position at which a share group starts reading a partition.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum StartAt {
-    /// At its end.
+    /// The end of the partition.
     Latest,
-    /// At its start.
+    /// The start of the partition.
     Earliest,
-    /// At the first record that is at most so many milliseconds old.
+    /// The first record whose age is at most the given number of milliseconds.
     Age(i64),
 }
 
 impl Settings {
-    /// Those of one kind.
+    /// Returns the limits for one kind.
     #[must_use]
     pub fn of(&self, kind: Kind) -> Limits {
         self.limits[kind as usize]

@@ -1,7 +1,7 @@
-//! Share groups at their group coordinator: members, and what administrators do with start offsets.
+//! The group coordinator's part of share groups: membership and admin requests for start offsets.
 //!
-//! An assignment only tells members where to fetch. Which records they get is up to the leaders of the partitions,
-//! and what is done with these is kept by share coordinators, which are asked by `errands`.
+//! An assignment only tells members which partitions to fetch from. Partition leaders decide which records
+//! each member gets. Share coordinators store the delivery state, and `errands` sends the requests to them.
 
 use chronik_net::codec::modern::{
     AlterShareOffsets, AlteredStart, ChangedOffsets, DeleteShareOffsets, DeletedStarts, DescribeShareOffsets,
@@ -25,7 +25,7 @@ impl GroupCoordinator {
         beat: &ShareHeartbeat,
     ) -> Result<HeartbeatAnswer, Fault> {
         let (id, epoch) = (&beat.member_id, beat.member_epoch);
-        require(!is_blank(Some(id)) && id.len() <= MEMBER_ID_BYTES_MAX, "MemberId has 1 to 36 characters.")?;
+        require(!is_blank(Some(id)) && id.len() <= MEMBER_ID_BYTES_MAX, "MemberId must have 1 to 36 characters.")?;
         require(!is_blank(Some(&beat.group_id)), "GroupId can't be empty.")?;
         require(!is_blank(beat.rack_id.as_ref()), "RackId can't be empty.")?;
         require_small(beat.topic_names.as_ref())?;
@@ -47,7 +47,8 @@ impl GroupCoordinator {
         })
     }
 
-    /// DescribeShareGroupOffsets of one group. What has no state is answered with −1, and no error.
+    /// Handles DescribeShareGroupOffsets for one group. Partitions without a state are reported as −1,
+    /// without an error.
     pub(super) fn describe_starts(&mut self, waiter: Waiter, request: &DescribeShareOffsets) {
         let asked = request.groups.first().cloned().unwrap_or_default();
         let shared = self.modern.groups.get(&asked.group_id).map(|group| &group.shared);
@@ -98,7 +99,7 @@ impl GroupCoordinator {
         self.await_errands(call, waiter, &asked.group_id, then);
     }
 
-    /// AlterShareGroupOffsets: whatever was known of the records of these partitions is forgotten.
+    /// Handles AlterShareGroupOffsets, which discards the delivery state of the given partitions.
     pub(super) fn alter_starts(&mut self, waiter: Waiter, request: &AlterShareOffsets) -> Result<(), Fault> {
         let topics = self.in_empty_group(&request.group_id, true, |this, group| {
             let mut topics = Vec::new();
@@ -167,7 +168,8 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// DeleteGroups of an empty share group that has states: these go first. Gives whether that is so.
+    /// Handles DeleteGroups for an empty share group that has share-partition states, which must be deleted
+    /// first. Returns whether that case applies.
     pub(in crate::coordinator) fn deletes_states_first(
         &mut self,
         waiter: Waiter,
@@ -189,7 +191,8 @@ impl GroupCoordinator {
         begun.is_ok()
     }
 
-    /// The work has an epoch of its own, by which share coordinators tell its errands from older ones.
+    /// Runs `work` on an empty share group in a new epoch, so that share coordinators can distinguish its
+    /// requests from older ones.
     fn in_empty_group<T>(
         &mut self,
         id: &Name,

@@ -1,4 +1,5 @@
-//! StreamsGroupHeartbeat: the threads of a Kafka Streams application, its topology, and what they are told of it.
+//! StreamsGroupHeartbeat: the threads of a Kafka Streams application, its topology, and the statuses reported
+//! to the threads.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +16,22 @@ use super::topology::{self, Layout, status};
 use super::{Kind, Sender, is_blank, require, require_small};
 use crate::coordinator::{GroupCoordinator, Name, Topics};
 
-/// How soon members ask again while their internal topics are being made.
+/// Heartbeat interval while the application's internal topics are being created.
 const MAKING_INTERVAL_MS: i32 = 500;
 
-/// What a streams group has beside its members.
+/// The state of a streams group other than its members.
 #[derive(Default)]
 pub(super) struct Application {
-    /// That of its first member, with the subtopologies sorted by their ids.
+    /// The topology sent by the first member, with subtopologies sorted by id.
     pub topology: Option<Topology>,
-    /// Whether all its topics were as it needs them, at the group's epoch.
+    /// Whether all topics met the topology's requirements at the group epoch.
     pub is_valid: bool,
-    /// `streams.num.standby.replicas` at that epoch.
+    /// `streams.num.standby.replicas` at the group epoch.
     pub standby_count: usize,
     pub layout: Layout,
-    /// Changes whenever a member with an endpoint has other tasks.
+    /// Incremented whenever the tasks of a member with an endpoint change.
     endpoint_epoch: i32,
-    /// The member that has asked all to stop.
+    /// The member that requested an application shutdown.
     stopped_by: Option<Name>,
 }
 
@@ -47,7 +48,8 @@ impl Application {
         self.subtopologies().binary_search_by_key(&subtopology, |part| &part.id).ok()
     }
 
-    /// After a load. The epoch of endpoints is not stored, and must not be one that a member has from before.
+    /// Rebuilds derived state after loading. The endpoint epoch is not persisted, so it is derived from the
+    /// clock to differ from any value that members still hold.
     pub fn resume(&mut self, topics: &dyn Topics, wall_ms: i64) {
         self.layout = Layout::new(self.subtopologies(), topics);
         self.endpoint_epoch = (wall_ms % (1 << 30)) as i32;
@@ -79,7 +81,8 @@ impl Application {
 }
 
 impl ModernGroup {
-    /// Takes a new epoch where the topology can run now and could not before, or the reverse.
+    /// Rechecks the topology against the topics. Increments the group epoch if the topology's validity or the
+    /// standby count changed.
     pub fn look_at_topology(&mut self, topics: &dyn Topics) {
         let application = &mut self.application;
         application.layout = Layout::new(application.subtopologies(), topics);
@@ -90,12 +93,14 @@ impl ModernGroup {
         }
     }
 
-    /// Refuses another topology than the group's, unless it is older, and tasks that are not of it.
+    /// Rejects a topology that differs from the group's (unless it is older), and tasks that are not part of
+    /// the group's topology.
     fn check_fit(&self, topology: Option<&Topology>, owned: Option<&Units>, id: &Name) -> Result<(), Fault> {
         let application = &self.application;
         if let (Some(ours), Some(theirs)) = (&application.topology, topology) {
             let why =
-                "Topology updates are not supported yet: delete the group, or take another application.id.";
+                "Topology updates are not supported yet: delete the group, or use a different \
+                 application.id.";
             require(theirs.epoch < ours.epoch || theirs == ours, why)?;
         }
         let Some(member) = self.members.get(id).filter(|_| application.is_valid) else { return Ok(()) };
@@ -108,7 +113,7 @@ impl ModernGroup {
             |unit| member.current.assigned.contains_key(unit) || member.current.revoking.contains_key(unit);
         require(
             owned.into_iter().flatten().all(|unit| was_given(unit) || exists(unit)),
-            "The member names a task that the topology does not have.",
+            "The member reported a task that is not part of the topology.",
         )
     }
 
@@ -119,18 +124,19 @@ impl ModernGroup {
             all.push(status(Status::STALE_TOPOLOGY, "The member has an older topology than the group."));
         }
         if self.target_epoch < self.epoch {
-            all.push(status(Status::ASSIGNMENT_DELAYED, "The assignment waits a moment for more members."));
+            all.push(status(Status::ASSIGNMENT_DELAYED, "The assignment is delayed briefly so that more members can join."));
         }
         all.extend(application.layout.obstacle.clone());
         let asked =
-            |id| format!("Member {id} has met a fatal error, and asks the whole application to stop.");
+            |id| format!("Member {id} encountered a fatal error and requested a shutdown of the whole application.");
         all.extend(
             application.stopped_by.as_ref().map(|id| status(Status::SHUTDOWN_APPLICATION, &asked(id))),
         );
         all
     }
 
-    /// One row for all threads of an instance: Java's client keeps only the last row of an endpoint.
+    /// Returns one entry per application instance, merging its threads, because the Java client keeps only
+    /// the last entry for an endpoint.
     fn endpoints(&self, topics: &dyn Topics) -> Vec<EndpointPartitions> {
         let mut instances: BTreeMap<_, Units> = BTreeMap::new();
         for member in self.members.values() {
@@ -216,7 +222,7 @@ impl GroupCoordinator {
         if has_news || is_other {
             group.application.tasks_have_changed(member);
         }
-        // Who has something else than it may have has perhaps missed an answer.
+        // A member whose reported tasks differ from its assignment may have missed a response.
         let differs = owned.is_some_and(|owned| !owned.iter().eq(member.current.assigned.keys()));
         Ok(self.streams_answer(group, beat, has_news || differs || beat.member_epoch != member.current.epoch))
     }
@@ -237,7 +243,7 @@ impl GroupCoordinator {
             heartbeat_interval_ms: match application.layout.obstacle.as_ref().map(|status| status.code) {
                 None => self.heartbeat_interval_ms(group, id),
                 Some(Status::MISSING_INTERNAL_TOPICS) => usual_ms.min(MAKING_INTERVAL_MS),
-                // Clients wait for missing sources for two of these.
+                // Clients wait two heartbeat intervals for missing source topics.
                 Some(_) => usual_ms,
             },
             status: Some(group.statuses(member)),
@@ -262,25 +268,25 @@ fn check(beat: &StreamsHeartbeat) -> Result<(), Fault> {
     require_small(beat.client_tags.as_ref())?;
     require(
         beat.instance_id.is_none(),
-        "Streams groups have no static members: leave out group.instance.id.",
+        "Streams groups do not support static members: remove group.instance.id.",
     )?;
     require(beat.member_epoch >= LEAVES, "MemberEpoch is invalid.")?;
     require(
         beat.task_offsets.is_none() && beat.task_end_offsets.is_none(),
-        "Offsets of tasks are not supported.",
+        "Task offsets are not supported.",
     )?;
     require(beat.warmup.as_ref().is_none_or(Vec::is_empty), "Warm-up tasks are not supported.")?;
     let lists = [&beat.active, &beat.standby, &beat.warmup];
     let parts = beat.topology.iter().flat_map(|topology| &topology.subtopologies).map(|part| &part.id);
     let mut ids = lists.into_iter().flatten().flatten().map(|row| &row.of).chain(parts);
-    require(ids.all(|id| id.len() <= 255), "The id of a subtopology has at most 255 bytes.")?;
+    require(ids.all(|id| id.len() <= 255), "A subtopology id must not exceed 255 bytes.")?;
     require(
         lists.iter().all(|list| list.is_some() == beat.active.is_some()),
-        "Tasks are named in all three roles, or in none.",
+        "Active, standby and warm-up tasks must be either all set or all null.",
     )?;
     require(
         beat.topology.is_some() == (beat.member_epoch == 0),
-        "A member names its topology when it joins, and only then.",
+        "The topology must be provided when (re-)joining, and only then.",
     )?;
     let Some(topology) = &beat.topology else { return Ok(()) };
     require(beat.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
@@ -290,6 +296,6 @@ fn check(beat: &StreamsHeartbeat) -> Result<(), Fault> {
     )?;
     require(
         topology.subtopologies.iter().all(|part| part.source_regexes.is_empty()),
-        "Streams groups take no regular expressions for source topics.",
+        "Streams groups do not support regular expressions for source topics.",
     )
 }

@@ -1,4 +1,5 @@
-//! When a group's target is computed anew, and from what. The assignors know numbers only; here they get them.
+//! Decides when a group's target assignment is recomputed, and converts members and topics to the indexes
+//! that the assignors work with.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -12,7 +13,8 @@ use crate::coordinator::service::Clock;
 use crate::coordinator::{KnownTopic, Name, Topics};
 
 impl ModernGroup {
-    /// Its topics that exist, by name. Those of a share group have the partitions in which it has a state.
+    /// Returns the group's existing topics, sorted by name. For a share group, only partitions with an
+    /// initialized state are counted.
     fn known_topics(&self, topics: &dyn Topics) -> Vec<KnownTopic> {
         let mut known: Vec<KnownTopic> =
             self.topic_names().into_iter().filter_map(|name| topics.topic(name)).collect();
@@ -22,9 +24,10 @@ impl ModernGroup {
         known
     }
 
-    /// Takes a new epoch where its topics are not as they were. Racks are left out: no assignor looks at them.
+    /// Increments the group epoch if the group's topics have changed. Racks are ignored because no assignor
+    /// uses them.
     pub fn look_at_topics(&mut self, topics: &dyn Topics) {
-        // FNV-1a: the same on every node and in every version.
+        // FNV-1a, which is stable across nodes and versions.
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         let known = self.known_topics(topics).into_iter();
         let bytes = known.flat_map(|topic| {
@@ -36,15 +39,15 @@ impl ModernGroup {
         }
     }
 
-    /// Computes the target of the newest epoch, unless the last one is too recent: members that come together cost
-    /// few of them.
+    /// Computes the target assignment for the current epoch, unless the previous one is too recent. The delay
+    /// lets members that join together share one computation.
     pub fn assign_if_due(&mut self, topics: &dyn Topics, clock: Clock) {
         if self.target_epoch >= self.epoch || clock.now_ms < self.next_target_ms {
             return;
         }
         let targets =
             if self.kind == Kind::Streams { self.task_targets() } else { self.partition_targets(topics) };
-        // A target in which nobody has anything holds up no other.
+        // An empty target assignment does not delay the next one.
         if targets.iter().any(|(_, target)| !target.is_empty()) {
             self.next_target_ms = clock.now_ms + self.limits().assignment_interval_ms;
         }
@@ -54,7 +57,7 @@ impl ModernGroup {
         self.changed.insert(Part::TargetEpoch);
     }
 
-    /// The assignor that most members name, else the broker's first.
+    /// Returns the assignor that most members request, or the first one in the broker config by default.
     pub fn assignor(&self) -> Assignor {
         if self.kind == Kind::Share {
             return Assignor::Simple;
@@ -71,7 +74,7 @@ impl ModernGroup {
     fn partition_targets(&self, topics: &dyn Topics) -> Vec<(Name, Units)> {
         let known = self.known_topics(topics);
         let by_id: BTreeMap<_, usize> = known.iter().map(|topic| topic.id).zip(0..).collect();
-        // Static members by their instances: that order outlasts restarts.
+        // Sort static members by instance id, so that their order is stable across restarts.
         let mut members: Vec<(&Name, &Member)> = self.members.iter().collect();
         members
             .sort_by_key(|(_, member)| (member.profile.instance_id.is_none(), &member.profile.instance_id));

@@ -1,5 +1,5 @@
-//! What a topology of Kafka Streams comes to with the topics that there are: how many tasks each subtopology has, how
-//! many partitions each internal topic needs, and what stands in the way. Pure.
+//! Resolves a Kafka Streams topology against the existing topics: the task count of each subtopology, the
+//! partition count of each internal topic, and any reason why the topology cannot run. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,32 +8,32 @@ use chronik_net::codec::{ErrorCode, Fault, sentence};
 
 use crate::coordinator::{Name, Topics};
 
-/// Bounds of a topology: it is laid out and assigned within one turn of a shard.
+/// Size limits for a topology, which must be resolved and assigned within one shard step.
 const SUBTOPOLOGIES_MAX: usize = 1_000;
 const TOPICS_MAX: usize = 10_000;
 const TASKS_MAX: usize = 100_000;
 
 type Counts = BTreeMap<Name, usize>;
 
-/// A topology laid over the topics.
+/// A topology resolved against the existing topics.
 #[derive(Default)]
 pub(super) struct Layout {
-    /// Of each subtopology, in their order.
+    /// Number of tasks of each subtopology, in subtopology order.
     pub task_counts: Vec<usize>,
-    /// Why it cannot run.
+    /// The reason why the topology cannot run, if any.
     pub obstacle: Option<Status>,
-    /// The internal topics that are to be made.
+    /// The internal topics that need to be created.
     pub missing: Vec<InternalTopic>,
     partition_counts: Counts,
 }
 
-/// Refuses a topology that can never run. Its subtopologies are sorted by their ids.
+/// Rejects a topology that can never run. The subtopologies must be sorted by id.
 pub(super) fn check(topology: &Topology) -> Result<(), Fault> {
     let invalid = |why: String| Err(Fault::new(ErrorCode::StreamsInvalidTopology, why));
     let parts = &topology.subtopologies;
     if parts.len() > SUBTOPOLOGIES_MAX || topology.topics().count() > TOPICS_MAX {
         return invalid(format!(
-            "A topology has at most {SUBTOPOLOGIES_MAX} subtopologies and {TOPICS_MAX} topics."
+            "A topology may have at most {SUBTOPOLOGIES_MAX} subtopologies and {TOPICS_MAX} topics."
         ));
     }
     if let Some(pair) = parts.windows(2).find(|pair| pair[0].id == pair[1].id) {
@@ -42,18 +42,19 @@ pub(super) fn check(topology: &Topology) -> Result<(), Fault> {
     for part in parts {
         if let Some(topic) = part.changelogs.iter().find(|topic| topic.partitions != 0) {
             return invalid(format!(
-                "Changelog topic {} must leave its number of partitions open.",
+                "Changelog topic {} must not specify a partition count.",
                 topic.name
             ));
         }
         if BTreeSet::from_iter(part.inputs()).len() < part.inputs().count() {
-            return invalid(format!("Subtopology {} names a source twice.", part.id));
+            return invalid(format!("Subtopology {} lists a source topic twice.", part.id));
         }
         if part.inputs().next().is_none()
             || part.copartitions.iter().any(|group| members(part, group).is_none())
         {
             return invalid(format!(
-                "Subtopology {} has no source, or joins one that it does not have.",
+                "Subtopology {} has no source topic, or a copartition group refers to a topic that is not \
+                 one of its sources.",
                 part.id
             ));
         }
@@ -73,7 +74,7 @@ impl Layout {
         layout
     }
 
-    /// An internal topic with its number of partitions, where that is known.
+    /// Returns an internal topic with its partition count filled in, if known.
     pub fn counted(&self, topic: &InternalTopic) -> InternalTopic {
         let count = self.partition_counts.get(&topic.name).and_then(|count| i32::try_from(*count).ok());
         InternalTopic { partitions: count.unwrap_or(topic.partitions), ..topic.clone() }
@@ -144,7 +145,8 @@ impl Layout {
     }
 }
 
-/// A repartition topic has the number that the application has fixed, else as many as its widest writer has tasks.
+/// Computes the partition count of each repartition topic: the count set by the application, or else the
+/// largest task count among the subtopologies that write to the topic.
 fn count_repartitions(parts: &[Subtopology], counts: &mut Counts) {
     let mut readers: BTreeMap<&Name, Vec<&Subtopology>> = BTreeMap::new();
     for part in parts {
@@ -153,7 +155,8 @@ fn count_repartitions(parts: &[Subtopology], counts: &mut Counts) {
             readers.entry(&topic.name).or_default().push(part);
         }
     }
-    // The widest writers first, each to the end of what it leads to: so every topic is counted once.
+    // Start with the writers that have the most tasks and follow each downstream, so that every topic gets
+    // its count only once.
     let mut writers: Vec<(usize, &Subtopology)> =
         parts.iter().filter_map(|part| Some((widest(part, counts)?, part))).collect();
     writers.sort_by_key(|(count, _)| *count);
@@ -171,7 +174,8 @@ fn count_repartitions(parts: &[Subtopology], counts: &mut Counts) {
     }
 }
 
-/// Topics that are joined get equal numbers: that of the ones that cannot change, else the largest.
+/// Gives copartitioned topics the same partition count: that of the topics with a fixed count, or else the
+/// largest.
 fn copartition(part: &Subtopology, group: &Copartition, counts: &mut Counts) -> Result<(), Status> {
     let topics = members(part, group).unwrap_or_default();
     let count = |name: &Name| counts.get(name).copied().unwrap_or(0);
@@ -189,7 +193,8 @@ fn copartition(part: &Subtopology, group: &Copartition, counts: &mut Counts) -> 
     Ok(())
 }
 
-/// The topics of a group, and whether the number of each is fixed; none where it names one that is not there.
+/// Returns the topics of a copartition group, each with whether its partition count is fixed. Returns `None`
+/// if an index is out of range.
 fn members<'a>(part: &'a Subtopology, group: &Copartition) -> Option<Vec<(&'a Name, bool)>> {
     let place = |index: &i16| usize::try_from(*index).ok();
     let sources = group.sources.iter().map(|index| Some((part.sources.get(place(index)?)?, true)));

@@ -4,13 +4,13 @@
 //! key    i16 type: 0 or 1 offset commit, 2 group metadata
 //!        offset commit:   string group, string topic, i32 partition
 //!        group metadata:  string group
-//! value  i16 version, or no value at all: a tombstone
-//!        offset commit:   version 4 (written), 0 to 4 (read); version 1 is written when an expiry is asked for
+//! value  i16 version; a null value is a tombstone
+//!        offset commit:   version 4 (written), 0 to 4 (read); version 1 is written if the client sets an expiry
 //!        group metadata:  version 3 (written), 0 to 4 (read)
 //! ```
 //! Sources: the schemas `OffsetCommitKey/Value.json` and `GroupMetadataKey/Value.json` of Kafka's
-//! group-coordinator. `kafka-dump-log --offsets-decoder` reads what is written here. Decoding never panics
-//! and never allocates beyond the bytes given.
+//! group-coordinator. `kafka-dump-log --offsets-decoder` can read these records. Decoding never panics and
+//! never allocates more than the size of the input.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
@@ -23,31 +23,31 @@ const LEGACY_OFFSET_COMMIT_KEY: i16 = 0;
 const OFFSET_COMMIT_KEY: i16 = 1;
 const GROUP_METADATA_KEY: i16 = 2;
 const GROUP_METADATA_VALUE_VERSION: i16 = 3;
-/// Fewest bytes that a member can take in any version of the group metadata value: three strings, two blobs,
-/// a number.
+/// Minimum encoded size of a member in any version of the group metadata value: three strings, two byte
+/// fields and an integer.
 const MEMBER_BYTES_MIN: usize = 9;
 
-/// Why a record of the partition could not be understood.
+/// An error decoding a record of a coordinator's partition.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RecordError {
-    /// It ends before its contents do.
-    #[error("the record ends early: {wanted} bytes wanted, {left} left")]
+    /// The record is truncated.
+    #[error("the record is truncated: {wanted} bytes needed, {left} left")]
     Truncated {
-        /// Bytes that the next field takes.
+        /// Size of the next field in bytes.
         wanted: usize,
-        /// Bytes that were left.
+        /// Number of bytes remaining.
         left: usize,
     },
-    /// A length is negative, over-long or beyond the record.
-    #[error("the record has an impossible length")]
+    /// A length is negative, too large or extends past the end of the record.
+    #[error("the record contains an invalid length")]
     BadLength,
     /// A string is not UTF-8.
-    #[error("a string of the record is not UTF-8")]
+    #[error("a string in the record is not UTF-8")]
     BadText,
-    /// A field is null that may not be.
-    #[error("a field of the record is null that may not be")]
+    /// A non-nullable field is null.
+    #[error("a non-nullable field of the record is null")]
     UnexpectedNull,
-    /// A value in the flexible encoding is none of its type.
+    /// A value in the flexible encoding does not match its schema.
     #[error("the record cannot be read: {0}")]
     Malformed(#[from] chronik_net::codec::WireError),
     /// The key's type is not one that this version knows.
@@ -66,15 +66,15 @@ pub enum RecordError {
 /// A record to append to the partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The key.
+    /// The record key.
     pub key: Bytes,
-    /// The value; none is a tombstone.
+    /// The record value; `None` is a tombstone.
     pub value: Option<Bytes>,
     /// The record's timestamp, Unix milliseconds.
     pub timestamp_ms: i64,
 }
 
-/// What a record is about.
+/// A decoded record key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordKey {
     /// The offset of a group in a partition.
@@ -96,15 +96,15 @@ pub enum RecordKey {
 /// A committed offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetAndMetadata {
-    /// The offset that the group goes on from.
+    /// The offset at which the group resumes.
     pub offset: i64,
-    /// Leader epoch of the last record consumed; −1 when the client gave none.
+    /// Leader epoch of the last record consumed; −1 if the client sent none.
     pub leader_epoch: i32,
-    /// What the client wants kept with it.
+    /// Client-supplied metadata.
     pub metadata: Name,
-    /// When it was committed, Unix milliseconds.
+    /// Commit time in Unix milliseconds.
     pub commit_timestamp_ms: i64,
-    /// When it expires, if the client said so (OffsetCommit 2 to 4).
+    /// Expiry time, if the client specified one (OffsetCommit versions 2 to 4).
     pub expire_timestamp_ms: Option<i64>,
     /// The topic's id; nil when the request carried none.
     pub topic_id: Uuid,
@@ -121,7 +121,7 @@ pub struct GroupValue {
     pub protocol: Option<Name>,
     /// Member id of the leader.
     pub leader: Option<Name>,
-    /// When the group came into its state, Unix milliseconds; −1 when not known.
+    /// Time of the last state change in Unix milliseconds; −1 if unknown.
     pub state_timestamp_ms: i64,
     /// The members.
     pub members: Vec<MemberValue>,
@@ -142,14 +142,14 @@ pub struct MemberValue {
     pub rebalance_timeout_ms: i32,
     /// Session timeout.
     pub session_timeout_ms: i32,
-    /// Its metadata for the chosen protocol.
+    /// The member's metadata for the chosen protocol.
     pub subscription: Bytes,
-    /// Its assignment.
+    /// The member's assignment.
     pub assignment: Bytes,
 }
 
 impl RecordKey {
-    /// The group that it belongs to.
+    /// Returns the group that the record belongs to.
     #[must_use]
     pub fn group(&self) -> &Name {
         match self {
@@ -157,10 +157,10 @@ impl RecordKey {
         }
     }
 
-    /// Reads a record's key.
+    /// Decodes a record key.
     ///
     /// # Errors
-    /// When it is damaged or of a type that this version does not know.
+    /// If the key is corrupt or has a type that this version does not know.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let mut reader = Reader::new(bytes);
         match reader.i16()? {
@@ -174,7 +174,7 @@ impl RecordKey {
         }
     }
 
-    /// The key's bytes.
+    /// Encodes the key.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
@@ -195,10 +195,10 @@ impl RecordKey {
 }
 
 impl OffsetAndMetadata {
-    /// Reads the value of an offset commit.
+    /// Decodes the value of an offset commit record.
     ///
     /// # Errors
-    /// When it is damaged or of a newer version.
+    /// If the value is corrupt or has a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let mut reader = Reader::new(bytes);
         let version = reader.i16()?;
@@ -210,7 +210,8 @@ impl OffsetAndMetadata {
         let metadata = reader.string(version >= 4)?;
         let commit_timestamp_ms = reader.i64()?;
         let expire = if version == 1 { reader.i64()? } else { -1 };
-        // Version 1 has no field for the topic id: it follows Kafka's fields, where other readers ignore it.
+        // Version 1 has no topic id field, so the id is appended after Kafka's fields, where other readers
+        // ignore it.
         let mut topic_id =
             if version == 1 { reader.u128().map_or(Uuid::nil(), Uuid::from_u128) } else { Uuid::nil() };
         if version >= 4 {
@@ -225,12 +226,12 @@ impl OffsetAndMetadata {
         Ok(Self { offset, leader_epoch, metadata, commit_timestamp_ms, expire_timestamp_ms, topic_id })
     }
 
-    /// The value's bytes.
+    /// Encodes the value.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(48 + self.metadata.len());
         if let Some(expire_timestamp_ms) = self.expire_timestamp_ms {
-            // Only version 1 has the expiry; Kafka gives up the leader epoch for it, and so does this.
+            // Only version 1 has an expiry field. As in Kafka, the leader epoch is dropped in this case.
             buffer.put_i16(1);
             buffer.put_i64(self.offset);
             put_string(&mut buffer, &self.metadata);
@@ -259,10 +260,10 @@ impl OffsetAndMetadata {
 }
 
 impl GroupValue {
-    /// Reads the value of a group's metadata.
+    /// Decodes the value of a group metadata record.
     ///
     /// # Errors
-    /// When it is damaged or of a newer version.
+    /// If the value is corrupt or has a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let mut reader = Reader::new(bytes);
         let version = reader.i16()?;
@@ -286,7 +287,7 @@ impl GroupValue {
         Ok(Self { protocol_type, generation, protocol, leader, state_timestamp_ms, members })
     }
 
-    /// The value's bytes.
+    /// Encodes the value.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();

@@ -1,5 +1,5 @@
-//! Golden bytes, made by Kafka 4.3.1's own generated classes (`MessageUtil.toVersionPrefixedByteBuffer`), and
-//! hostile input.
+//! Tests with golden bytes produced by Kafka 4.3.1's generated classes
+//! (`MessageUtil.toVersionPrefixedByteBuffer`), and with malformed input.
 
 use proptest::prelude::*;
 
@@ -44,7 +44,7 @@ const GROUP_V3: &str = "00030008636f6e73756d657200000003000572616e67650003632d31
                         000163000a2f3132372e302e302e310000ea600000afc8000000030102030000000109";
 
 #[test]
-fn keys_are_kafkas() {
+fn keys_are_encoded_as_in_kafka() {
     let offset_key = RecordKey::Offset { group: "my-group".into(), topic: "orders".into(), partition: 7 };
     let offset_bytes = bytes("000100086d792d67726f757000066f726465727300000007");
     assert_eq!(offset_key.encode(), offset_bytes);
@@ -125,7 +125,7 @@ fn all_versions_of_groups_are_read() {
 }
 
 #[test]
-fn what_a_newer_version_wrote_is_named() {
+fn unknown_types_and_versions_are_reported() {
     assert_eq!(RecordKey::decode(&[0, 3, 0, 1, b'g']), Err(RecordError::UnknownKey(3)));
     let unknown = |key| RecordError::UnknownValueVersion { key, version: 5 };
     assert_eq!(OffsetAndMetadata::decode(&[0, 5, 0]), Err(unknown(1)));
@@ -134,7 +134,7 @@ fn what_a_newer_version_wrote_is_named() {
 
 #[test]
 fn lengths_beyond_the_record_are_refused() {
-    // A member count of two thousand million, and a string of 32767 bytes that is not there.
+    // A member count of two billion, and a string length of 32767 without the string's bytes.
     let huge_count = bytes("00030000000000000000ffff0000018bcfe568007fffffff");
     assert_eq!(GroupValue::decode(&huge_count), Err(RecordError::BadLength));
     assert_eq!(
@@ -147,7 +147,7 @@ fn lengths_beyond_the_record_are_refused() {
 }
 
 #[test]
-fn every_cut_of_a_record_is_an_error() {
+fn every_truncated_record_is_an_error() {
     for whole in [bytes(GROUP_V3), group(3).encode().to_vec()] {
         for end in 0..whole.len() {
             assert!(GroupValue::decode(&whole[..end]).is_err(), "cut at {end}");
@@ -159,7 +159,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn damaged_records_never_panic(noise in proptest::collection::vec(any::<u8>(), 0..96), version in 0u8..6) {
+    fn corrupt_records_never_panic(noise in proptest::collection::vec(any::<u8>(), 0..96), version in 0u8..6) {
         let prefixed = [&[0, version], &noise[..]].concat();
         let _ = RecordKey::decode(&prefixed);
         let _ = OffsetAndMetadata::decode(&prefixed);
@@ -175,7 +175,7 @@ proptest! {
     }
 
     #[test]
-    fn offsets_survive_the_log(at in any::<i64>(), epoch in -1i32.., metadata in ".{0,40}", expire in proptest::option::of(0i64..)) {
+    fn offsets_round_trip(at in any::<i64>(), epoch in -1i32.., metadata in ".{0,40}", expire in proptest::option::of(0i64..)) {
         let value = OffsetAndMetadata { expire_timestamp_ms: expire, ..offset(at, epoch, &metadata) };
         let read = OffsetAndMetadata::decode(&value.encode()).unwrap();
         let leader_epoch = if expire.is_some() { -1 } else { epoch };

@@ -1,11 +1,13 @@
-//! The records of share groups (KIP-932): which are done, and which have been delivered how often.
+//! The delivery state of share groups (KIP-932): which records are finished, and how often the others have
+//! been delivered.
 //!
 //! ```text
 //! group coordinator ──Ensure, Reset, Delete, Summary──▶ share coordinator: `service`, on `__share_group_state`
 //!         └──End──▶ leader of the partition: `window` ──Read, Write──▲
 //! ```
-//! The three may be on three nodes. Here is what they say to each other, and the record of a state. A [`ShareState`]
-//! is always written whole, as Kafka's record type 0: it is a few runs of offsets, and so a write may be repeated.
+//! The three components may be on different nodes. This module defines the messages between them and the
+//! stored state. A [`ShareState`] is only a few offset ranges, so it is always written in full, as Kafka's
+//! record type 0. This makes writes safe to repeat.
 
 mod service;
 #[cfg(test)]
@@ -21,26 +23,26 @@ use uuid::Uuid;
 pub use self::service::ShareCoordinator;
 use super::Name;
 
-/// Kafka's bound of the id of a share group's member.
+/// Kafka's limit on the length of a share group member id.
 pub const MEMBER_ID_BYTES_MAX: usize = 36;
 
 flexible! {
-    /// One group in one partition.
+    /// Identifies a share-partition: one share group in one partition.
     struct ShareKey {
         group: Name,
         topic_id: Uuid,
         partition: i32,
     }
 
-    /// What is stored of it.
+    /// The stored state of a share-partition.
     struct ShareState {
-        /// Counts the writes of leaders, and wraps.
+        /// Incremented, with wrap-around, on each write by a partition leader.
         snapshot_epoch: i32,
-        /// The group's epoch when it was made or reset.
+        /// The group epoch at which the state was initialized or reset.
         state_epoch: i32,
-        /// Of the newest leader that has read it.
+        /// The epoch of the newest partition leader that has read the state.
         leader_epoch: i32,
-        /// All below it is done. −1 leaves it to `share.auto.offset.reset`.
+        /// All records below this offset are finished. −1 means that `share.auto.offset.reset` applies.
         start_offset: i64,
         created_ms: i64,
         written_ms: i64,
@@ -48,7 +50,7 @@ flexible! {
         0 => done_count: i32,
     }
 
-    /// Offsets of one state: 0 available, 2 acknowledged, 4 archived.
+    /// A range of offsets in the same state: 0 available, 2 acknowledged, 4 archived.
     struct StoredRun {
         first_offset: i64,
         last_offset: i64,
@@ -56,39 +58,40 @@ flexible! {
         delivery_count: i16,
     }
 
-    /// A question, or the same with its answer. Between nodes it has this form too.
+    /// A request or reply about a share-partition. Also used as the wire format between nodes.
     struct ShareMessage {
         is_answer: bool,
-        /// The Raft group of the partition that asks.
+        /// The Raft group of the partition that sent the request.
         asker: i64,
-        /// Chosen by the asker.
+        /// The request number, chosen by the sender.
         number: i64,
         operation: Operation,
         key: ShareKey,
         error: i16,
         state: ShareState,
-        /// The answer to [`Operation::End`].
+        /// The result of [`Operation::End`].
         end_offset: i64,
     }
 }
 
-/// What is asked about a state.
+/// An operation on a share-partition's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// Tell it, without its runs.
+    /// Return the state without its offset ranges.
     #[default]
     Summary,
-    /// Make it, unless it is there.
+    /// Create the state if it does not exist.
     Ensure,
-    /// Make it anew, unless that was done at this epoch.
+    /// Reinitialize the state, unless that was already done at this epoch.
     Reset,
-    /// Delete it, unless it is newer.
+    /// Delete the state, unless it has a newer epoch.
     Delete,
-    /// Tell it, and take no more writes from older leaders.
+    /// Return the state and fence writes from older partition leaders.
     Read,
-    /// Replace it.
+    /// Replace the state.
     Write,
-    /// Of the partition's leader: where does the partition end? The lag of any group rests on it.
+    /// Return the partition's end offset. Sent to the partition leader and used to compute the lag of any
+    /// kind of group.
     End,
 }
 
@@ -106,7 +109,7 @@ impl Wire for Operation {
 }
 
 impl ShareKey {
-    /// The text whose hash picks its partition of `__share_group_state`, as in Kafka.
+    /// Returns the string whose hash selects the partition of `__share_group_state`, as in Kafka.
     #[must_use]
     pub fn coordinator_key(&self) -> String {
         format!("{}:{}:{}", self.group, URL_SAFE_NO_PAD.encode(self.topic_id), self.partition)
@@ -114,7 +117,7 @@ impl ShareKey {
 }
 
 impl ShareState {
-    /// The same without its runs.
+    /// Returns a copy without the offset ranges.
     #[must_use]
     pub fn summary(&self) -> Self {
         Self { runs: Vec::new(), ..*self }
@@ -122,7 +125,7 @@ impl ShareState {
 }
 
 impl ShareMessage {
-    /// The answer to it with this outcome.
+    /// Creates the reply to this request with the given error code.
     #[must_use]
     pub fn answer(&self, error: ErrorCode) -> Self {
         Self {
@@ -134,20 +137,21 @@ impl ShareMessage {
         }
     }
 
-    /// The outcome of an answer.
+    /// Returns the error code of a reply.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         ErrorCode::from_wire(self.error)
     }
 
-    /// Whether asking again would bring the same answer.
+    /// Whether the reply is final, so that a retry would get the same result.
     #[must_use]
     pub fn is_final(&self) -> bool {
         use ErrorCode::{FencedLeaderEpoch, FencedStateEpoch, None, UnknownTopicOrPartition};
         matches!(self.code(), None | FencedLeaderEpoch | FencedStateEpoch | UnknownTopicOrPartition)
     }
 
-    /// Of an answer: the start offset plus the records above it that are done; none where that is not known.
+    /// Returns the position in a reply: the start offset plus the number of finished records above it, or
+    /// `None` if unknown.
     #[must_use]
     pub fn position(&self) -> Option<i64> {
         let ShareState { start_offset, done_count, .. } = self.state;

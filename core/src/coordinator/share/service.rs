@@ -1,8 +1,9 @@
-//! The share coordinator of one partition of `__share_group_state`: a pure state machine, hosted like the others.
+//! The share coordinator of one partition of `__share_group_state`. A pure state machine, hosted like the
+//! other coordinators.
 //!
-//! All that one turn has changed is one append. Invariants: no answer leaves before all that was decided until then
-//! is committed; every answer that an asker builds on has a record of its own, also where nothing has changed, since
-//! only a commit proves that this node still coordinates.
+//! All changes from one shard step are written as one append. Invariants: a reply is sent only after all
+//! earlier changes are committed. Every reply that the requester acts on has its own record, even if nothing
+//! changed, because only a commit proves that this node is still the coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,31 +17,31 @@ use crate::coordinator::records::{Record, RecordError};
 use crate::coordinator::wire::{Reader, decode_value, encode_value, put_string};
 use crate::coordinator::{Action, AppendToken, CallId, Topics};
 
-/// Kafka's type of a whole state.
+/// Kafka's record type for a full state snapshot.
 const SNAPSHOT: i16 = 0;
-/// States of one partition: some hundred bytes each.
+/// Maximum number of states per partition. Each uses a few hundred bytes.
 const STATES_MAX: usize = 1_000_000;
-/// Answers that wait for the log; askers beyond that come again.
+/// Maximum number of replies waiting for a commit. Further requests get a retriable error.
 const WAITING_MAX: usize = 65_536;
 
-/// Keeps states.
+/// Stores the states of share-partitions.
 pub struct ShareCoordinator {
     topics: Arc<dyn Topics>,
     is_active: bool,
     wall_ms: i64,
-    /// The newest of each.
+    /// The newest state of each share-partition, including uncommitted changes.
     states: BTreeMap<ShareKey, ShareState>,
     changed: BTreeSet<ShareKey>,
-    /// Answers, each with the append that it waits for, oldest first.
+    /// Pending replies, each with the append that it waits for, oldest first.
     waiting: std::collections::VecDeque<(u64, CallId, ShareMessage)>,
-    /// The newest append, and the newest that is committed.
+    /// The numbers of the newest append and of the newest committed append.
     appended: u64,
     committed: u64,
     unreadable_count: u64,
 }
 
 impl ShareCoordinator {
-    /// One that has loaded nothing yet.
+    /// Creates a coordinator with no records loaded.
     #[must_use]
     pub fn new(topics: Arc<dyn Topics>) -> Self {
         Self {
@@ -56,10 +57,10 @@ impl ShareCoordinator {
         }
     }
 
-    /// Takes one committed record.
+    /// Loads one committed record.
     ///
     /// # Errors
-    /// When it is damaged or of a newer version: it is skipped and counted.
+    /// If the record is corrupt or has a newer version. It is skipped and counted.
     pub fn load(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
         let read = decode_key(key)
             .and_then(|key| Ok((key, value.map(|value| decode_value((SNAPSHOT, value))).transpose()?)));
@@ -70,14 +71,14 @@ impl ShareCoordinator {
         Ok(())
     }
 
-    /// Starts to answer. The metadata are at least as new as the records.
+    /// Starts serving requests. The metadata must be at least as recent as the records.
     pub fn activate(&mut self, wall_ms: i64) {
         self.is_active = true;
         let topics = self.topics.clone();
         self.delete_where(wall_ms, |key| topics.topic_by_id(&key.topic_id).is_none());
     }
 
-    /// Refuses what waits, and forgets everything.
+    /// Fails all waiting requests and discards all state.
     pub fn deactivate(&mut self) {
         let mut waiting = std::mem::take(&mut self.waiting);
         for (append, _, answer) in &mut waiting {
@@ -91,13 +92,13 @@ impl ShareCoordinator {
         };
     }
 
-    /// Whether it answers.
+    /// Whether the coordinator is serving requests.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.is_active
     }
 
-    /// Takes a question.
+    /// Handles a request.
     pub fn handle(&mut self, call: CallId, asked: &ShareMessage, wall_ms: i64) {
         if !self.is_active || self.waiting.len() >= WAITING_MAX {
             return self.waiting.push_front((0, call, asked.answer(ErrorCode::CoordinatorNotAvailable)));
@@ -148,7 +149,7 @@ impl ShareCoordinator {
             }
             Operation::Read => state.leader_epoch = new.leader_epoch,
             Operation::Write => {
-                // By the time as well: a group that is made again begins with its epochs again.
+                // Compare the creation time too, because a re-created group restarts its epochs.
                 let is_of_it = (new.state_epoch, new.created_ms) == (state.state_epoch, state.created_ms);
                 if new != state && !(is_of_it && new.snapshot_epoch == state.snapshot_epoch.wrapping_add(1)) {
                     return Err(ErrorCode::FencedStateEpoch);
@@ -160,7 +161,8 @@ impl ShareCoordinator {
         Ok(())
     }
 
-    /// An append is committed, or will never be: then the state is ahead of the log for good, and is given up.
+    /// Handles the result of an append. After a failure the in-memory state has diverged from the partition
+    /// log, so the coordinator deactivates.
     pub fn appended(&mut self, token: AppendToken, is_committed: bool) {
         match is_committed {
             _ if token.0 <= self.committed => {}
@@ -169,7 +171,7 @@ impl ShareCoordinator {
         }
     }
 
-    /// What there is to do, in order.
+    /// Returns the pending actions in order.
     #[must_use]
     pub fn take_actions(&mut self) -> Vec<Action<ShareMessage>> {
         let due = self.waiting.partition_point(|(append, ..)| *append <= self.committed);
@@ -189,31 +191,31 @@ impl ShareCoordinator {
         self.states.keys().map(|key| self.record(key)).collect()
     }
 
-    /// Records that could not be loaded.
+    /// Returns the number of records that could not be loaded.
     #[must_use]
     pub fn unreadable_count(&self) -> u64 {
         self.unreadable_count
     }
 
-    /// The metadata have changed.
+    /// Updates the topic metadata.
     pub fn set_topics(&mut self, topics: Arc<dyn Topics>) {
         self.topics = topics;
     }
 
-    /// A topic is gone, and so are the states in it.
+    /// Deletes the states of a deleted topic.
     pub fn topic_deleted(&mut self, topic_id: Uuid, wall_ms: i64) {
         if self.is_active {
             self.delete_where(wall_ms, |key| key.topic_id == topic_id);
         }
     }
 
-    /// Whether the metadata here have the topic of a state.
+    /// Whether this node's metadata contains the topic of a state.
     #[must_use]
     pub fn knows_topic(&self, key: &ShareKey) -> bool {
         self.topics.topic_by_id(&key.topic_id).is_some()
     }
 
-    /// Whether they have those of all.
+    /// Whether this node's metadata contains the topics of all states.
     #[must_use]
     pub fn knows_all_topics(&self) -> bool {
         self.states.keys().all(|key| self.knows_topic(key))

@@ -1,4 +1,4 @@
-//! A window over a log of batches of 500 records, and the coordinator that stores it.
+//! Tests of a window over a partition log with batches of 500 records, and of the coordinator that stores it.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn window() -> Window {
     Window::new(Settings::default().share, 0, &[])
 }
 
-/// What a member gets of the records below `end` when it asks for so many.
+/// Acquires up to `left` records below `end` for a member and returns the ranges.
 fn take(window: &mut Window, member: &str, end: i64, (left, is_exact): (i64, bool)) -> Vec<(i64, i64, i16)> {
     let holder = &Holder { member: member.into(), session: 1 };
     let mut taking =
@@ -44,7 +44,7 @@ fn say(window: &mut Window, member: &str, now_ms: u64, said: &[(i64, i64, &[i8])
 }
 
 #[test]
-fn acknowledgements_count_whole_or_not_at_all_and_outlast_their_leader() {
+fn acknowledgements_are_atomic_and_survive_a_leader_change() {
     let mut window = window();
     assert_eq!(
         [take(&mut window, "a", 10, (4, true)), take(&mut window, "b", 10, (4, false))],
@@ -77,7 +77,7 @@ fn a_lock_lasts_while_it_is_renewed() {
 }
 
 #[test]
-fn a_record_that_fails_whoever_gets_it_is_archived_alone() {
+fn a_poison_record_is_archived_without_its_neighbours() {
     for bad in [0, 123, 499] {
         let (mut window, mut accepted) = (window(), 0);
         while let Some(ranges) =
@@ -98,7 +98,7 @@ fn a_record_that_fails_whoever_gets_it_is_archived_alone() {
 }
 
 #[test]
-fn at_the_limit_of_locks_nothing_more_is_handed_out_until_the_start_moves() {
+fn the_lock_limit_blocks_acquisition_until_the_start_offset_advances() {
     let mut window = window();
     assert_eq!(take(&mut window, "a", 3_000, (9_999, false)), [(0, 1_999, 1)]);
     say(&mut window, "a", 0, &[(1, 1_999, &[ACCEPT])]);
@@ -108,10 +108,11 @@ fn at_the_limit_of_locks_nothing_more_is_handed_out_until_the_start_moves() {
 }
 
 #[test]
-fn a_state_is_written_by_its_newest_leader_alone_and_in_order() {
+fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
     use {ErrorCode as E, Operation::*};
     let mut log: Vec<crate::coordinator::records::Record> = Vec::new();
-    // The epochs of state, leader and write; the start that is sent; the answer.
+    // Columns: the operation; the state, leader and snapshot epochs; the start offset sent; the expected
+    // reply.
     for (operation, [state_epoch, leader_epoch, snapshot_epoch], start_offset, told) in [
         (Read, [0, 1, 0], 0, Err(E::UnknownTopicOrPartition)),
         (Ensure, [2, 0, 0], -1, Ok(-1)),

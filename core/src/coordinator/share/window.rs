@@ -1,15 +1,16 @@
-//! The records of one partition that a share group is at: from the first that is not done to the last that was ever
-//! handed out. Pure; belongs to the shard that leads the partition.
+//! A share group's in-flight records in one partition, from the first unfinished record to the last one ever
+//! delivered. Pure; owned by the shard that leads the partition.
 //!
 //! ```text
 //! Available ──acquire: count + 1──▶ Acquired ──accept──▶ Acknowledged
 //!     ▲                              │   └──reject, gap──▶ Archived
-//!     └─release, lock over, session ends─┘ or, at the limit of deliveries, Archived
+//!     └─release, lock or session ends┘ (Archived instead, at the delivery limit)
 //! ```
-//! It is kept as runs of offsets that are alike. What is acquired is stored as available, with the delivery counted:
-//! so no record is delivered more often than its limit, whichever node leads.
+//! The window is a list of runs, which are ranges of offsets in the same state. Acquired records are
+//! persisted as available, with the delivery already counted, so that no record exceeds the delivery limit
+//! even if the leader changes.
 //!
-//! Invariant: the runs follow each other from the start without a hole, and the first is not done.
+//! Invariant: the runs are contiguous from the start offset, and the first run is unfinished.
 
 use chronik_net::codec::modern::{Acknowledgement, Acquired};
 use chronik_net::codec::{ErrorCode, Fault};
@@ -19,21 +20,21 @@ use super::{ShareState, StoredRun};
 use crate::coordinator::Name;
 use crate::coordinator::modern::ShareSettings;
 
-/// By so many records a batch that is handed out whole may reach beyond the limit of locks.
+/// Number of records by which a batch that is acquired whole may exceed the record lock limit.
 const OVERHANG_MAX: i64 = 10_000;
 
-/// Kafka's numbers of what a member says of a record. 0 (there is none) and 3 (rejected) archive it.
+/// Kafka's acknowledgement types. 0 (gap) and 3 (reject) archive the record.
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
-/// The lock begins anew.
+/// The acknowledgement type that restarts a record's lock.
 pub const RENEW: i8 = 4;
 
-/// Who has records.
+/// The holder of acquired records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// The member, with its user.
+    /// The member id, qualified by its user.
     pub member: Name,
-    /// Its session; a later one has a higher number.
+    /// The member's share session. Later sessions have higher numbers.
     pub session: u64,
 }
 
@@ -45,7 +46,7 @@ enum State {
     Archived,
 }
 
-/// The offsets from `first` and below `end`.
+/// The offsets `first..end`, all with the same state and delivery count.
 #[derive(Clone, Debug, PartialEq)]
 struct Run {
     first: i64,
@@ -54,32 +55,32 @@ struct Run {
     count: i16,
 }
 
-/// What one fetch takes of a partition.
+/// The parameters and result of one fetch's acquisition in a partition.
 #[derive(Debug)]
 pub struct Taking<'a> {
-    /// For whom.
+    /// The member that acquires the records.
     pub holder: &'a Holder,
-    /// When the locks end.
+    /// Time at which the locks expire.
     pub until_ms: u64,
-    /// How many more records it wants.
+    /// Number of records still wanted.
     pub left: i64,
-    /// Whether that is a limit; else it takes a batch to its end.
+    /// Whether `left` is a strict limit. Otherwise the fetch acquires up to the end of a batch.
     pub is_exact: bool,
-    /// A range of the answer ends with the batch at which it has so many records.
+    /// Number of records after which a range in the response ends at the next batch boundary.
     pub range_records: i64,
-    /// What it has got.
+    /// The ranges acquired so far.
     pub acquired: Vec<Acquired>,
 }
 
-/// See the head of this file.
+/// The in-flight records of a share-partition. See the module documentation.
 #[derive(Debug)]
 pub struct Window {
-    /// The group's.
+    /// The share group's settings.
     pub settings: ShareSettings,
     start: i64,
     runs: Vec<Run>,
     version: u64,
-    /// Records that were archived at their limit of deliveries; the owner takes this count.
+    /// Number of records archived because they reached the delivery limit. The owner reads and resets it.
     pub exhausted_count: u64,
 }
 
@@ -90,7 +91,7 @@ impl Run {
 }
 
 impl Window {
-    /// From what was stored. Offsets that it says nothing of are available.
+    /// Creates a window from stored runs. Offsets that they do not cover are available.
     #[must_use]
     pub fn new(settings: ShareSettings, start: i64, stored: &[StoredRun]) -> Self {
         let mut window = Self { settings, start, runs: Vec::new(), version: 1, exhausted_count: 0 };
@@ -108,18 +109,18 @@ impl Window {
         window
     }
 
-    /// Rises whenever it is to be stored again.
+    /// Returns a counter that increases whenever the window needs to be persisted.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// It is to be stored again, though nothing has changed.
+    /// Marks the window as needing to be persisted, even though nothing has changed.
     pub fn touch(&mut self) {
         self.version += 1;
     }
 
-    /// What is to be stored, in the place of `before`.
+    /// Returns the state to persist as the successor of `before`.
     #[must_use]
     pub fn stored(&self, before: &ShareState, written_ms: i64) -> ShareState {
         let mut runs: Vec<StoredRun> = Vec::new();
@@ -146,7 +147,7 @@ impl Window {
         ShareState { snapshot_epoch, start_offset: self.start, written_ms, runs, done_count, ..*before }
     }
 
-    /// The first offset that could be handed out; none while as many are locked as may be.
+    /// Returns the first offset that could be acquired, or `None` if the record lock limit prevents it.
     #[must_use]
     pub fn next_offset(&self) -> Option<i64> {
         self.available_from(self.start).map(|run| run.first)
@@ -161,7 +162,7 @@ impl Window {
         Some(Run { first: run.first.max(offset), ..run })
     }
 
-    /// Hands out what is available of one batch of the log; gives whether that was anything.
+    /// Acquires the available records of one batch of the partition log. Returns whether any were acquired.
     pub fn acquire(&mut self, first: i64, end: i64, taking: &mut Taking<'_>) -> bool {
         let (before, mut from) = (self.version, first);
         while taking.left > 0
@@ -193,7 +194,7 @@ impl Window {
         self.version != before
     }
 
-    /// How many of the `length` records at the front of a run a fetch gets.
+    /// Returns how many of the first `length` records of a run a fetch may acquire.
     fn portion(&self, run: &Run, length: i64, taking: &mut Taking<'_>) -> i64 {
         let limit = self.settings.deliveries_max;
         if run.count < ((limit + 1) / 2).max(2) {
@@ -201,8 +202,9 @@ impl Window {
             let room = if is_new { self.settings.locks_max - (run.first - self.start) } else { length };
             return length.min(if taking.is_exact { room.min(taking.left) } else { room + OVERHANG_MAX });
         }
-        // One of these may be what makes members fail. They go apart from others, fewer each time, and alone at their
-        // last try: so its neighbours are not archived with it.
+        // One of these records may be causing members to fail. Deliver them separately from other records, in
+        // smaller groups on each attempt and singly on the last, so that the neighbouring records are not
+        // archived with the bad one.
         let wanted = std::mem::take(&mut taking.left);
         match taking.acquired.is_empty() {
             false => 0,
@@ -211,7 +213,8 @@ impl Window {
         }
     }
 
-    /// Between these offsets the log has nothing for the group: deleted, compacted, aborted, or markers.
+    /// Archives a range in which the partition log has no records for the group: deleted, compacted or
+    /// aborted records, or markers.
     pub fn skip(&mut self, first: i64, end: i64) {
         if self.available_from(first).is_some_and(|run| run.first < end) {
             self.change(first, end, |run| {
@@ -224,7 +227,8 @@ impl Window {
         }
     }
 
-    /// The log begins here now. Whoever has records below that may still say what it likes of them.
+    /// Advances the window to a new log start offset. Members that hold records below it may still
+    /// acknowledge them.
     pub fn follow_log_start(&mut self, log_start: i64) {
         if log_start > self.start {
             self.change(self.start, log_start, |run| run.state = State::Archived);
@@ -233,10 +237,10 @@ impl Window {
         }
     }
 
-    /// Takes what a member says of its records: all of it, or nothing. The batches are in order and well-formed.
+    /// Applies a member's acknowledgements, either all or none. The batches must be ordered and well-formed.
     ///
     /// # Errors
-    /// When one of the records is not locked for it.
+    /// If one of the records is not acquired by the member.
     pub fn acknowledge(
         &mut self,
         member: &str,
@@ -286,7 +290,7 @@ impl Window {
         }
     }
 
-    /// Ends the locks of which this holds, by their holders and ends.
+    /// Releases the locks for which `ends`, given the holder and the expiry time, returns true.
     pub fn release(&mut self, ends: impl Fn(&Holder, u64) -> bool) {
         for run in &mut self.runs {
             if matches!(&run.state, State::Acquired { holder, until_ms } if ends(holder, *until_ms)) {
@@ -296,7 +300,8 @@ impl Window {
         self.tidy();
     }
 
-    /// These never reached the member that they were acquired for: that was no delivery.
+    /// Releases records that never reached the member they were acquired for, and undoes their delivery
+    /// count.
     pub fn take_back(&mut self, from: &Holder, ranges: &[Acquired]) {
         for range in ranges {
             self.change(range.first_offset, range.last_offset + 1, |run| {
@@ -311,7 +316,7 @@ impl Window {
         self.tidy();
     }
 
-    /// Its locks: how many records, and until when.
+    /// Returns the record count and expiry time of each lock.
     pub fn locks(&self) -> impl Iterator<Item = (i64, u64)> {
         self.runs.iter().filter_map(|run| match run.state {
             State::Acquired { until_ms, .. } => Some((run.end - run.first, until_ms)),
@@ -323,7 +328,7 @@ impl Window {
         self.runs.last().map_or(self.start, |run| run.end)
     }
 
-    /// Changes the offsets from `first` and below `end`, but for those below the start.
+    /// Applies `change` to the offsets `first..end`, ignoring offsets below the window's start.
     fn change(&mut self, first: i64, end: i64, change: impl FnMut(&mut Run)) {
         let first = first.max(self.start);
         if first >= end {
@@ -336,7 +341,7 @@ impl Window {
         self.runs[from..to].iter_mut().for_each(change);
     }
 
-    /// Lets a run begin at an offset; gives its place.
+    /// Splits the runs so that one starts at `offset`, and returns its index.
     fn cut(&mut self, offset: i64) -> usize {
         let place = self.runs.partition_point(|run| run.end <= offset);
         let Some(run) = self.runs.get_mut(place).filter(|run| run.first < offset) else { return place };
@@ -346,7 +351,8 @@ impl Window {
         place + 1
     }
 
-    /// Archives what has had all its deliveries, moves the start over what is done, and joins what is alike.
+    /// Archives records at the delivery limit, advances the start past finished records, and merges equal
+    /// adjacent runs.
     fn tidy(&mut self) {
         let limit = self.settings.deliveries_max;
         for run in self.runs.iter_mut().filter(|run| run.state == State::Available && run.count >= limit) {
@@ -366,11 +372,11 @@ impl Window {
     }
 }
 
-/// What a member is told that acknowledges what it does not have.
+/// Returns the error for a member that acknowledges a record it does not hold.
 #[must_use]
 pub fn not_acquired() -> Fault {
     Fault::new(
         ErrorCode::InvalidRecordState,
-        "A record is not acquired by this member: its lock may have ended.",
+        "A record is not acquired by this member: its lock may have expired.",
     )
 }

@@ -1,4 +1,4 @@
-//! Loading, losing leadership and coming back: what members are told meanwhile.
+//! Tests of the responses that members get while a coordinator loads, loses leadership and takes over.
 
 use kafka_protocol::messages::{DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest};
 
@@ -21,7 +21,7 @@ fn every_request() -> Vec<(i16, RequestKind)> {
     requests
 }
 
-/// The error of an answer, wherever its kind keeps it.
+/// Returns the error code of any kind of response.
 fn code(response: &GroupResponse) -> Option<i16> {
     Some(match response {
         GroupResponse::Modern(_) => return None,
@@ -31,7 +31,7 @@ fn code(response: &GroupResponse) -> Option<i16> {
         GroupResponse::LeaveGroup(response) => response.error_code,
         GroupResponse::OffsetCommit(response) => response.topics[0].partitions[0].error_code,
         GroupResponse::OffsetFetch(response) if !response.groups.is_empty() => response.groups[0].error_code,
-        // Version 1 with null topics has no place for an error at all.
+        // A version 1 response to a request with null topics has no error field.
         GroupResponse::OffsetFetch(response) if response.error_code == 0 => return None,
         GroupResponse::OffsetFetch(response) => response.error_code,
         GroupResponse::OffsetDelete(response) => response.error_code,
@@ -47,7 +47,7 @@ fn nothing_is_served_before_the_log_is_read_and_after_leadership_is_lost() {
     let mut bench = Bench::new();
     bench.coordinator = coordinator(&GroupConfig::default(), 0);
     for (version, request) in every_request() {
-        // The first clients of transactions end at the usual code.
+        // The oldest transactional clients treat COORDINATOR_LOAD_IN_PROGRESS as fatal.
         let expected =
             if matches!(request, RequestKind::TxnOffsetCommit(_)) && version < 2 { 15 } else { 14 };
         let response = bench.ask(version, request);
@@ -56,7 +56,7 @@ fn nothing_is_served_before_the_log_is_read_and_after_leadership_is_lost() {
     assert_eq!(
         bench.heartbeat("g", "m", 1),
         0,
-        "a heartbeat is never the reason to leave a group that is being read"
+        "heartbeats succeed while the coordinator is loading"
     );
     bench.coordinator.deactivate();
     for (version, request) in every_request() {
@@ -67,7 +67,7 @@ fn nothing_is_served_before_the_log_is_read_and_after_leadership_is_lost() {
 }
 
 #[test]
-fn requests_that_wait_are_told_when_leadership_is_lost() {
+fn waiting_requests_fail_when_leadership_is_lost() {
     let mut bench = Bench::new();
     bench.stable_group("s", 2);
     let (joining, member) = bench.join("g", "");
@@ -106,7 +106,7 @@ fn a_late_result_for_a_deposed_coordinator_does_nothing() {
 }
 
 #[test]
-fn members_go_on_after_a_failover_without_losing_the_generation() {
+fn members_keep_their_generation_after_a_failover() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 3);
     bench.ask(9, member_commit("g", &members[0], 1, 42));
@@ -120,7 +120,7 @@ fn members_go_on_after_a_failover_without_losing_the_generation() {
     }
     assert_eq!(bench.coordinator.groups["g"].leader.as_deref(), Some(members[0].as_str()));
     assert_eq!(bench.fetched("g"), 42);
-    // Their sessions began anew with the coordinator.
+    // The new coordinator restarted the members' sessions.
     bench.advance(9_999);
     assert_eq!(bench.state_of("g"), "Stable");
     bench.advance(1);
@@ -152,7 +152,7 @@ fn a_static_member_keeps_its_new_id_over_a_failover() {
 }
 
 #[test]
-fn a_damaged_record_is_skipped_and_counted() {
+fn a_corrupt_record_is_skipped_and_counted() {
     let mut bench = Bench::new();
     bench.stable_group("g", 1);
     bench.ask(9, commit_request("h", 7));
@@ -167,7 +167,7 @@ fn a_damaged_record_is_skipped_and_counted() {
 }
 
 #[test]
-fn live_records_are_the_whole_state_and_count_what_is_in_flight() {
+fn live_records_contain_the_whole_state_including_appends_in_flight() {
     let mut bench = Bench::new();
     bench.stable_group("g", 2);
     for offset in 0..100 {
@@ -185,12 +185,12 @@ fn live_records_are_the_whole_state_and_count_what_is_in_flight() {
 }
 
 #[test]
-fn a_group_whose_first_record_fails_was_never_there() {
+fn a_group_whose_first_record_fails_is_discarded() {
     let mut bench = Bench::new();
     bench.is_stalled = true;
     let call = bench.send(3, join_request("g", ""));
     bench.fail_one(AppendError::NotEnoughReplicas);
     assert_eq!(joined(bench.answer(call)).error_code, 15);
     assert_eq!(bench.state_of("g"), "none");
-    assert_eq!(bench.coordinator.next_deadline_ms(), Some(600_000), "no timer is left but expiry");
+    assert_eq!(bench.coordinator.next_deadline_ms(), Some(600_000), "only the expiry timer is left");
 }

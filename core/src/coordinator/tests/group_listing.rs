@@ -1,4 +1,4 @@
-//! ListGroups, DescribeGroups, DeleteGroups, as Kafka answers them.
+//! Tests that ListGroups, DescribeGroups and DeleteGroups behave as in Kafka.
 
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
@@ -6,7 +6,7 @@ use kafka_protocol::messages::{DeleteGroupsRequest, DescribeGroupsRequest, ListG
 
 use super::*;
 
-/// Something of each group that passes these filters.
+/// Lists the groups that match these filters and maps each with `row`.
 pub(super) fn listed_as<T>(
     bench: &mut Bench,
     states: &[&str],
@@ -88,7 +88,7 @@ fn a_missing_group_is_dead_and_an_error_from_version_6_on() {
 }
 
 #[test]
-fn a_group_that_is_named_twice_is_described_once() {
+fn a_group_requested_twice_is_described_once() {
     let mut bench = Bench::new();
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text("g")); 3]);
     let GroupResponse::DescribeGroups(response) = bench.ask(5, RequestKind::DescribeGroups(request)) else {
@@ -129,13 +129,13 @@ fn only_empty_groups_are_deleted() {
 }
 
 #[test]
-fn a_deletion_is_answered_when_committed_and_the_group_is_out_of_reach_meanwhile() {
+fn a_group_rejects_writes_until_its_deletion_is_committed() {
     let mut bench = Bench::new();
     bench.ask(9, commit_request("g", 1));
     bench.is_stalled = true;
     let call = bench.send(2, delete_request(&["g"]));
     assert!(bench.answer(call).is_none());
-    assert_eq!(bench.fetched("g"), 1, "it is still there for whoever reads");
+    assert_eq!(bench.fetched("g"), 1, "its offsets can still be read");
     assert_eq!(joined(Some(bench.ask(9, join_request("g", "")))).error_code, 15);
     assert_eq!(commit_code(Some(bench.ask(9, commit_request("g", 2)))), 15);
     assert_eq!(delete_codes(Some(bench.ask(2, delete_request(&["g"])))), [69]);
@@ -153,7 +153,7 @@ fn a_deletion_that_fails_leaves_the_group() {
     bench.fail_one(AppendError::NotEnoughReplicas);
     assert_eq!(delete_codes(bench.answer(call)), [15]);
     assert_eq!((bench.fetched("g"), bench.state_of("g")), (1, "Empty"));
-    // Nor does a timeout decide the deletion: the group stays dead until the result of the append is known.
+    // A timeout does not decide the deletion. The group stays dead until the result of the append is known.
     let call = bench.send(2, delete_request(&["g"]));
     bench.advance(5_000);
     assert_eq!(delete_codes(bench.answer(call)), [15]);

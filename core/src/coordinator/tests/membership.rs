@@ -1,9 +1,9 @@
-//! Joining, syncing, heartbeats, leaving, and the clock.
+//! Tests of joining, syncing, heartbeats, leaving and timeouts.
 
 use super::*;
 
 #[test]
-fn a_member_without_an_id_is_given_one_to_come_back_with() {
+fn a_member_without_an_id_must_rejoin_with_the_assigned_id() {
     let mut bench = Bench::new();
     let first = joined(Some(bench.ask(4, join_request("g", ""))));
     assert_eq!((first.error_code, first.generation_id), (79, -1));
@@ -64,7 +64,7 @@ fn join_errors() {
 }
 
 #[test]
-fn a_refused_join_leaves_no_group_behind() {
+fn a_rejected_join_creates_no_group() {
     let mut bench = Bench::new();
     bench.ask(9, RequestKind::JoinGroup(join_body("h", "").with_protocols(Vec::new())));
     assert_eq!(bench.state_of("h"), "none");
@@ -72,13 +72,13 @@ fn a_refused_join_leaves_no_group_behind() {
 }
 
 #[test]
-fn the_initial_delay_is_extended_while_members_come_up_to_the_rebalance_timeout() {
+fn new_members_extend_the_initial_delay_up_to_the_rebalance_timeout() {
     let mut bench = Bench::new();
     let (first, _) = bench.join("g", "");
     bench.advance(2_000);
     let (second, _) = bench.join("g", "");
     bench.advance(1_000);
-    assert!(bench.answer(first).is_none(), "extended because of the second");
+    assert!(bench.answer(first).is_none(), "the second member extended the delay");
     bench.advance(3_000);
     assert_eq!(joined(bench.answer(first)).generation_id, 1);
     assert_eq!(joined(bench.answer(second)).generation_id, 1);
@@ -136,7 +136,7 @@ fn only_the_leader_sees_the_members_and_followers_wait_for_its_assignment() {
     assert_eq!(&synced(bench.answer(follower)).assignment[..], b"p0");
     assert_eq!(&synced(bench.answer(leader)).assignment[..], b"", "the leader gave itself nothing");
     assert_eq!(bench.state_of("g"), "Stable");
-    // A member that asks later, or again, is told at once.
+    // A late or repeated SyncGroup gets an immediate response.
     for _ in 0..2 {
         let again = synced(Some(bench.ask(5, sync_request("g", &followers[1], 1, &[]))));
         assert_eq!((again.error_code, again.protocol_name.as_deref()), (0, Some("range")));
@@ -167,7 +167,7 @@ fn sync_errors() {
 }
 
 #[test]
-fn heartbeats_tell_what_to_do() {
+fn heartbeat_error_codes() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 2);
     assert_eq!(bench.heartbeat("g", &members[0], 1), 0);
@@ -194,14 +194,14 @@ fn a_new_member_rebalances_the_group() {
 }
 
 #[test]
-fn a_member_that_does_not_rejoin_within_the_rebalance_timeout_is_out() {
+fn a_member_that_does_not_rejoin_within_the_rebalance_timeout_is_removed() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 2);
     let (newcomer, _) = bench.join("g", "");
     let (back, _) = bench.join("g", &members[0]);
     for _ in 0..11 {
         bench.advance(5_000);
-        assert_eq!(bench.heartbeat("g", &members[1], 1), 27, "its session lives, it just does not join");
+        assert_eq!(bench.heartbeat("g", &members[1], 1), 27, "the member heartbeats but does not rejoin");
     }
     bench.advance(5_000);
     for call in [newcomer, back] {
@@ -211,7 +211,7 @@ fn a_member_that_does_not_rejoin_within_the_rebalance_timeout_is_out() {
 }
 
 #[test]
-fn a_silent_member_is_expired_and_signs_of_life_keep_it() {
+fn heartbeats_and_commits_extend_a_session_until_it_expires() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 2);
     bench.advance(9_000);
@@ -242,7 +242,7 @@ fn a_member_that_waits_for_others_does_not_expire() {
 }
 
 #[test]
-fn a_member_that_never_syncs_is_out_after_the_rebalance_timeout() {
+fn a_member_that_never_syncs_is_removed_after_the_rebalance_timeout() {
     let mut bench = Bench::new();
     let joins: Vec<_> = (0..2).map(|_| bench.join("g", "")).collect();
     bench.advance(6_000);
@@ -259,13 +259,13 @@ fn a_member_that_never_syncs_is_out_after_the_rebalance_timeout() {
 }
 
 #[test]
-fn a_member_that_rejoins_without_change_is_told_the_generation_that_runs() {
+fn a_member_that_rejoins_unchanged_gets_the_current_generation() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 2);
     let again = joined(Some(bench.ask(9, join_request("g", &members[1]))));
     assert_eq!((again.generation_id, again.members.len()), (1, 0));
     assert_eq!(bench.state_of("g"), "Stable");
-    // New metadata is a rebalance, and so is any JoinGroup of the leader.
+    // Changed metadata starts a rebalance, as does any JoinGroup from the leader.
     let changed = join_body("g", &members[1]).with_protocols(vec![protocol("range"), protocol("sticky")]);
     bench.send(9, RequestKind::JoinGroup(changed));
     assert_eq!(bench.state_of("g"), "PreparingRebalance");
@@ -282,7 +282,7 @@ fn a_leaders_join_rebalances_a_stable_group() {
 }
 
 #[test]
-fn a_rebalance_during_the_sync_phase_sends_the_waiting_back_to_join() {
+fn a_rebalance_during_the_sync_phase_makes_waiting_members_rejoin() {
     let mut bench = Bench::new();
     let joins: Vec<_> = (0..2).map(|_| bench.join("g", "")).collect();
     bench.advance(6_000);
@@ -299,7 +299,7 @@ fn a_rebalance_during_the_sync_phase_sends_the_waiting_back_to_join() {
 }
 
 #[test]
-fn an_assignment_of_the_generation_before_does_not_end_the_sync_phase() {
+fn an_assignment_of_the_previous_generation_does_not_end_the_sync_phase() {
     let mut bench = Bench::new();
     let (_, member) = bench.join("g", "");
     bench.advance(3_000);
@@ -390,7 +390,7 @@ fn a_pending_member_can_leave() {
 }
 
 #[test]
-fn a_group_has_its_maximum_size() {
+fn group_max_size_is_enforced() {
     let mut bench = Bench::with(GroupConfig { max_size: 2, ..GroupConfig::default() });
     let members = bench.stable_group("g", 2);
     let third = joined(Some(bench.ask(3, join_request("g", ""))));
@@ -403,7 +403,7 @@ fn a_group_has_its_maximum_size() {
     let late = bench.send(9, join_request("g", &members[1]));
     assert_eq!(joined(bench.answer(late)).error_code, 81);
     assert_eq!(joined(bench.answer(newcomer)).error_code, 0);
-    assert_eq!(bench.heartbeat("g", &members[1], 1), 25, "who comes back last is left out");
+    assert_eq!(bench.heartbeat("g", &members[1], 1), 25, "the last member to rejoin is removed");
 }
 
 #[test]
@@ -423,7 +423,7 @@ fn the_first_join_of_a_member_waits_five_minutes_at_most() {
 }
 
 #[test]
-fn a_request_that_is_overtaken_by_its_own_retry_is_answered() {
+fn a_request_superseded_by_its_retry_gets_a_response() {
     let mut bench = Bench::new();
     let (first, member) = bench.join("g", "");
     let (second, _) = bench.join("g", &member);

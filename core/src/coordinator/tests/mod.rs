@@ -1,5 +1,5 @@
-//! Tests of the coordinator from outside: requests in, replies and records out, with a log and a clock of the
-//! test's own.
+//! Black-box tests of the group coordinator. They send requests and check the responses and records, using an
+//! in-memory partition log and a simulated clock.
 
 mod failover;
 mod group_listing;
@@ -42,10 +42,10 @@ pub(super) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// How many partitions each topic has.
+/// Number of partitions per topic.
 pub(super) const PARTITION_COUNT: usize = 20_000;
 
-/// The topics that there are, by name; and the settings of all groups.
+/// The existing topics by name, and the settings of all groups.
 #[derive(Clone)]
 pub(super) struct Table(BTreeMap<String, KnownTopic>, Arc<super::modern::Settings>);
 
@@ -67,7 +67,7 @@ impl Topics for Table {
     }
 }
 
-/// `t`, whose id is 1, and `old`.
+/// Returns a table with the topics `t` (id 1) and `old`.
 pub(super) fn table() -> Table {
     Table(
         BTreeMap::from([("t", 1), ("old", 2)].map(|(name, id)| (name.to_owned(), topic(name, id)))),
@@ -79,7 +79,7 @@ pub(super) fn topic(name: &str, id: u128) -> KnownTopic {
     KnownTopic { name: name.into(), id: Uuid::from_u128(id), partition_count: PARTITION_COUNT }
 }
 
-/// A coordinator with its log. Appends are committed at once unless `is_stalled`.
+/// A coordinator with its partition log. Appends are committed immediately unless `is_stalled` is set.
 pub(super) struct Bench {
     pub(super) coordinator: GroupCoordinator,
     pub(super) log: Vec<Record>,
@@ -90,7 +90,7 @@ pub(super) struct Bench {
     pub(super) now_ms: u64,
     pub(super) config: GroupConfig,
     pub(super) topics: Table,
-    /// What share coordinators have been asked.
+    /// The requests sent to share coordinators.
     pub(super) errands: Vec<share::ShareMessage>,
     next_call: u64,
     next_id: u128,
@@ -124,7 +124,7 @@ impl Bench {
         EPOCH_MS + i64::try_from(self.now_ms).unwrap()
     }
 
-    /// Sends a request; its answer may come later.
+    /// Sends a request, whose response may arrive later.
     pub(super) fn send(&mut self, version: i16, kind: RequestKind) -> CallId {
         let call = CallId(self.next_call);
         self.next_call += 1;
@@ -137,7 +137,7 @@ impl Bench {
         call
     }
 
-    /// Sends a request that must be answered at once.
+    /// Sends a request that must get an immediate response.
     pub(super) fn ask(&mut self, version: i16, kind: RequestKind) -> GroupResponse {
         let call = self.send(version, kind);
         self.answer(call).expect("answered at once")
@@ -147,7 +147,8 @@ impl Bench {
         self.replies.remove(&call)
     }
 
-    /// Takes the actions. No call is ever answered twice, and each answer can be encoded for its version.
+    /// Processes the coordinator's actions. Checks that each call gets only one response and that the
+    /// response can be encoded in the call's version.
     pub(super) fn drain(&mut self) {
         loop {
             let actions = self.coordinator.take_actions();
@@ -179,7 +180,7 @@ impl Bench {
         while self.commit_one() {}
     }
 
-    /// The oldest append in flight is committed.
+    /// Commits the oldest append in flight.
     pub(super) fn commit_one(&mut self) -> bool {
         let Some((token, records)) = self.in_flight.pop_front() else { return false };
         self.log.extend(records);
@@ -189,7 +190,7 @@ impl Bench {
         true
     }
 
-    /// The oldest append in flight fails.
+    /// Fails the oldest append in flight.
     pub(super) fn fail_one(&mut self, error: AppendError) {
         let (token, _) = self.in_flight.pop_front().expect("an append is in flight");
         let wall_ms = self.wall_ms();
@@ -197,7 +198,7 @@ impl Bench {
         self.drain();
     }
 
-    /// Lets time pass, deadline by deadline.
+    /// Advances the clock, firing each timer at its deadline.
     pub(super) fn advance(&mut self, by_ms: u64) {
         let until_ms = self.now_ms + by_ms;
         while let Some(deadline_ms) = self.coordinator.next_deadline_ms().filter(|at_ms| *at_ms <= until_ms) {
@@ -209,11 +210,11 @@ impl Bench {
         self.now_ms = until_ms;
     }
 
-    /// Another coordinator takes over: it reads the log.
+    /// Replaces the coordinator with a new one that loads the partition log.
     pub(super) fn fail_over(&mut self) {
         self.coordinator.deactivate();
         self.drain();
-        assert!(self.versions.is_empty(), "a deposed coordinator leaves nobody waiting");
+        assert!(self.versions.is_empty(), "a deposed coordinator responds to all waiting requests");
         self.in_flight.clear();
         self.next_id += 1 << 64;
         self.coordinator = coordinator(&self.config, self.next_id);
@@ -224,7 +225,7 @@ impl Bench {
         self.drain();
     }
 
-    /// The member joins (with the second request that KIP-394 asks for) and waits.
+    /// Sends a JoinGroup, including the second request that KIP-394 requires, and leaves it pending.
     pub(super) fn join(&mut self, group: &str, member_id: &str) -> (CallId, String) {
         let mut member_id = member_id.to_owned();
         let call = self.send(9, join_request(group, &member_id));
@@ -237,10 +238,10 @@ impl Bench {
         (self.send(9, join_request(group, &member_id)), member_id)
     }
 
-    /// Makes a stable group of that many members; returns their ids, the leader first.
+    /// Creates a stable group with `count` members and returns their ids, leader first.
     pub(super) fn stable_group(&mut self, group: &str, count: usize) -> Vec<String> {
         let joins: Vec<_> = (0..count).map(|_| self.join(group, "")).collect();
-        // The initial delay, and once more because of the members that came after the first.
+        // The initial delay, plus one extension for the members that joined after the first.
         self.advance(6_000);
         let mut members: Vec<String> = Vec::new();
         let mut leader = String::new();
@@ -267,7 +268,8 @@ impl Bench {
         members
     }
 
-    /// The generation as DescribeGroups does not tell it: from the newest record of the group.
+    /// Returns the group's generation from the coordinator's state, because DescribeGroups does not report
+    /// it.
     pub(super) fn generation_of(&self, group: &str) -> i32 {
         self.coordinator.groups[group].generation
     }
@@ -404,7 +406,7 @@ pub(super) fn commit_request(group: &str, offset: i64) -> RequestKind {
     RequestKind::OffsetCommit(commit_body(group, offset))
 }
 
-/// A commit of a producer whose transaction the partition's leader has seen to.
+/// A commit in a transaction that the partition leader has already verified.
 pub(super) fn transactional_commit(group: &str, offset: i64) -> RequestKind {
     let partition = TxnOffsetCommitRequestPartition::default()
         .with_committed_offset(offset)

@@ -24,7 +24,7 @@ fn delete_offset(bench: &mut Bench, group: &str) -> OffsetDeleteResponse {
 }
 
 #[test]
-fn a_commit_is_answered_and_seen_when_it_is_committed() {
+fn an_offset_is_acknowledged_and_visible_once_its_record_is_committed() {
     let mut bench = Bench::new();
     bench.is_stalled = true;
     let first = bench.send(9, commit_request("g", 10));
@@ -41,7 +41,7 @@ fn a_commit_is_answered_and_seen_when_it_is_committed() {
 }
 
 #[test]
-fn a_failed_commit_is_answered_and_never_seen() {
+fn a_failed_commit_returns_an_error_and_is_never_visible() {
     let rows = [
         (AppendError::NotLeader, 16),
         (AppendError::Storage, 16),
@@ -55,13 +55,13 @@ fn a_failed_commit_is_answered_and_never_seen() {
         bench.fail_one(error);
         assert_eq!(commit_code(bench.answer(call)), code, "{error:?}");
         assert_eq!(bench.fetched("g"), -1);
-        assert_eq!(bench.state_of("g"), "none", "the group was made for that commit");
-        assert_eq!(bench.coordinator.next_deadline_ms(), Some(600_000), "no timer is left but expiry");
+        assert_eq!(bench.state_of("g"), "none", "the group was created only for the failed commit");
+        assert_eq!(bench.coordinator.next_deadline_ms(), Some(600_000), "only the expiry timer is left");
     }
 }
 
 #[test]
-fn a_commit_that_times_out_may_still_come_through() {
+fn a_commit_that_times_out_may_still_take_effect() {
     let mut bench = Bench::new();
     bench.is_stalled = true;
     let call = bench.send(9, commit_request("g", 10));
@@ -69,7 +69,7 @@ fn a_commit_that_times_out_may_still_come_through() {
     assert_eq!(commit_code(bench.answer(call)), 15);
     assert_eq!(bench.fetched("g"), -1);
     bench.commit_all();
-    assert_eq!(bench.fetched("g"), 10, "the log has it, so the state has it");
+    assert_eq!(bench.fetched("g"), 10, "the state matches the partition log");
 }
 
 #[test]
@@ -82,11 +82,11 @@ fn members_that_may_commit() {
         ("a member", 9, member_commit("g", member, 1, 5), 0),
         ("another generation", 9, member_commit("g", member, 2, 5), 22),
         ("an unknown member", 9, member_commit("g", "m", 1, 5), 25),
-        ("nobody, to a group with members", 9, commit_request("g", 5), 25),
+        ("a non-member, to a group with members", 9, commit_request("g", 5), 25),
         ("a member without its generation", 9, member_commit("g", member, -1, 5), 22),
-        ("nobody, to a simple group", 9, commit_request("simple", 5), 0),
-        ("nobody, to a new group", 9, commit_request("new", 5), 0),
-        ("nobody, to the group without a name", 9, commit_request("", 5), 0),
+        ("a non-member, to a simple group", 9, commit_request("simple", 5), 0),
+        ("a non-member, to a new group", 9, commit_request("new", 5), 0),
+        ("a non-member, to the empty group id", 9, commit_request("", 5), 0),
         ("a member of a missing group", 9, member_commit("h", "m", 1, 5), 69),
         ("a member of a missing group", 8, member_commit("h", "m", 1, 5), 22),
         ("a member of a simple group", 9, member_commit("simple", "m", 1, 5), 25),
@@ -114,13 +114,13 @@ fn commits_during_a_rebalance() {
 }
 
 #[test]
-fn metadata_has_its_limit_for_each_partition() {
+fn the_metadata_size_limit_applies_per_partition() {
     let mut bench = Bench::new();
     let mut body = commit_body("g", 5);
     let mut second = body.topics[0].partitions[0].clone();
     second.partition_index = 1;
     second.committed_metadata = Some(text(&"x".repeat(4_097)));
-    // 4096 UTF-16 units in 12288 bytes: Kafka counts the former.
+    // 4096 UTF-16 code units in 12288 bytes. Kafka counts code units.
     body.topics[0].partitions[0].committed_metadata = Some(text(&"\u{20ac}".repeat(4_096)));
     body.topics[0].partitions.push(second);
     match bench.ask(9, RequestKind::OffsetCommit(body)) {
@@ -152,7 +152,7 @@ fn fetch_by_version() {
             partitions.iter().map(|p| (p.committed_offset, p.metadata.as_deref(), p.error_code)).collect();
         assert_eq!(seen, [(5, Some("note"), 0), (-1, Some(""), 0)], "version {version}");
     }
-    // Null topics: all of them. A group that is not there has none, which is no error.
+    // Null topics means all topics. A missing group has none, which is not an error.
     for (group, count) in [("g", 1), ("h", 0)] {
         let request = OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
         let GroupResponse::OffsetFetch(response) = bench.ask(5, RequestKind::OffsetFetch(request)) else {
@@ -160,7 +160,7 @@ fn fetch_by_version() {
         };
         assert_eq!((response.error_code, response.topics.len()), (0, count));
     }
-    // Many groups from version 8 on.
+    // From version 8, a request can list several groups.
     bench.ask(9, commit_request("h", 6));
     let group =
         |name: &str| OffsetFetchRequestGroup::default().with_group_id(GroupId(text(name))).with_topics(None);
@@ -184,7 +184,7 @@ fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
     bench.commit_one();
     let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else { panic!("no answer") };
     assert_eq!(response.groups[0].topics[0].partitions[0].committed_offset, 10);
-    // When that takes too long the consumer looks for the coordinator again.
+    // If the wait times out, the consumer gets NOT_COORDINATOR and looks up the coordinator again.
     bench.send(9, commit_request("g", 11));
     let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
     bench.advance(5_000);
@@ -237,7 +237,7 @@ fn an_empty_groups_offsets_expire_seven_days_after_it_became_empty() {
         bench.advance(9_000);
         bench.heartbeat("g", &members[0], 1);
     }
-    assert_eq!(bench.fetched("g"), 5, "it is read, however old the commit");
+    assert_eq!(bench.fetched("g"), 5, "offsets of a subscribed topic do not expire");
     bench.ask(5, leave_request("g", &[(&members[0], None)]));
     bench.advance(7 * DAY_MS - 1_000_000);
     assert_eq!(bench.fetched("g"), 5);
@@ -263,7 +263,7 @@ fn a_stable_groups_offsets_expire_for_topics_that_it_does_not_read_any_more() {
 }
 
 #[test]
-fn a_search_for_expired_offsets_is_cut_into_ticks_and_finds_all() {
+fn the_expiry_scan_is_split_across_ticks_and_finds_all_offsets() {
     let config = GroupConfig { offsets_retention_ms: 1_000, ..GroupConfig::default() };
     let mut bench = Bench::with(config);
     for index in 0..1_200 {
@@ -283,7 +283,7 @@ fn a_search_for_expired_offsets_is_cut_into_ticks_and_finds_all() {
 }
 
 #[test]
-fn a_client_that_gives_a_retention_time_gets_it() {
+fn a_retention_time_from_the_client_is_honoured() {
     let mut bench =
         Bench::with(GroupConfig { offsets_retention_check_interval_ms: 1_000, ..GroupConfig::default() });
     bench.ask(4, RequestKind::OffsetCommit(commit_body("g", 5).with_retention_time_ms(30_000)));
@@ -294,10 +294,10 @@ fn a_client_that_gives_a_retention_time_gets_it() {
     assert_eq!(bench.fetched("g"), -1);
 }
 
-/// librdkafka asks again only for partitions that it is told of (its issue 5586): a request-level
-/// NOT_COORDINATOR alone leaves the consumer with its assignment and without its offsets, for good.
+/// librdkafka retries only the partitions listed in the response (librdkafka issue 5586). A request-level
+/// NOT_COORDINATOR alone leaves the consumer with its assignment but without offsets forever.
 #[test]
-fn a_fetch_at_the_former_coordinator_is_asked_again() {
+fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
     let mut bench = Bench::new();
     bench.coordinator.deactivate();
     let mut refused = |version| {
@@ -329,12 +329,12 @@ fn a_fetch_at_the_former_coordinator_is_asked_again() {
     assert_eq!(refused(9), (16, vec![88, 88]));
     assert_eq!(refused(8), (16, vec![88, 88]));
     assert_eq!(refused(7), (16, vec![88, 88]));
-    assert_eq!(refused(6), (16, vec![]), "the code was not known yet");
-    assert_eq!(refused(1), (0, vec![16, 16]), "no other place");
+    assert_eq!(refused(6), (16, vec![]), "this version does not support UNSTABLE_OFFSET_COMMIT");
+    assert_eq!(refused(1), (0, vec![16, 16]), "version 1 has only partition-level errors");
 }
 
 #[test]
-fn an_append_is_cut_into_batches_and_answered_as_one() {
+fn a_large_append_is_split_into_batches_with_one_response() {
     let mut bench = Bench::new();
     let mut body = commit_body("g", 5);
     let partition = body.topics[0].partitions[0].clone();
@@ -352,11 +352,11 @@ fn an_append_is_cut_into_batches_and_answered_as_one() {
     assert!(sizes.max().unwrap() <= 256 * 1024);
     bench.fail_one(AppendError::NotEnoughReplicas);
     bench.commit_all();
-    assert_eq!(commit_code(bench.answer(call)), 15, "a part has failed, so the whole has");
+    assert_eq!(commit_code(bench.answer(call)), 15, "one failed batch fails the whole commit");
 }
 
 #[test]
-fn a_refusal_has_the_form_of_its_version() {
+fn error_responses_match_the_request_version() {
     let refused = |version, kind| {
         let request = GroupRequest { version, kind, client_id: text(""), client_host: text("") };
         request.refused(ResponseError::CoordinatorLoadInProgress)
@@ -364,7 +364,7 @@ fn a_refusal_has_the_form_of_its_version() {
     for (version, name) in [(5, Some("")), (6, Some("")), (7, None)] {
         let answer = refused(version, RequestKind::JoinGroup(Default::default()));
         let GroupResponse::JoinGroup(answer) = answer else { panic!("{answer:?}") };
-        assert_eq!(answer.protocol_name.as_deref(), name, "null is no name below version 7");
+        assert_eq!(answer.protocol_name.as_deref(), name, "the protocol name is not nullable below version 7");
     }
     let topic = TxnOffsetCommitRequestTopic::default().with_partitions(vec![Default::default()]);
     let commit = TxnOffsetCommitRequest::default().with_topics(vec![topic]);

@@ -1,5 +1,5 @@
-//! Clients that join, sync, heartbeat, leave, commit and crash at random, over a log that stalls, fails and
-//! moves to another coordinator at random. One seed gives one run.
+//! A randomized simulation. Clients join, sync, heartbeat, leave, commit and crash, while appends stall or
+//! fail and the coordinator fails over. Each seed gives a deterministic run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,17 +39,17 @@ struct Simulation {
     bench: Bench,
     random: SmallRng,
     clients: Vec<Client>,
-    /// Commits by offset, which grows with each: their calls, and whether they were acknowledged.
+    /// The calls of outstanding commits, by offset. Each commit uses a higher offset.
     commits: BTreeMap<i64, CallId>,
     next_offset: i64,
     acknowledged_offset: i64,
-    /// What leaders have assigned: generation and member.
+    /// The (generation, member) pairs that leaders have assigned.
     assigned: BTreeSet<(i32, String)>,
-    /// Leaders that members were told of, by life of the group and generation. A static member's id may
-    /// change within one.
+    /// The leaders reported to members, by group incarnation and generation. A static member's id may change
+    /// within a generation.
     leaders: BTreeMap<(u64, i32), BTreeSet<String>>,
-    /// The group's lives so far: one ends with its coordinator, or with the group itself, whose generations
-    /// then begin again.
+    /// The group's incarnation, incremented on a coordinator failover or when the group is removed and its
+    /// generations restart.
     life: u64,
     moves: u64,
 }
@@ -86,7 +86,7 @@ impl Simulation {
                 self.bench.commit_one();
             }
             80..82 if !self.bench.in_flight.is_empty() => {
-                // What is refused before it is appended never is; nothing behind it is in the log yet.
+                // A rejected append is never written, and no later append is in the partition log yet.
                 self.bench.fail_one(AppendError::NotEnoughReplicas);
             }
             82..97 => {
@@ -106,13 +106,14 @@ impl Simulation {
         check(&self.bench.coordinator);
         let fetched = self.bench.fetched(GROUP);
         assert!(fetched >= self.acknowledged_offset, "acknowledged {} is lost", self.acknowledged_offset);
-        // Reading the whole log again is what takes time here.
+        // Replaying the whole log is the slow part, so do it only occasionally.
         if self.random.random_bool(0.1) {
             self.check_replay();
         }
     }
 
-    /// The coordinator goes; a prefix of what is in flight is in the log, unknown to the clients that waited.
+    /// Fails over to a new coordinator. A prefix of the appends in flight reaches the partition log without
+    /// the waiting clients knowing.
     fn move_coordinator(&mut self) {
         let kept = self.random.random_range(0..=self.bench.in_flight.len());
         for (_, records) in self.bench.in_flight.drain(..kept) {
@@ -123,7 +124,7 @@ impl Simulation {
         self.moves += 1;
     }
 
-    /// The client forgets all; a static one comes back as the same instance.
+    /// Resets a client's state. A static client keeps its instance id.
     fn crash(&mut self, index: usize) {
         let instance_id = self.clients[index].instance_id.clone();
         self.clients[index] = Client { instance_id, ..Client::default() };
@@ -178,7 +179,7 @@ impl Simulation {
         }
     }
 
-    /// Takes the answers that have come.
+    /// Processes the responses that have arrived.
     fn collect(&mut self) {
         for index in 0..CLIENT_COUNT {
             match self.clients[index].stage {
@@ -215,7 +216,7 @@ impl Simulation {
                 self.clients[index].member_id = answer.member_id.to_string();
                 let told = self.leaders.entry((self.life, answer.generation_id)).or_default();
                 told.insert(answer.leader.to_string());
-                // A static leader may come back under another id; no other member takes over within a
+                // A static leader may rejoin with a different id, but no other member takes over within a
                 // generation.
                 let identity =
                     |id: &String| id.strip_prefix("instance").map_or(id.clone(), |id| id[..1].into());
@@ -259,16 +260,17 @@ impl Simulation {
         }
     }
 
-    /// The committed state is what the log says.
+    /// Checks that the committed state matches a replay of the partition log.
     fn check_replay(&mut self) {
         let mut replayed = coordinator(&self.bench.config, 0);
         load(&mut replayed, &self.bench.log);
         let expected: Vec<_> = replayed.committed_offsets().collect();
-        assert!(self.bench.coordinator.committed_offsets().eq(expected), "the state is not the log's");
+        assert!(self.bench.coordinator.committed_offsets().eq(expected), "the state differs from the partition log");
         assert!(self.bench.fetched(GROUP) <= self.next_offset);
     }
 
-    /// Everything is committed and time passes: every call has been answered, and all groups are empty.
+    /// Commits everything and advances the clock, then checks that every call has a response and all groups
+    /// are empty.
     fn finish(&mut self) {
         self.bench.commit_all();
         self.bench.is_stalled = false;
@@ -290,7 +292,7 @@ impl Simulation {
     }
 }
 
-/// What must hold of every group at any time.
+/// Checks the invariants of every group.
 fn check(coordinator: &GroupCoordinator) {
     for group in coordinator.groups.values() {
         let is_scheduled = |key| coordinator.timers.is_scheduled(&key);
@@ -298,10 +300,10 @@ fn check(coordinator: &GroupCoordinator) {
             |member_id: &Name| TimerKey::Session { group: group.id.clone(), member_id: member_id.clone() };
         check_members(group);
         for member in group.members.values() {
-            assert!(member.is_excused() || is_scheduled(session(&member.id)), "nobody watches {member:?}");
+            assert!(member.is_excused() || is_scheduled(session(&member.id)), "no session timer for {member:?}");
         }
         for member_id in &group.pending_members {
-            assert!(is_scheduled(session(member_id)), "nobody watches the pending {member_id}");
+            assert!(is_scheduled(session(member_id)), "no session timer for pending member {member_id}");
         }
         match group.state {
             State::Empty | State::Dead => assert!(group.members.is_empty()),
@@ -309,7 +311,7 @@ fn check(coordinator: &GroupCoordinator) {
             State::CompletingRebalance | State::Stable => {
                 assert!(!group.members.is_empty());
                 let is_watched = is_scheduled(TimerKey::Sync(group.id.clone()));
-                assert!(group.pending_sync.is_empty() || is_watched, "nobody watches the sync phase");
+                assert!(group.pending_sync.is_empty() || is_watched, "no timer for the sync phase");
             }
         }
     }
@@ -349,7 +351,7 @@ proptest! {
 }
 
 #[test]
-fn the_simulation_reaches_what_it_is_for() {
+fn the_simulation_covers_rebalances_commits_and_failovers() {
     let (mut generations, mut acknowledged, mut moves) = (0, 0, 0);
     for seed in 0..20 {
         let mut simulation = Simulation::new(seed);
@@ -362,5 +364,5 @@ fn the_simulation_reaches_what_it_is_for() {
     }
     assert!(generations > 60, "{generations} generations");
     assert!(acknowledged > 10, "{acknowledged} runs with an acknowledged commit");
-    assert!(moves > 40, "{moves} moves");
+    assert!(moves > 40, "{moves} failovers");
 }

@@ -9,12 +9,13 @@ fn static_join(group: &str, instance: &str, member_id: &str, protocols: &[&str])
     )
 }
 
-/// A stable group of two static members `a` and `b`; gives their member ids and the leader's instance.
+/// Creates a stable group of two static members, `a` and `b`. Returns their member ids and the index of the
+/// leader.
 fn static_pair(bench: &mut Bench) -> ([String; 2], usize) {
     let calls = ["a", "b"].map(|name| bench.send(9, static_join("g", name, "", &["range", "sticky"])));
     bench.advance(6_000);
     let answers = calls.map(|call| joined(bench.answer(call)));
-    assert!(answers[0].member_id.starts_with("a-"), "the id begins with the instance's");
+    assert!(answers[0].member_id.starts_with("a-"), "the member id starts with the instance id");
     let leader = usize::from(answers[1].member_id == answers[1].leader);
     let ids = answers.map(|answer| answer.member_id.to_string());
     let assigned: Vec<_> = ids.iter().map(|id| (id.as_str(), id.as_bytes())).collect();
@@ -50,7 +51,7 @@ fn a_static_member_returns_without_a_rebalance_once_its_new_id_is_persisted() {
         assert_ne!(answer.member_id.as_str(), former);
         assert_eq!((answer.leader.as_str(), answer.members.len()), (ids[leader].as_str(), 0));
         assert_eq!(bench.state_of("g"), "Stable");
-        // It keeps the assignment of its former self.
+        // The member keeps the assignment of its previous member id.
         let sync = synced(Some(bench.ask(5, sync_request("g", &answer.member_id, 1, &[]))));
         assert_eq!(&sync.assignment[..], former.as_bytes());
         assert_eq!(bench.heartbeat("g", former, 1), 25);
@@ -58,7 +59,7 @@ fn a_static_member_returns_without_a_rebalance_once_its_new_id_is_persisted() {
 }
 
 #[test]
-fn a_returning_static_leader_is_told_to_leave_the_assignment_as_it_is() {
+fn a_rejoining_static_leader_skips_the_assignment() {
     let rows = [(9, true), (8, false)];
     for (version, skips) in rows {
         let mut bench = Bench::new();
@@ -75,7 +76,7 @@ fn a_returning_static_leader_is_told_to_leave_the_assignment_as_it_is() {
 }
 
 #[test]
-fn the_former_self_is_fenced() {
+fn the_previous_member_id_is_fenced() {
     let mut bench = Bench::new();
     let (ids, leader) = static_pair(&mut bench);
     let (name, former) = (["a", "b"][1 - leader], ids[1 - leader].clone());
@@ -137,7 +138,7 @@ fn a_static_member_that_returns_during_the_sync_phase_rebalances() {
 }
 
 #[test]
-fn a_new_id_that_cannot_be_persisted_is_taken_back() {
+fn a_new_id_that_cannot_be_persisted_is_reverted() {
     let mut bench = Bench::new();
     let (ids, leader) = static_pair(&mut bench);
     bench.is_stalled = true;
@@ -146,7 +147,7 @@ fn a_new_id_that_cannot_be_persisted_is_taken_back() {
     let answer = joined(bench.answer(call));
     assert_eq!((answer.error_code, answer.member_id.as_str()), (15, ""));
     bench.is_stalled = false;
-    assert_eq!(bench.heartbeat("g", &ids[leader], 1), 0, "the former self goes on");
+    assert_eq!(bench.heartbeat("g", &ids[leader], 1), 0, "the previous member id is still valid");
     assert_eq!(bench.coordinator.groups["g"].leader.as_deref(), Some(ids[leader].as_str()));
 }
 

@@ -1,4 +1,5 @@
-//! Offsets of topics that come and go, while a coordinator leads, loads and moves.
+//! Tests of offsets when topics are created and deleted while a coordinator is active, loading or failing
+//! over.
 
 use kafka_protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
@@ -9,8 +10,8 @@ use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteRequest};
 use super::*;
 
 impl Bench {
-    /// Topic `t` has this id from here on; none for no topic. The active coordinator hears of the deletion of
-    /// the one before.
+    /// Re-creates topic `t` with this id, or deletes it if `id` is `None`. Notifies the coordinator that the
+    /// previous topic was deleted.
     fn place_topic(&mut self, id: Option<u128>) {
         let before = self.topics.0.remove("t");
         if let Some(id) = id {
@@ -24,7 +25,7 @@ impl Bench {
         self.drain();
     }
 
-    /// The committed offset of partition 0 of `t`, from a fetch of everything.
+    /// Returns the committed offset of partition 0 of `t`, using an OffsetFetch for all topics.
     fn fetched_of_all(&mut self, group: &str) -> Option<i64> {
         let group = OffsetFetchRequestGroup::default().with_group_id(GroupId(text(group))).with_topics(None);
         let request = OffsetFetchRequest::default().with_groups(vec![group]);
@@ -37,7 +38,7 @@ impl Bench {
     }
 }
 
-/// The number of a partition that is not there.
+/// The index of a nonexistent partition.
 const BEYOND: i32 = PARTITION_COUNT as i32;
 
 fn commit_to(topics: &[(&str, &[i32])]) -> OffsetCommitRequest {
@@ -64,7 +65,7 @@ fn committed(response: GroupResponse) -> Vec<i16> {
 }
 
 #[test]
-fn a_commit_for_what_is_not_there_is_refused_and_not_kept() {
+fn a_commit_for_a_nonexistent_partition_is_rejected_and_not_stored() {
     for version in 2..=9 {
         let mut bench = Bench::new();
         let request = commit_to(&[("t", &[0, BEYOND, -1]), ("never", &[0, 1])]);
@@ -73,7 +74,7 @@ fn a_commit_for_what_is_not_there_is_refused_and_not_kept() {
         let request = commit_to(&[("never", &[0])]);
         assert_eq!(committed(bench.ask(version, RequestKind::OffsetCommit(request))), [3]);
     }
-    // A commit to unknown partitions makes no group, and is refused without a check of the group.
+    // A commit to unknown partitions is rejected without checking or creating the group.
     let mut bench = Bench::new();
     let nowhere = commit_to(&[("never", &[0])]);
     let member = nowhere.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
@@ -82,7 +83,7 @@ fn a_commit_for_what_is_not_there_is_refused_and_not_kept() {
     let mixed = commit_to(&[("never", &[0]), ("t", &[0, BEYOND])]);
     let member = mixed.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
     assert_eq!(committed(bench.ask(9, RequestKind::OffsetCommit(member))), [3, 69, 3]);
-    // What is refused stays so when the rest cannot be made durable.
+    // A rejected partition keeps its error when the append for the other partitions fails.
     bench.is_stalled = true;
     let call = bench.send(9, RequestKind::OffsetCommit(commit_to(&[("t", &[0, BEYOND])])));
     bench.fail_one(AppendError::NotLeader);
@@ -90,7 +91,7 @@ fn a_commit_for_what_is_not_there_is_refused_and_not_kept() {
 }
 
 #[test]
-fn offsets_of_topics_that_are_not_there_cannot_be_deleted() {
+fn offsets_of_nonexistent_topics_cannot_be_deleted() {
     let mut bench = Bench::new();
     bench.ask(9, commit_request("g", 5));
     let partitions =
@@ -109,7 +110,7 @@ fn offsets_of_topics_that_are_not_there_cannot_be_deleted() {
 }
 
 #[test]
-fn a_topics_deletion_takes_its_offsets() {
+fn deleting_a_topic_deletes_its_offsets() {
     let mut bench = Bench::new();
     bench.ask(9, commit_request("g", 5));
     bench.place_topic(None);
@@ -121,11 +122,11 @@ fn a_topics_deletion_takes_its_offsets() {
 }
 
 #[test]
-fn a_topic_made_again_at_once_does_not_show_the_offsets_of_the_one_before() {
+fn a_recreated_topic_does_not_show_the_offsets_of_its_predecessor() {
     let mut bench = Bench::new();
     bench.ask(9, commit_request("g", 5));
     bench.is_stalled = true;
-    // In the log, but not known as committed, when the topic goes.
+    // This commit is in flight when the topic is deleted.
     bench.send(9, commit_request("g", 6));
     bench.place_topic(Some(3));
     assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None), "before the deletion is written");
@@ -140,13 +141,13 @@ fn a_topic_made_again_at_once_does_not_show_the_offsets_of_the_one_before() {
 }
 
 #[test]
-fn a_coordinator_that_loads_when_the_topic_goes_drops_its_offsets() {
+fn a_coordinator_drops_offsets_of_a_topic_deleted_while_it_was_loading() {
     for successor in [None, Some(3)] {
         let mut bench = Bench::new();
         bench.ask(9, commit_request("g", 5));
         bench.is_stalled = true;
         bench.place_topic(successor);
-        assert_eq!(bench.in_flight.len(), 1, "the deletion of the offset, which is lost");
+        assert_eq!(bench.in_flight.len(), 1, "the offset's tombstone, which will be lost");
         bench.coordinator = coordinator(&GroupConfig::default(), 1 << 64);
         assert!(!bench.coordinator.has_strays());
         load(&mut bench.coordinator, &bench.log);
@@ -161,17 +162,17 @@ fn a_coordinator_that_loads_when_the_topic_goes_drops_its_offsets() {
     }
 }
 
-/// An offset without an id: the client gave a retention time, for which Kafka's record with an id has no
-/// place; and so are those of before ids were kept.
+/// An offset has no topic id if the client gave a retention time, which Kafka's record version with an id
+/// cannot store, or if it was written before ids were stored.
 #[test]
-fn an_offset_without_an_id_goes_with_the_topic_that_had_the_name_when_it_was_committed() {
+fn an_offset_without_an_id_belongs_to_the_topic_that_had_the_name_at_commit_time() {
     let without_id =
         |offset| RequestKind::OffsetCommit(commit_body("g", offset).with_retention_time_ms(600_000));
     let mut bench = Bench::new();
     bench.ask(4, without_id(5));
     bench.fail_over();
-    assert_eq!(bench.fetched("g"), 5, "it is read as ever");
-    // Another node coordinates, and the offset is still there when this one takes over.
+    assert_eq!(bench.fetched("g"), 5, "the offset is loaded normally");
+    // Another node is the coordinator, and the offset still exists when this node takes over.
     bench.coordinator.deactivate();
     bench.now_ms += 10;
     bench.place_topic(Some(3));
@@ -190,7 +191,7 @@ fn an_offset_without_an_id_goes_with_the_topic_that_had_the_name_when_it_was_com
 }
 
 #[test]
-fn topics_are_named_by_id_from_version_10_on() {
+fn topics_are_identified_by_id_from_version_10() {
     let mut bench = Bench::new();
     let id = Uuid::from_u128;
     let mut request = commit_to(&[("", &[0, BEYOND]), ("", &[0])]);
@@ -222,7 +223,7 @@ fn topics_are_named_by_id_from_version_10_on() {
     };
     assert_eq!(fetch(Some(&[1, 2, 9])), [(1, 5, 0), (2, -1, 0), (9, -1, 100)]);
     assert_eq!(fetch(None), [(1, 5, 0)]);
-    // A deleted topic and the next one of its name have different ids.
+    // A deleted topic and its successor with the same name have different ids.
     bench.place_topic(Some(3));
     let mut late = commit_to(&[("", &[0])]);
     late.topics[0].topic_id = id(1);

@@ -1,4 +1,4 @@
-//! What a transaction coordinator is asked, what it answers, and what it wants written elsewhere.
+//! The requests, responses and marker requests of a transaction coordinator.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::records::Marker;
@@ -7,24 +7,24 @@ use uuid::Uuid;
 use super::state::State;
 use crate::coordinator::Name;
 
-/// A producer id and an epoch of it.
+/// A producer id and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerEpoch {
     /// The producer's id.
     pub id: i64,
-    /// One of its incarnations.
+    /// The producer epoch.
     pub epoch: i16,
 }
 
-/// A partition that takes part in a transaction. By the topic's id: a later topic of the same name gets a
-/// marker only if the producer writes to it too.
+/// A partition in a transaction. It includes the topic id, so a re-created topic with the same name gets a
+/// marker only if the producer also writes to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicPartition {
     /// The topic's name.
     pub topic: Name,
-    /// Its id.
+    /// The topic's id.
     pub topic_id: Uuid,
-    /// The partition's number.
+    /// The partition index.
     pub partition: i32,
 }
 
@@ -33,32 +33,32 @@ pub struct TopicPartition {
 pub struct TransactionRequest {
     /// The transactional id.
     pub id: Name,
-    /// What is asked.
+    /// The requested operation.
     pub question: TransactionQuestion,
 }
 
-/// What is asked of a transaction coordinator.
+/// An operation of a transaction coordinator.
 #[derive(Clone, Debug)]
 pub enum TransactionQuestion {
-    /// InitProducerId: a producer begins, or begins anew.
+    /// InitProducerId: a producer starts or restarts.
     Init {
-        /// How long its transactions may stay open.
+        /// The transaction timeout.
         timeout_ms: i32,
-        /// What it was before, if it says so (KIP-360).
+        /// The producer's previous id and epoch, if it sent them (KIP-360).
         former: Option<ProducerEpoch>,
-        /// A producer id that was never used, for when one is needed.
+        /// An unused producer id, in case a new one is needed.
         spare: Option<i64>,
     },
-    /// Partitions take part in the transaction from now on.
+    /// Adds partitions to the transaction.
     Add {
         /// The producer.
         producer: ProducerEpoch,
         /// The partitions, by name.
         partitions: Vec<(Name, i32)>,
-        /// 2 for clients whose partitions are added by their leaders.
+        /// The transaction version: 2 for clients whose partitions are added by the partition leaders.
         version: i16,
     },
-    /// Do these partitions take part in it?
+    /// Checks whether partitions are part of the transaction.
     Verify {
         /// The producer.
         producer: ProducerEpoch,
@@ -69,76 +69,76 @@ pub enum TransactionQuestion {
     End {
         /// The producer.
         producer: ProducerEpoch,
-        /// Commit, or abort.
+        /// True to commit, false to abort.
         commits: bool,
-        /// 2 for clients that get a new epoch with each end.
+        /// The transaction version: 2 for clients whose epoch is bumped at the end of each transaction.
         version: i16,
         /// As in [`TransactionQuestion::Init`].
         spare: Option<i64>,
     },
     /// DescribeTransactions.
     Describe,
-    /// ListTransactions, of all ids of the coordinator.
+    /// ListTransactions, over all ids of the coordinator.
     List(ListFilter),
 }
 
-/// Which transactions are listed; empty lists choose all.
+/// The filter of ListTransactions. An empty list matches everything.
 #[derive(Clone, Debug, Default)]
 pub struct ListFilter {
-    /// In one of these states.
+    /// States to match.
     pub states: Vec<State>,
-    /// Of one of these producers.
+    /// Producer ids to match.
     pub producers: Vec<i64>,
-    /// Begun longer ago than this; negative for all.
+    /// Matches transactions that began longer ago than this; a negative value matches all.
     pub duration_ms: i64,
 }
 
-/// The answer of a transaction coordinator.
+/// The response of a transaction coordinator.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TransactionAnswer {
-    /// The producer that the client is from now on.
+    /// The producer id and epoch that the client must use next.
     Producer(ProducerEpoch),
-    /// The same request is to come again with a producer id that was never used.
+    /// The request must be repeated with an unused producer id.
     NeedsProducerId,
-    /// The partitions take part.
+    /// The partitions are part of the transaction.
     Added,
-    /// Which of the partitions take part, in the order of the question.
+    /// Whether each partition is part of the transaction, in request order.
     Verified(Vec<bool>),
     /// One transactional id.
     Described(Box<TransactionView>),
-    /// Those that were asked for.
+    /// The transactional ids that match the filter.
     Listed(Vec<TransactionView>),
-    /// Refused.
+    /// The request failed.
     Refused(ErrorCode),
 }
 
-/// A transactional id as it is told.
+/// The description of a transactional id.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TransactionView {
-    /// The id.
+    /// The transactional id.
     pub id: Name,
-    /// Its producer.
+    /// The current producer id and epoch.
     pub producer: ProducerEpoch,
-    /// Its state.
+    /// The transaction state.
     pub state: State,
-    /// How long its transactions may stay open.
+    /// The transaction timeout.
     pub timeout_ms: i32,
-    /// When the transaction began, Unix ms; −1 for none.
+    /// Start time of the transaction in Unix milliseconds; −1 if there is none.
     pub started_ms: i64,
-    /// The partitions that take part; while it ends, those without a marker.
+    /// The partitions in the transaction. In a Prepare state, only those that still lack a marker.
     pub partitions: Vec<TopicPartition>,
 }
 
 /// A marker to be written by the leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MarkerOrder {
-    /// To report with.
+    /// The token to pass back with the result.
     pub token: u64,
     /// The partition.
     pub partition: TopicPartition,
     /// The producer whose transaction ends.
     pub producer: ProducerEpoch,
-    /// How.
+    /// The marker: commit or abort, and the coordinator epoch.
     pub marker: Marker,
     /// As in [`TransactionQuestion::End`].
     pub version: i16,

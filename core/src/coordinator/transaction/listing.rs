@@ -1,4 +1,4 @@
-//! What is told of the transactions of a coordinator, to administrators and to the admin endpoint.
+//! Transaction listings and statistics for admin requests and the admin endpoint.
 
 use std::ops::Bound;
 
@@ -7,21 +7,21 @@ use super::service::{Transaction, TransactionCoordinator};
 use super::state::State;
 use crate::coordinator::Name;
 
-/// The transactions of one coordinator in figures.
+/// Transaction statistics of one coordinator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransactionFigures {
-    /// That have not ended.
+    /// Number of open transactions.
     pub open: usize,
-    /// How long the oldest of them has lasted.
+    /// Age of the oldest open transaction.
     pub oldest_ms: u64,
-    /// Committed since this node has the partition.
+    /// Number of transactions committed since this node began hosting the partition.
     pub committed: u64,
-    /// Aborted since then.
+    /// Number of transactions aborted since this node began hosting the partition.
     pub aborted: u64,
 }
 
 impl TransactionFigures {
-    /// Both together.
+    /// Combines the statistics of two coordinators.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -34,7 +34,7 @@ impl TransactionFigures {
 }
 
 impl TransactionCoordinator {
-    /// Up to `limit` transactional ids after `after`, in their order.
+    /// Returns up to `limit` transactional ids that sort after `after`, in order.
     #[must_use]
     pub fn views(&self, after: Option<&str>, limit: usize) -> Vec<TransactionView> {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -47,7 +47,7 @@ impl TransactionCoordinator {
         views.filter(|view| view.is_wanted(filter, self.wall_ms)).collect()
     }
 
-    /// The figures of now.
+    /// Returns the current statistics.
     #[must_use]
     pub fn figures(&self, wall_ms: i64) -> TransactionFigures {
         let began_ms = self.open.first().map(|(began_ms, _)| *began_ms);
@@ -55,7 +55,7 @@ impl TransactionCoordinator {
         TransactionFigures { open: self.open.len(), oldest_ms, ..self.figures }
     }
 
-    /// Notes that an id has come into its state.
+    /// Updates the statistics after an id has changed state.
     pub(super) fn count(&mut self, id: &Name) {
         let Some(known) = self.transactions.get_mut(id) else { return };
         let Some(value) = &known.value else { return };
@@ -68,7 +68,8 @@ impl TransactionCoordinator {
                 known.began_ms = Some(value.started_ms);
                 self.open.insert((value.started_ms, id.clone()));
             }
-            // One that was read from the log has been counted where it ended.
+            // A completed transaction loaded from the partition log was already counted by the coordinator
+            // that completed it.
             State::CompleteCommit if began_ms.is_some() => self.figures.committed += 1,
             State::CompleteAbort if began_ms.is_some() => self.figures.aborted += 1,
             State::CompleteCommit | State::CompleteAbort | State::Empty => {}

@@ -1,7 +1,7 @@
-//! The end of a transaction: a marker in each partition, then the record that says so.
+//! Completes a transaction: writes a marker to each partition, then the Complete record.
 //!
-//! A marker is asked for until its partition has it, or until a newer coordinator has taken over. A partition
-//! may get one twice, which means nothing new there.
+//! A marker request is retried until the partition has the marker or a newer coordinator has taken over. A
+//! partition may receive a marker twice, which is harmless.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::records::Marker;
@@ -11,12 +11,13 @@ use super::service::{Due, TransactionCoordinator};
 use super::state::State;
 use crate::coordinator::{Action, Name};
 
-/// Without an answer for so long, a marker is asked for again: its way, or that of its answer, was cut.
+/// Time without a reply after which a marker request is resent, because the request or the reply was lost.
 const ASK_AGAIN_MS: u64 = 1_000;
-/// A partition that cannot take it now, for want of a leader for one, is asked again after this.
+/// Delay before retrying a marker that a partition rejected temporarily, for example because it has no
+/// leader.
 const RETRY_MS: u64 = 20;
 
-/// A partition without its marker.
+/// A partition that still lacks its marker.
 #[derive(Debug)]
 pub(super) struct Missing {
     pub(super) id: Name,
@@ -24,10 +25,10 @@ pub(super) struct Missing {
 }
 
 impl TransactionCoordinator {
-    /// It is decided how a transaction ends: tells its partitions.
+    /// Requests markers from all partitions once the transaction's outcome is decided.
     pub(super) fn begin_markers(&mut self, id: &Name) {
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
-        // A topic that is gone has no consumer to be told.
+        // Deleted topics need no marker.
         let there = value.partitions.iter().filter(|partition| self.is_there(partition));
         let there: Vec<TopicPartition> = there.cloned().collect();
         for partition in there {
@@ -42,7 +43,7 @@ impl TransactionCoordinator {
         self.complete_if_marked(id);
     }
 
-    /// Has a marker written that is still missing.
+    /// Sends the request for a missing marker.
     pub(super) fn ask_for_marker(&mut self, number: u64) {
         let Some(Missing { id, partition }) = self.markers.get(&number) else { return };
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
@@ -57,7 +58,7 @@ impl TransactionCoordinator {
         self.timers.schedule(Due::Marker(number), self.now_ms + ASK_AGAIN_MS);
     }
 
-    /// The leader of a partition has answered.
+    /// Handles a partition leader's reply to a marker request.
     pub fn marker_written(&mut self, number: u64, error: ErrorCode, now_ms: u64, wall_ms: i64) {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
         if !self.markers.contains_key(&number) {
@@ -65,17 +66,17 @@ impl TransactionCoordinator {
         }
         match error {
             ErrorCode::None => self.marker_is_there(number),
-            // A newer coordinator, or a newer incarnation of the producer, has taken over: what there is to
-            // be written has been.
+            // A newer coordinator or producer epoch has taken over, so any marker that was needed has been
+            // written.
             ErrorCode::InvalidProducerEpoch | ErrorCode::TransactionCoordinatorFenced => {
-                tracing::info!(%error, "a marker is written no more: its partition has a newer one");
+                tracing::info!(%error, "skipping a transaction marker: the partition has a newer coordinator or producer epoch");
                 self.marker_is_there(number);
             }
             _ => self.timers.schedule(Due::Marker(number), self.now_ms + RETRY_MS),
         }
     }
 
-    /// A partition needs no marker any more.
+    /// Records that a partition does not need its marker any more.
     pub(super) fn marker_is_there(&mut self, number: u64) {
         let Some(Missing { id, partition }) = self.markers.remove(&number) else { return };
         self.timers.cancel(&Due::Marker(number));
@@ -85,7 +86,8 @@ impl TransactionCoordinator {
         self.complete_if_marked(&id);
     }
 
-    /// Every partition has its marker: the next transaction may begin once that is written.
+    /// Writes the Complete record if every partition has its marker. The next transaction can begin once that
+    /// record is committed.
     pub(super) fn complete_if_marked(&mut self, id: &Name) {
         let Some(known) = self.transactions.get(id) else { return };
         let is_done = known.missing.is_empty() && !known.is_moving;

@@ -1,26 +1,25 @@
-//! The transaction coordinator: which producer a transactional id has, and how its transactions end
+//! The transaction coordinator, which maps transactional ids to producers and completes their transactions
 //! (KIP-98, KIP-890).
 //!
-//! One [`TransactionCoordinator`] exists for each partition of `__transaction_state` that this node leads. It
-//! is a pure state machine, as the group coordinator is, and has the same life.
+//! One [`TransactionCoordinator`] exists for each partition of `__transaction_state` that this node leads.
+//! Like the group coordinator it is a pure state machine, and it has the same lifecycle.
 //!
 //! ```text
-//!          InitProducerId             first partition                EndTxn, time-out              all markers written
+//!          InitProducerId             first partition                EndTxn, timeout               all markers written
 //! (none) ───────────────▶ Empty ───────────────────▶ Ongoing ───────────────────▶ Prepare{Commit,Abort} ─────────▶ Complete{…}
 //!                           ▲                           ▲                                                            │  │
 //!                           │                           └──────────────────────── next transaction ─────────────────┘  │
 //!                           └───────────────────────────────────────── InitProducerId ─────────────────────────────────┘
 //! ```
-//! Files in reading order: `api` (requests, answers, orders for markers), `records` (the bytes in the
-//! partition), `state` (what may follow what), `service` (the coordinator's life), `requests`, `markers`,
-//! `listing`.
+//! Files in reading order: `api` (requests, responses, marker requests), `records` (the record format),
+//! `state` (state transitions), `service` (the coordinator's lifecycle), `requests`, `markers`, `listing`.
 //!
 //! # Invariants
-//! - A state counts once its record is committed. Until then the id has a transition on its way, and every
-//!   request that would begin another one comes again.
-//! - The record of a Prepare state is the decision: whatever happens then, each partition gets that marker,
-//!   by this coordinator or by the next one.
-//! - A marker carries the term in which this coordinator leads; an older one is refused by the partitions.
+//! - A state takes effect once its record is committed. Until then the id has a pending transition, and any
+//!   request that would start another one waits or is retried.
+//! - The record of a Prepare state decides the transaction's outcome. After it is committed, every partition
+//!   gets the matching marker, from this coordinator or from its successor.
+//! - A marker carries this coordinator's Raft term, and partitions reject markers with an older term.
 
 mod api;
 mod listing;

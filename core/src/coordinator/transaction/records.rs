@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! key    i16 0, string transactional id
-//! value  i16 version (1 is written, 0 and 1 are read), or none: the id has expired
+//! value  i16 version (1 is written, 0 and 1 are read), or null if the id has expired
 //! ```
 //! Sources: `TransactionLogKey.json` and `TransactionLogValue.json`.
-//! `kafka-dump-log --transaction-log-decoder` reads what is written here. Two tagged fields are chronik's
-//! own, and passed over by Kafka: the id of a topic, and the epoch before the present one, without which a
-//! producer that repeats InitProducerId after a change of coordinators would be fenced.
+//! `kafka-dump-log --transaction-log-decoder` can read these records. Two tagged fields are specific to
+//! chronik and ignored by Kafka: the topic id and the previous producer epoch. Without the previous epoch, a
+//! producer that retries InitProducerId after a coordinator change would be fenced.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ const TAG_NEXT_PRODUCER: u32 = 1;
 const TAG_CLIENT_VERSION: u32 = 2;
 const TAG_TOPIC_ID: u32 = 0x4348_5201;
 const TAG_LAST_EPOCH: u32 = 0x4348_5202;
-/// A topic takes an empty name, an empty list and no tags at least.
+/// Minimum encoded size of a topic: an empty name, an empty partition list and no tagged fields.
 const TOPIC_BYTES_MIN: usize = 3;
 
 pub(super) fn encode_key(id: &str) -> Bytes {

@@ -1,8 +1,8 @@
-//! What a transactional id's producer, and the leaders of its partitions, ask. The order of the checks is
-//! Kafka's: clients take some errors for the end of the producer.
+//! Handles requests from transactional producers and from partition leaders. The checks run in Kafka's order,
+//! because clients treat some errors as fatal.
 //!
-//! Where Kafka answers CONCURRENT_TRANSACTIONS at once, the request waits for a while for the end of what is
-//! under way, which takes milliseconds: clients come again after 20 to 100.
+//! Where Kafka returns CONCURRENT_TRANSACTIONS immediately, the request here waits briefly for the pending
+//! operation. That takes milliseconds, whereas clients retry only after 20 to 100 ms.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::planted::{Bug, is_planted};
@@ -15,11 +15,11 @@ use super::state::{BUMPS_FROM, Begun, State, TransactionValue};
 use crate::coordinator::wire::STRING_BYTES_MAX;
 use crate::coordinator::{CallId, Name};
 
-/// Requests that may wait for the end of one transaction; more are told to come again.
+/// Maximum number of requests waiting for one transaction. Further requests get CONCURRENT_TRANSACTIONS.
 const WAITING_MAX: usize = 256;
-/// How long they wait.
+/// Maximum time that a request waits for a pending operation.
 const PATIENCE_MS: u64 = 1_000;
-/// Partitions of one transaction.
+/// Maximum number of partitions in one transaction.
 const PARTITIONS_MAX: usize = 100_000;
 
 impl TransactionCoordinator {
@@ -93,7 +93,7 @@ impl TransactionCoordinator {
         match value.state {
             State::PrepareCommit | State::PrepareAbort => self.wait(call, id, again),
             State::Ongoing => {
-                // The producer before this one is fenced by the end of its transaction.
+                // Abort the open transaction, which fences the previous producer.
                 let next = value.ended(false, BUMPS_FROM, spare, self.wall_ms);
                 self.begin_transition(id, Some(next), None);
                 self.wait(call, id, again);
@@ -146,7 +146,7 @@ impl TransactionCoordinator {
         self.begin_transition(id, Some(next), Some((call, TransactionAnswer::Added)));
     }
 
-    /// The partitions with their topics' ids; none when one is not there.
+    /// Adds the topic id to each partition. Returns `None` if any partition does not exist.
     fn named(&self, partitions: &[(Name, i32)]) -> Option<Vec<TopicPartition>> {
         let named = partitions.iter().map(|(topic, partition)| {
             let known = self.topics.topic(topic).filter(|known| known.has_partition(*partition))?;
@@ -155,7 +155,8 @@ impl TransactionCoordinator {
         named.collect()
     }
 
-    /// Whether a request names partitions that the metadata here do not have. They may be new.
+    /// Whether a request refers to partitions missing from this node's metadata. They may have just been
+    /// created.
     #[must_use]
     pub fn names_unknown_topics(&self, request: &TransactionRequest) -> bool {
         match &request.question {
@@ -166,7 +167,8 @@ impl TransactionCoordinator {
         }
     }
 
-    /// A transition on its way does not matter here: the leader that asks looks for the marker itself.
+    /// Returns whether each partition is in the transaction. A pending transition is ignored, because the
+    /// requesting partition leader checks for a marker itself.
     fn verify(
         &self,
         id: &Name,
@@ -187,8 +189,9 @@ impl TransactionCoordinator {
         Ok(partitions.iter().map(takes_part).collect())
     }
 
-    /// Confirms the partitions that the client has added by name (`parts`). Markers go by topic id, so a topic that
-    /// was re-created since then joins the transaction first: Kafka accepts such a write too.
+    /// Confirms the partitions that the client has added by name (`parts`). Markers are addressed by topic
+    /// id, so a topic that has since been re-created is first added to the transaction. Kafka also accepts
+    /// such a write.
     fn confirm(&mut self, call: CallId, id: &Name, partitions: &[(Name, i32)], parts: Vec<bool>) {
         let Some(known) = self.transactions.get(id) else { return };
         let Some(value) = &known.value else { return };
@@ -205,7 +208,7 @@ impl TransactionCoordinator {
             return self.refuse(call, ErrorCode::ConcurrentTransactions);
         }
         let mut next = value.with_partitions(recreated.iter().cloned(), value.client_version, self.wall_ms);
-        // Each takes the place of its predecessor.
+        // Each re-created partition replaces its predecessor.
         let is_replaced = |old: &TopicPartition| {
             recreated
                 .iter()
@@ -254,7 +257,7 @@ impl TransactionCoordinator {
 }
 
 impl TransactionCoordinator {
-    /// The request is served again when what is under way has ended, or refused after a while.
+    /// Queues a request until the pending operation ends. The request is rejected if that takes too long.
     fn wait(&mut self, call: CallId, id: &Name, question: TransactionQuestion) {
         let known = self.transactions.get_mut(id).filter(|known| known.waiting.len() < WAITING_MAX);
         let Some(known) = known else { return self.refuse(call, ErrorCode::ConcurrentTransactions) };
@@ -265,7 +268,7 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Those that wait have waited long enough.
+    /// Rejects the queued requests of an id with CONCURRENT_TRANSACTIONS.
     pub(super) fn lose_patience(&mut self, id: &Name) {
         let Some(known) = self.transactions.get_mut(id) else { return };
         let waiting = std::mem::take(&mut known.waiting);
@@ -273,17 +276,17 @@ impl TransactionCoordinator {
     }
 }
 
-/// What EndTxn leads to.
+/// The result of validating an EndTxn request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// The transaction ends.
+    /// Start ending the transaction.
     Begin,
-    /// It has ended so already: the same answer.
+    /// The transaction has already ended with this outcome; repeat the response.
     Again,
 }
 
 impl TransactionValue {
-    /// EndTxn of a client that keeps its epoch.
+    /// Validates EndTxn from a client whose epoch is not bumped between transactions.
     pub(super) fn judge_end(
         &self,
         producer: ProducerEpoch,
@@ -306,8 +309,8 @@ impl TransactionValue {
         }
     }
 
-    /// EndTxn of a client that gets a new epoch with each end: by its epoch a repeated request is told from
-    /// that for the next transaction.
+    /// Validates EndTxn from a client whose epoch is bumped after each transaction. The epoch distinguishes a
+    /// retry from a request for the next transaction.
     pub(super) fn judge_end_with_bump(
         &self,
         producer: ProducerEpoch,
@@ -326,8 +329,8 @@ impl TransactionValue {
             (State::Ongoing, _) if is_current => Ok(End::Begin),
             (State::Empty, false) if is_current => Ok(End::Begin),
             (State::Empty, true) if is_current => invalid,
-            // The end of the next transaction, sent before every marker of the last one is written. Kafka
-            // takes the client for a zombie.
+            // EndTxn for the next transaction, sent before all markers of the previous one are written. Kafka
+            // treats such a client as a zombie.
             (State::PrepareCommit | State::PrepareAbort, _) if is_current => {
                 Err(ErrorCode::ConcurrentTransactions)
             }
@@ -337,7 +340,7 @@ impl TransactionValue {
             (State::PrepareCommit | State::PrepareAbort, _) if is_repeated => invalid,
             (State::CompleteCommit | State::CompleteAbort, false) if is_current => Ok(End::Begin),
             (State::CompleteCommit | State::CompleteAbort, true) if is_current => invalid,
-            // The epoch that fences the last one is never given to a client.
+            // Epoch `i16::MAX` is reserved for fencing and is never given to a client.
             (State::CompleteCommit, true) | (State::CompleteAbort, false)
                 if is_repeated && self.epoch != i16::MAX =>
             {
@@ -351,7 +354,7 @@ impl TransactionValue {
     }
 }
 
-/// The error for a producer that is not the id's present one.
+/// Returns the error for a producer id or epoch that is not the current one of the transactional id.
 fn stranger(value: &TransactionValue, producer: ProducerEpoch) -> Option<ErrorCode> {
     match value.producer_id == producer.id {
         false => Some(ErrorCode::InvalidProducerIdMapping),

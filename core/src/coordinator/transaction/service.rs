@@ -1,4 +1,4 @@
-//! The coordinator itself: its life, its clock, and the way of a state into the log.
+//! The transaction coordinator's lifecycle and timers, and the persistence of state transitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::coordinator::timers::Timers;
 use crate::coordinator::topics::Topics;
 use crate::coordinator::{Action, AppendError, AppendToken, CallId, Name};
 
-/// Transactional ids that one partition may hold; a new one beyond it is refused. Each takes some hundred
-/// bytes until it expires.
+/// Maximum number of transactional ids per partition; further ids are rejected. Each uses a few hundred bytes
+/// until it expires.
 const IDS_MAX: usize = 200_000;
-/// A transition that could not be begun, or written, is tried again after this.
+/// Delay before retrying a transition that could not be started or written.
 const RETRY_MS: u64 = 100;
-/// Expired ids that one tick deletes.
+/// Maximum number of expired ids deleted per tick.
 const EXPIRED_PER_TICK_MAX: usize = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,37 +31,37 @@ enum Phase {
     Inactive,
 }
 
-/// What a deadline is for.
+/// Identifies a timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Due {
-    /// The transaction has been open for as long as it may be.
+    /// The transaction timeout.
     Timeout(Name),
-    /// Every partition has its marker, and that could not be written yet.
+    /// Retry of the Complete record, after all markers have been written.
     Completion(Name),
-    /// A marker is asked for again.
+    /// Retry of a marker request.
     Marker(u64),
-    /// Requests have waited long enough for the end of a transaction.
+    /// Timeout of the requests queued for a transactional id.
     Patience(Name),
-    /// The next search for expired ids.
+    /// The next scan for expired ids.
     Expiry,
 }
 
 /// One transactional id.
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
-    /// As committed; none while its first record is on its way.
+    /// The committed value; `None` while the first record is in flight.
     pub(super) value: Option<TransactionValue>,
-    /// Its next value is on its way to the log.
+    /// Whether a transition is pending, meaning that its record is not yet committed.
     pub(super) is_moving: bool,
-    /// While it ends: the partitions without a marker, each with the order for it.
+    /// In a Prepare state: the partitions that lack a marker, each with the token of its marker request.
     pub(super) missing: BTreeMap<TopicPartition, u64>,
-    /// What is served again when the transition, or the transaction, has ended.
+    /// Requests to handle again when the pending transition or the transaction has ended.
     pub(super) waiting: Vec<(CallId, TransactionRequest)>,
-    /// When its transaction began, as `TransactionCoordinator::open` has it.
+    /// Start time of the open transaction, as stored in `TransactionCoordinator::open`.
     pub(super) began_ms: Option<i64>,
 }
 
-/// A value on its way to the log; none deletes the id.
+/// A transition whose record is in flight. A value of `None` deletes the id.
 struct Transition {
     id: Name,
     value: Option<TransactionValue>,
@@ -74,7 +74,7 @@ pub struct TransactionCoordinator {
     phase: Phase,
     pub(super) now_ms: u64,
     pub(super) wall_ms: i64,
-    /// The term in which this node leads.
+    /// The coordinator epoch: the Raft term in which this node leads the partition.
     pub(super) epoch: i32,
     pub(super) transactions: BTreeMap<Name, Transaction>,
     in_flight: BTreeMap<AppendToken, Transition>,
@@ -83,7 +83,7 @@ pub struct TransactionCoordinator {
     pub(super) next_marker: u64,
     pub(super) timers: Timers<Due>,
     pub(super) topics: Arc<dyn Topics>,
-    /// The transactions that have not ended, the oldest first.
+    /// The open transactions, oldest first.
     pub(super) open: BTreeSet<(i64, Name)>,
     pub(super) figures: TransactionFigures,
     unreadable_count: u64,
@@ -91,7 +91,7 @@ pub struct TransactionCoordinator {
 }
 
 impl TransactionCoordinator {
-    /// A coordinator that has loaded nothing yet.
+    /// Creates a coordinator with no records loaded.
     #[must_use]
     pub fn new(config: TransactionConfig, topics: Arc<dyn Topics>) -> Self {
         Self {
@@ -114,16 +114,16 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Acts on these settings from here on.
+    /// Applies new settings.
     pub fn configure(&mut self, config: TransactionConfig) {
         self.config = config;
     }
 
-    /// Takes one committed record of the partition; all of them come in order, before
+    /// Loads one committed record of the partition. All records must be loaded in order before
     /// [`TransactionCoordinator::activate`].
     ///
     /// # Errors
-    /// When the record is damaged or of a newer version: it is skipped and counted.
+    /// If the record is corrupt or has a newer version. It is skipped and counted.
     pub fn load(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
         self.phase = Phase::Loading;
         let loaded = decode_key(key).and_then(|id| {
@@ -140,14 +140,15 @@ impl TransactionCoordinator {
         loaded
     }
 
-    /// How many records [`TransactionCoordinator::load`] had to skip.
+    /// Returns how many records [`TransactionCoordinator::load`] skipped.
     #[must_use]
     pub fn unreadable_count(&self) -> u64 {
         self.unreadable_count
     }
 
-    /// All records are loaded and this node leads in this term: goes on with every transaction that was
-    /// ending. An open one has its whole time again: how long it has lasted is known by another clock only.
+    /// Starts serving requests, once all records are loaded and this node leads in term `epoch`. Resumes
+    /// every transaction in a Prepare state. Ongoing transactions get their full timeout again, because their
+    /// start time came from a different clock.
     pub fn activate(&mut self, epoch: i32, now_ms: u64, wall_ms: i64) {
         (self.now_ms, self.wall_ms, self.epoch) = (now_ms, wall_ms, epoch);
         self.phase = Phase::Active;
@@ -156,7 +157,7 @@ impl TransactionCoordinator {
         self.schedule_expiry();
     }
 
-    /// This node no longer leads: all that waits is refused, and all state is forgotten.
+    /// Stops serving after a loss of leadership. Fails all waiting requests and discards all state.
     pub fn deactivate(&mut self) {
         self.actions.retain(|action| matches!(action, Action::Reply { .. }));
         let waiting = std::mem::take(&mut self.transactions).into_values().flat_map(|known| known.waiting);
@@ -170,13 +171,13 @@ impl TransactionCoordinator {
         self.phase = Phase::Inactive;
     }
 
-    /// Whether it answers.
+    /// Whether the coordinator is serving requests.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.phase == Phase::Active
     }
 
-    /// Takes a request. The answer comes as an [`Action::Reply`], now or later.
+    /// Handles a request. The response is emitted as an [`Action::Reply`], immediately or later.
     pub fn handle(&mut self, call: CallId, request: TransactionRequest, now_ms: u64, wall_ms: i64) {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
         match self.phase {
@@ -186,7 +187,7 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Lets time pass.
+    /// Advances the clock and handles the timers that are due.
     pub fn tick(&mut self, now_ms: u64, wall_ms: i64) {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
         while let Some(due) = self.timers.pop_due(now_ms) {
@@ -200,13 +201,13 @@ impl TransactionCoordinator {
         }
     }
 
-    /// When [`TransactionCoordinator::tick`] has something to do.
+    /// Returns the next time at which [`TransactionCoordinator::tick`] has work to do.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         self.timers.next_deadline_ms()
     }
 
-    /// What there is to do, in order.
+    /// Returns the pending actions in order.
     pub fn take_actions(&mut self) -> Vec<Action<TransactionAnswer>> {
         std::mem::take(&mut self.actions)
     }
@@ -225,12 +226,13 @@ impl TransactionCoordinator {
         self.reply(call, TransactionAnswer::Refused(error));
     }
 
-    /// Whether another id may be taken in.
+    /// Whether there is capacity for another transactional id.
     pub(super) fn has_room(&self) -> bool {
         self.transactions.len() < IDS_MAX
     }
 
-    /// Has the next value of an id written; none deletes it. The answer leaves when it is committed.
+    /// Appends the next value of an id; `None` deletes the id. The response is sent when the record is
+    /// committed.
     pub(super) fn begin_transition(
         &mut self,
         id: &Name,
@@ -245,7 +247,7 @@ impl TransactionCoordinator {
         self.actions.push(Action::Append { token, records, producer: None });
     }
 
-    /// Takes the result of an append.
+    /// Handles the result of an append.
     pub fn appended(
         &mut self,
         token: AppendToken,
@@ -258,7 +260,7 @@ impl TransactionCoordinator {
         let Some(known) = self.transactions.get_mut(&id) else { return };
         known.is_moving = false;
         if let Err(error) = result {
-            // The old state counts.
+            // The previous state remains in effect.
             if known.value.is_none() {
                 self.lose_patience(&id);
                 self.transactions.remove(&id);
@@ -288,14 +290,14 @@ impl TransactionCoordinator {
         }
     }
 
-    /// An id has come into its state.
+    /// Runs the follow-up work after an id has entered a state.
     fn entered(&mut self, id: &Name) {
         self.count(id);
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
         let timeout = Due::Timeout(id.clone());
         match value.state {
             State::Ongoing => {
-                // The time runs from the first partition on.
+                // The timeout starts when the first partition is added.
                 if !self.timers.is_scheduled(&timeout) {
                     let lasts_ms = u64::try_from(value.timeout_ms).unwrap_or(0);
                     self.timers.schedule(timeout, self.now_ms.saturating_add(lasts_ms));
@@ -320,15 +322,15 @@ impl TransactionCoordinator {
         waiting.into_iter().for_each(|(call, request)| self.serve(call, request));
     }
 
-    /// A transaction has been open for as long as it may be: it is aborted, and its producer gets a new
-    /// epoch, so that what is delayed is refused.
+    /// Aborts a transaction that has timed out, and bumps the producer's epoch so that its delayed requests
+    /// are rejected.
     fn time_out(&mut self, id: &Name) {
         let Some(known) = self.transactions.get(id) else { return };
         if known.is_moving {
             return self.timers.schedule(Due::Timeout(id.clone()), self.now_ms + RETRY_MS);
         }
         let Some(value) = known.value.as_ref().filter(|value| value.state == State::Ongoing) else { return };
-        tracing::info!(transactional_id = &**id, "a transaction is aborted: its time is up");
+        tracing::info!(transactional_id = &**id, "aborting a transaction that has timed out");
         let next = value.ended(false, BUMPS_FROM, None, self.wall_ms);
         self.begin_transition(id, Some(next), None);
     }
@@ -354,12 +356,12 @@ impl TransactionCoordinator {
         }
     }
 
-    /// The metadata have changed.
+    /// Updates the topic metadata.
     pub fn set_topics(&mut self, topics: Arc<dyn Topics>) {
         self.topics = topics;
     }
 
-    /// Whether a partition's topic is there, and has the partition.
+    /// Whether the partition's topic exists and has that partition.
     pub(super) fn is_there(&self, partition: &TopicPartition) -> bool {
         let topic = match partition.topic_id.is_nil() {
             true => self.topics.topic(&partition.topic),
@@ -368,8 +370,8 @@ impl TransactionCoordinator {
         topic.is_some_and(|topic| topic.has_partition(partition.partition))
     }
 
-    /// Whether what was loaded names topics that the metadata here do not have: deleted ones, or ones that
-    /// this node has yet to hear of.
+    /// Whether the loaded records refer to topics missing from this node's metadata. These were either
+    /// deleted or are not yet known to this node.
     #[must_use]
     pub fn has_unknown_topics(&self) -> bool {
         let values = self.transactions.values().filter_map(|known| known.value.as_ref());
@@ -377,7 +379,7 @@ impl TransactionCoordinator {
         partitions.any(|partition| !self.is_there(partition))
     }
 
-    /// A topic was deleted: its partitions need no marker.
+    /// Cancels the pending markers for the partitions of a deleted topic.
     pub fn topic_deleted(&mut self, topic_id: Uuid, now_ms: u64, wall_ms: i64) {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
         let of_topic = self.markers.iter().filter(|(_, missing)| missing.partition.topic_id == topic_id);

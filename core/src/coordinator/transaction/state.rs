@@ -1,33 +1,34 @@
-//! The states of a transactional id and what may follow what. Pure: each function gives the next value, which
-//! counts once its record is committed.
+//! The states of a transactional id and the transitions between them. Pure: each function returns the next
+//! value, which takes effect once its record is committed.
 //!
-//! Epochs: clients never get 32767, which is kept to fence the last of them. A client of version 2 gets a new
-//! epoch with each end of a transaction; at 32766 that is a new producer id.
+//! Clients never get epoch 32767, which is reserved for fencing the last usable epoch. With transaction
+//! version 2, the epoch is bumped at the end of each transaction, and at epoch 32766 the client gets a new
+//! producer id instead.
 
 use std::collections::BTreeSet;
 
 use super::api::{ProducerEpoch, TopicPartition};
 
-/// The version of transactions (`transaction.version`) from which on each end brings a new epoch.
+/// First `transaction.version` in which the epoch is bumped at the end of each transaction.
 pub(super) const BUMPS_FROM: i16 = 2;
 pub(super) const NO_EPOCH: i16 = -1;
 const NO_PRODUCER: i64 = -1;
 
-/// A state; the numbers are those of the log.
+/// A transaction state. The discriminants are the values stored in records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(i8)]
 pub enum State {
-    /// There was no transaction since the producer began.
+    /// The producer has not started a transaction since it was initialized.
     Empty = 0,
-    /// Partitions take part.
+    /// Partitions have been added to the transaction.
     Ongoing = 1,
-    /// It is decided that the records count.
+    /// The decision to commit has been made.
     PrepareCommit = 2,
-    /// It is decided that they do not.
+    /// The decision to abort has been made.
     PrepareAbort = 3,
-    /// Every partition has its marker.
+    /// Every partition has its commit marker.
     CompleteCommit = 4,
-    /// Every partition has its marker.
+    /// Every partition has its abort marker.
     CompleteAbort = 5,
 }
 
@@ -45,7 +46,7 @@ impl State {
         Self::ALL.into_iter().find(|state| *state as i8 == number)
     }
 
-    /// Kafka's name of it.
+    /// Returns the state's name in Kafka.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -58,7 +59,7 @@ impl State {
         }
     }
 
-    /// The state of that name.
+    /// Parses a state name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|state| state.name() == name)
@@ -69,22 +70,22 @@ impl State {
         matches!(self, Self::PrepareCommit | Self::PrepareAbort)
     }
 
-    /// Whether there is no transaction.
+    /// Whether no transaction is in progress.
     pub(super) fn is_idle(self) -> bool {
         matches!(self, Self::Empty | Self::CompleteCommit | Self::CompleteAbort)
     }
 }
 
-/// What the log keeps of a transactional id.
+/// The persisted state of a transactional id.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct TransactionValue {
     pub(super) producer_id: i64,
     /// The producer id before the last change.
     pub(super) previous_producer_id: i64,
-    /// While the last epoch of `producer_id` ends its transaction: the id that follows.
+    /// The next producer id, set while the last epoch of `producer_id` completes its transaction.
     pub(super) next_producer_id: i64,
     pub(super) epoch: i16,
-    /// The epoch that the client had before; −1 where no repeat of its request is to be answered.
+    /// The client's previous epoch, used to recognize a retry; −1 if no retry is accepted.
     pub(super) last_epoch: i16,
     pub(super) timeout_ms: i32,
     pub(super) state: State,
@@ -94,19 +95,19 @@ pub(super) struct TransactionValue {
     pub(super) client_version: i16,
 }
 
-/// What becomes of InitProducerId.
+/// The result of InitProducerId.
 #[derive(Debug, PartialEq)]
 pub(super) enum Begun {
-    /// This value.
+    /// The next value to persist.
     Next(TransactionValue),
-    /// It takes a producer id that was never used.
+    /// An unused producer id is required.
     NeedsProducerId,
-    /// Another producer has the id: PRODUCER_FENCED.
+    /// Another producer owns the transactional id: PRODUCER_FENCED.
     Fenced,
 }
 
 impl TransactionValue {
-    /// A transactional id that was not known before.
+    /// Returns the initial value of a new transactional id.
     pub(super) fn first(producer_id: i64, timeout_ms: i32, wall_ms: i64) -> Self {
         Self {
             producer_id,
@@ -131,19 +132,19 @@ impl TransactionValue {
         is_exhausted(self.epoch)
     }
 
-    /// The value with which the next one begins.
+    /// Returns the base value for a transition to `state`.
     fn next(&self, state: State, wall_ms: i64) -> Self {
         Self { state, previous_producer_id: self.producer_id, updated_ms: wall_ms, ..self.clone() }
     }
 
-    /// Whether a producer that says what it was may go on: it is the present one, or the last one of the
-    /// producer id before.
+    /// Whether a producer that presents its former id and epoch may continue. It must have the current
+    /// producer id, or the previous one with its epochs exhausted.
     pub(super) fn knows(&self, former: ProducerEpoch) -> bool {
         former.id == self.producer_id
             || (former.id == self.previous_producer_id && is_exhausted(former.epoch))
     }
 
-    /// A producer begins while there is no transaction.
+    /// Applies InitProducerId while no transaction is in progress.
     pub(super) fn begun(
         &self,
         former: Option<ProducerEpoch>,
@@ -157,7 +158,7 @@ impl TransactionValue {
             started_ms: -1,
             ..self.next(State::Empty, wall_ms)
         };
-        // The one that fences the last epoch is never given to a client.
+        // Epoch `i16::MAX` is reserved for fencing and is never given to a client.
         let is_fence = self.epoch == i16::MAX;
         let repeats = |former: ProducerEpoch| former.epoch == self.last_epoch && former.epoch != self.epoch;
         match former {
@@ -178,7 +179,7 @@ impl TransactionValue {
         }
     }
 
-    /// Partitions take part from now on.
+    /// Returns the value after adding partitions to the transaction.
     pub(super) fn with_partitions(
         &self,
         added: impl IntoIterator<Item = TopicPartition>,
@@ -194,7 +195,8 @@ impl TransactionValue {
         next
     }
 
-    /// The transaction is to end; `spare` is the producer id after the last epoch.
+    /// Returns the value for the Prepare state. `spare` is the producer id to use if the epochs are
+    /// exhausted.
     pub(super) fn ended(&self, commits: bool, version: i16, spare: Option<i64>, wall_ms: i64) -> Self {
         let state = if commits { State::PrepareCommit } else { State::PrepareAbort };
         let mut next = self.next(state, wall_ms);
@@ -210,12 +212,12 @@ impl TransactionValue {
         next
     }
 
-    /// Whether an end by a client of this version takes a producer id that was never used.
+    /// Whether ending a transaction requires an unused producer id for a client of this version.
     pub(super) fn needs_next_producer(&self, version: i16) -> bool {
         version >= BUMPS_FROM && self.is_exhausted()
     }
 
-    /// Every partition has its marker.
+    /// Returns the value for the Complete state, once every partition has its marker.
     pub(super) fn completed(&self, wall_ms: i64) -> Self {
         let commits = self.state == State::PrepareCommit;
         let state = if commits { State::CompleteCommit } else { State::CompleteAbort };

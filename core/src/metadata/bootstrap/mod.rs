@@ -1,22 +1,23 @@
-//! How a node without metadata becomes part of a cluster: forms one with the others of its list, or joins one
-//! that is there (core/docs/safety.md, rules 8 and 18).
+//! Decides how a node without metadata (a "fresh" node) becomes part of a cluster. It either forms a new
+//! cluster with the other nodes in its peer list or joins an existing one (core/docs/safety.md, rules 8 and
+//! 18).
 //!
 //! ```text
-//! ask every node of the list how it stands, again and again ─▶ decide:
-//!   one is a member and counts me, by this directory, among the founders  ─▶ Form  (voter under the id it names)
-//!   one is a member and has me as a joiner                                ─▶ Join  (no vote until the log says so)
-//!   one is a member and does not know me                                  ─▶ Register, through it
-//!   all of the list have been heard of late, all fresh, all with this very list, and all know all the others by the
-//!   directories that I know them by                                       ─▶ Form
-//!   anything else                                                         ─▶ Wait or Obstructed, and say why
+//! poll every node in the peer list for its status ─▶ decide:
+//!   a member lists this node and directory as a founder  ─▶ Form  (as a voter, with the listed peer id)
+//!   a member lists this node as joining                  ─▶ Join  (no vote until the metadata log grants it)
+//!   a member does not know this node                     ─▶ Register, through that member
+//!   all peers replied recently, all are fresh, and all
+//!   agree on the peer list and on every directory id     ─▶ Form
+//!   anything else                                        ─▶ Wait or Obstructed, with the reason
 //! ```
-//! Pure; lives on shard 0 until group 0 exists there. Nothing is kept over a restart but group 0 itself:
-//! before that is durable a node has promised nothing, and after it the node is a member.
+//! Pure; runs on shard 0 until Raft group 0 exists there. Only group 0 itself survives a restart. Until it is
+//! durable the node has promised nothing, and afterwards the node is a member.
 //!
-//! Why two different clusters cannot arise: a node that forms one has heard from each node of the list that
-//! it is fresh and means the very same directories. If a disk is exchanged after some nodes have formed a
-//! cluster, another cluster with the new directory would need a greeting in which one of these nodes is fresh
-//! and knows the new directory; but it is no longer fresh.
+//! Two different clusters cannot form, for the following reason. A node forms a cluster only after every node
+//! in the list has reported that it is fresh and knows the same directories. Suppose that a disk is replaced
+//! after some nodes have formed a cluster. Forming another cluster with the new directory would require one
+//! of those nodes to report that it is fresh and knows the new directory, but that node is no longer fresh.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,16 +29,16 @@ use super::command::{MetadataReplica, uuid_text};
 use super::state::MetadataReplicas;
 use crate::config::endpoint::Endpoint;
 
-/// How often the others are asked.
+/// Interval at which the other nodes are polled.
 pub const ASK_EVERY_MS: u64 = 200;
 
-/// Older greetings do not count: the node may have another disk by now.
+/// Age after which a status reply is ignored, because the node's disk may have been replaced since.
 const HEARD_LATE_MS: u64 = 3_000;
 
-/// Members remembered from what others say: more than any cluster has.
+/// Maximum number of members learned from other nodes' replies. Larger than any cluster.
 const NAMED_MAX: usize = 64;
 
-/// The state of a node, as it tells the others.
+/// The bootstrap status that a node reports to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The node.
@@ -49,7 +50,7 @@ pub struct Hello {
     pub standing: Standing,
 }
 
-/// A node with the data directory that it has.
+/// A node and its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Founder {
     /// The node.
@@ -63,22 +64,22 @@ pub struct Founder {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Standing {
-    /// It has none: it has never voted.
+    /// The node has no metadata and has never voted.
     Fresh {
-        /// The nodes that it is to form a cluster with, itself included, sorted.
+        /// The sorted list of nodes to form a cluster with, including this node.
         peers: Vec<NodeId>,
-        /// Those of them that it knows to be fresh, itself included, in the same order.
+        /// The peers known to be fresh, including this node, in the same order.
         known: Vec<Founder>,
     },
-    /// It has a replica of the metadata group.
+    /// The node has a replica of the metadata Raft group.
     Member {
         /// The cluster's id, once it is committed.
         cluster_id: Option<String>,
-        /// The members of the metadata group, as far as it knows.
+        /// The members of the metadata quorum known to the node.
         replicas: MetadataReplicas,
-        /// The leader of the metadata group, if it knows one.
+        /// The active controller, if known.
         leader: Option<NodeId>,
-        /// The addresses of the brokers: the configuration file of the asking node may name only one of them.
+        /// The brokers' addresses. The requesting node's configuration file may list only one of them.
         #[serde(default)]
         addresses: Vec<(NodeId, Endpoint)>,
     },
@@ -87,27 +88,27 @@ pub enum Standing {
 /// The next step of a node without metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Ask again; the reason is for the operator.
+    /// Keep polling. The reason is shown to the operator.
     Wait(String),
-    /// Ask again, though only the operator can remove the obstacle.
+    /// Keep polling, although only the operator can fix the problem.
     Obstructed(String),
-    /// Make group 0 as this voter of these.
+    /// Create Raft group 0 with this node as one of the founding voters.
     Form {
         /// This node's peer id.
         peer: PeerId,
         /// The first members of group 0.
         founders: Vec<MetadataReplica>,
     },
-    /// Make group 0 as this peer, which has no vote yet.
+    /// Create Raft group 0 with this node as a member that has no vote yet.
     Join {
         /// This node's peer id.
         peer: PeerId,
         /// The members of group 0.
         replicas: MetadataReplicas,
     },
-    /// Register, through this node.
+    /// Register with the cluster through another node.
     Register {
-        /// The metadata leader, or else a member.
+        /// The active controller, or else any member.
         through: NodeId,
     },
 }
@@ -118,14 +119,14 @@ pub struct Bootstrap {
     node: NodeId,
     directory: Uuid,
     peers: Vec<NodeId>,
-    /// Members of a cluster that others have named.
+    /// Cluster members learned from other nodes' replies.
     named: BTreeSet<NodeId>,
-    /// What the others said last, and when.
+    /// The latest status of each other node, and when it was received.
     heard: BTreeMap<NodeId, (u64, Hello)>,
 }
 
 impl Bootstrap {
-    /// A fresh node with this list, itself included or not.
+    /// Creates the state of a fresh node. `peers` may or may not include the node itself.
     #[must_use]
     pub fn new(node: NodeId, directory: Uuid, mut peers: Vec<NodeId>) -> Self {
         peers.push(node);
@@ -134,7 +135,7 @@ impl Bootstrap {
         Self { node, directory, peers, named: BTreeSet::new(), heard: BTreeMap::new() }
     }
 
-    /// The state of this node.
+    /// Returns this node's status.
     #[must_use]
     pub fn hello(&self, now_ms: u64) -> Hello {
         let mut known = vec![Founder { node: self.node, directory: self.directory }];
@@ -148,20 +149,20 @@ impl Bootstrap {
         Hello { node: self.node, directory: self.directory, standing }
     }
 
-    /// The nodes to ask.
+    /// Returns the nodes to poll.
     #[must_use]
     pub fn others(&self) -> BTreeSet<NodeId> {
         let all = self.peers.iter().chain(&self.named).copied();
         all.filter(|peer| *peer != self.node).collect()
     }
 
-    /// Takes in the state that a node tells.
+    /// Records the status reported by another node.
     pub fn heard(&mut self, from: NodeId, hello: Hello, now_ms: u64) {
-        // A greeting in another node's name is ignored.
+        // Ignore a status whose node id is not the sender's.
         if hello.node == from && from != self.node {
             if let Standing::Member { addresses, replicas, leader, .. } = &hello.standing {
-                // The leader first: this node can register only through the leader, and its configuration
-                // file may not name the leader.
+                // Add the leader first, because this node can register only through the leader and its
+                // configuration file may not list the leader.
                 let members = replicas.replicas.iter().map(|member| member.node);
                 let brokers = addresses.iter().map(|(node, _)| *node);
                 for node in leader.iter().copied().chain(members).chain(brokers) {
@@ -179,26 +180,26 @@ impl Bootstrap {
         self.heard.values().filter(move |(at_ms, _)| !late(*at_ms)).map(|(_, hello)| hello)
     }
 
-    /// A node cannot be reached: it may come back as another.
+    /// Discards the status of an unreachable node, which may come back with a different directory.
     pub fn lost(&mut self, node: NodeId) {
         self.heard.remove(&node);
     }
 
-    /// What is to be done now.
+    /// Returns the next step.
     #[must_use]
     pub fn decide(&self, now_ms: u64) -> Decision {
         let heard: Vec<&Hello> = self.heard_lately(now_ms).collect();
         if let Some(other) = heard.iter().find(|hello| hello.directory == self.directory) {
             return Decision::Obstructed(format!(
-                "node {} has a copy of this node's data directory (meta.properties names the same directory.id): empty \
-                 one of the two",
+                "node {} has a copy of this node's data directory (meta.properties has the same \
+                 directory.id): empty one of the two",
                 other.node
             ));
         }
         self.as_member(&heard).unwrap_or_else(|| self.form(&heard))
     }
 
-    /// The decision that follows from the greetings of members; none where there are no members.
+    /// Returns the decision based on replies from cluster members, or `None` if no member has replied.
     fn as_member(&self, heard: &[&Hello]) -> Option<Decision> {
         let members: Vec<(&Option<String>, &MetadataReplicas, Option<NodeId>, NodeId)> = heard
             .iter()
@@ -212,8 +213,8 @@ impl Bootstrap {
         let (first, ..) = members.iter().find(|(id, ..)| id.is_some()).or(members.first())?;
         if let Some((other, _, _, node)) = members.iter().find(|(id, ..)| id.is_some() && id != first) {
             return Some(Decision::Obstructed(format!(
-                "the nodes of the list belong to different clusters: {} and {} (node {node}); name the nodes of one \
-                 cluster only",
+                "the configured peers belong to different clusters: {} and {} (node {node}); list the nodes \
+                 of one cluster only",
                 first.as_deref().unwrap_or("?"),
                 other.as_deref().unwrap_or("?"),
             )));
@@ -235,7 +236,7 @@ impl Bootstrap {
         Some(Decision::Register { through: leader.unwrap_or(*any) })
     }
 
-    /// Forms a cluster, if all nodes of the list are there, are fresh and agree.
+    /// Forms a cluster if all nodes in the peer list have replied, are fresh and agree.
     fn form(&self, heard: &[&Hello]) -> Decision {
         let mut founders = vec![Founder { node: self.node, directory: self.directory }];
         let others = || self.peers.iter().copied().filter(|peer| *peer != self.node);
@@ -251,7 +252,7 @@ impl Bootstrap {
                 ));
             };
             let Standing::Fresh { peers, known } = &hello.standing else {
-                unreachable!("members are looked at first")
+                unreachable!("members are handled first")
             };
             if *peers != self.peers {
                 return Decision::Obstructed(format!(

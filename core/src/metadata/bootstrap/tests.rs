@@ -1,4 +1,4 @@
-//! Tests of which nodes form a cluster, join one or wait; and that no order of events makes two clusters.
+//! Tests of when nodes form a cluster, join one or wait, and that no order of events creates two clusters.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ fn member(node: i32, replicas: MetadataReplicas, leader: Option<i32>) -> Hello {
     Hello { node: NodeId(node), directory: directory(node as u128), standing }
 }
 
-/// The greeting of a fresh node that knows all of its list.
+/// Returns the status of a fresh node that knows all nodes in its peer list.
 fn knowing(node: i32, peers: &[i32]) -> Hello {
     let mut own = fresh(node, peers);
     let others: Vec<NodeId> = own.others().into_iter().collect();
@@ -52,16 +52,16 @@ fn hears(bootstrap: &mut Bootstrap, hello: &Hello, now_ms: u64) {
 }
 
 #[test]
-fn all_fresh_and_of_one_mind_form_the_same_cluster() {
+fn fresh_nodes_that_agree_form_the_same_cluster() {
     let expected = founders(&[(1, 1), (2, 2), (3, 3)]);
     for node in 1..=3 {
         let mut own = fresh(node, &[3, 1, 2]);
         for other in (1..=3).filter(|other| *other != node) {
             assert!(matches!(own.decide(0), Decision::Wait(_)), "not without node {other}");
-            // A list that does not name the node itself means the same.
+            // A peer list that omits the node itself is equivalent.
             let others: Vec<i32> = (1..=3).filter(|peer| *peer != other).collect();
-            // It is not enough that the others are there: each must know the rest by the same directories as
-            // this node does.
+            // Replies from the other nodes are not enough. Each must also know the same directories as this
+            // node.
             let mut half = own.clone();
             hears(&mut half, &fresh(other, &others).hello(0), 0);
             assert!(matches!(half.decide(0), Decision::Wait(_)));
@@ -73,10 +73,10 @@ fn all_fresh_and_of_one_mind_form_the_same_cluster() {
 }
 
 #[test]
-fn lists_that_differ_form_nothing() {
+fn different_peer_lists_form_no_cluster() {
     let mut own = fresh(1, &[1, 2]);
     hears(&mut own, &fresh(2, &[1, 2, 3]).hello(0), 0);
-    let Decision::Obstructed(why) = own.decide(0) else { panic!("people have to mend it") };
+    let Decision::Obstructed(why) = own.decide(0) else { panic!("expected an obstacle for the operator to fix") };
     assert!(why.contains("[1, 2, 3]") && why.contains("[1, 2]"), "{why}");
     let mut copied = fresh(1, &[1, 2]);
     hears(&mut copied, &Hello { directory: directory(1), ..knowing(2, &[1, 2]) }, 0);
@@ -84,7 +84,7 @@ fn lists_that_differ_form_nothing() {
 }
 
 #[test]
-fn what_was_heard_long_ago_or_of_a_lost_node_does_not_count() {
+fn stale_statuses_and_unreachable_nodes_are_ignored() {
     let mut own = fresh(1, &[1, 2]);
     hears(&mut own, &knowing(2, &[1, 2]), 0);
     assert!(matches!(own.decide(HEARD_LATE_MS), Decision::Form { .. }));
@@ -92,22 +92,22 @@ fn what_was_heard_long_ago_or_of_a_lost_node_does_not_count() {
     own.lost(NodeId(2));
     assert!(matches!(own.decide(0), Decision::Wait(_)));
     own.heard(NodeId(2), fresh(3, &[1, 2]).hello(0), 0);
-    assert!(matches!(own.decide(0), Decision::Wait(_)), "node 2 does not speak for node 3");
+    assert!(matches!(own.decide(0), Decision::Wait(_)), "node 2 cannot report the status of node 3");
 }
 
 #[test]
-fn a_founder_that_comes_late_takes_its_place_and_one_with_another_disk_does_not() {
+fn a_late_founder_forms_the_cluster_but_one_with_a_new_disk_must_register() {
     let formed = MetadataReplicas { replicas: founders(&[(1, 1), (2, 2), (3, 3)]), ..Default::default() };
     let mut late = fresh(3, &[1, 2, 3]);
     hears(&mut late, &member(1, formed.clone(), Some(2)), 0);
     let expected = Decision::Form { peer: PeerId(3), founders: formed.replicas.clone() };
-    assert_eq!(late.decide(0), expected, "one that was there when it formed is enough");
+    assert_eq!(late.decide(0), expected, "a reply from one founding member is enough");
     let mut wiped = Bootstrap::new(NodeId(3), directory(33), nodes(&[1, 2, 3]));
     hears(&mut wiped, &member(1, formed.clone(), Some(2)), 0);
-    assert_eq!(wiped.decide(0), Decision::Register { through: NodeId(1) }, "the leader is not heard of");
+    assert_eq!(wiped.decide(0), Decision::Register { through: NodeId(1) }, "the leader has not replied");
     hears(&mut wiped, &member(2, formed.clone(), Some(2)), 0);
     assert_eq!(wiped.decide(0), Decision::Register { through: NodeId(2) });
-    // Once registered it is a joiner, without a vote.
+    // Once registered, the node joins without a vote.
     let new = MetadataReplica { node: NodeId(3), peer: PeerId(9), directory: directory(33) };
     let mut joining = formed.clone();
     joining.replicas = vec![formed.replicas[0], formed.replicas[1], new, formed.replicas[2]];
@@ -118,7 +118,7 @@ fn a_founder_that_comes_late_takes_its_place_and_one_with_another_disk_does_not(
 }
 
 #[test]
-fn a_cluster_that_is_there_is_joined_whatever_the_lists_say() {
+fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
     let formed = MetadataReplicas { replicas: founders(&[(1, 1)]), ..Default::default() };
     let mut own = fresh(2, &[1, 2, 3]);
     hears(&mut own, &fresh(3, &[3]).hello(0), 0);
@@ -132,15 +132,15 @@ fn a_cluster_that_is_there_is_joined_whatever_the_lists_say() {
     assert!(matches!(own.decide(0), Decision::Obstructed(_)), "nodes of two clusters");
 }
 
-/// The leader joined after the others had formed the cluster. Another member could only name the leader,
-/// again and again.
+/// The leader joined after the others had formed the cluster. Any other member would only keep redirecting to
+/// the leader.
 #[test]
-fn a_leader_that_the_list_does_not_name_is_asked_and_registered_through() {
+fn a_node_registers_through_a_leader_missing_from_its_peer_list() {
     let replicas = MetadataReplicas { replicas: founders(&[(1, 1), (2, 2), (4, 4)]), ..Default::default() };
     let mut own = Bootstrap::new(NodeId(2), directory(22), nodes(&[1, 2, 3]));
     hears(&mut own, &member(1, replicas.clone(), Some(4)), 0);
     assert!(own.others().contains(&NodeId(4)));
-    assert_eq!(own.decide(0), Decision::Register { through: NodeId(1) }, "not heard of yet");
+    assert_eq!(own.decide(0), Decision::Register { through: NodeId(1) }, "the leader has not replied yet");
     hears(&mut own, &member(4, replicas, Some(4)), 0);
     assert_eq!(own.decide(0), Decision::Register { through: NodeId(4) });
 }
@@ -154,16 +154,16 @@ enum Node {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Greetings in any order, lost or late; disks exchanged on the way.
+    /// Status replies arrive in any order, late or not at all, and disks are replaced in between.
     #[test]
     fn there_are_never_two_clusters(events in prop::collection::vec((0u8..8, 0usize..3, 0usize..3), 0..80)) {
         let ids = [1, 2, 3];
         let mut wipes = 0u128;
         let mut world: Vec<Node> = ids.iter().map(|id| Node::Fresh(fresh(*id, &ids))).collect();
         let mut dirs: Vec<u128> = vec![1, 2, 3];
-        // The cluster that each directory which still exists has promised itself to.
+        // The cluster that each surviving directory has committed to.
         let mut promised: BTreeMap<u128, Vec<MetadataReplica>> = BTreeMap::new();
-        // Clusters that a majority has formed: they may have acknowledged something.
+        // Clusters formed by a majority, which may have acknowledged writes.
         let mut complete: Vec<Vec<MetadataReplica>> = Vec::new();
         let mut gone: Vec<u128> = Vec::new();
         for (kind, from, to) in events {
@@ -203,7 +203,7 @@ proptest! {
             let now: Vec<Vec<MetadataReplica>> = promised.values().filter(|c| formed_by(c) >= 2).cloned().collect();
             complete.extend(now.iter().filter(|c| !complete.contains(c)).cloned().collect::<Vec<_>>());
             for old in &complete {
-                // While a majority of its founders keep their disks, no other cluster comes about.
+                // No other cluster forms while a majority of the founders keep their disks.
                 let lost = old.iter().filter(|founder| gone.contains(&founder.directory.as_u128())).count();
                 prop_assert!(lost >= 2 || now.iter().all(|other| other == old), "{old:?} and {now:?}");
             }

@@ -1,4 +1,4 @@
-//! Plans changes of access control lists, and reads them from Kafka's messages.
+//! Plans ACL changes and parses ACLs from Kafka's messages.
 
 use std::collections::BTreeSet;
 
@@ -18,18 +18,18 @@ use kafka_protocol::protocol::StrBytes;
 use super::{AdminResponse, Controller, Plan, PlanContext, RowError};
 use crate::metadata::command::Command;
 
-/// Most bindings of a cluster: each node has all of them in memory, and an index of them.
+/// Maximum number of ACL bindings in a cluster. Every node keeps all of them in memory, with an index.
 pub const BINDINGS_MAX: usize = 100_000;
 
-/// Stands for "any" in the filters of the protocol.
+/// The code for "any" in ACL filters.
 const ANY: i8 = 1;
 
-/// Why users, access control lists and quotas cannot be changed yet.
+/// The error message used while users, ACLs and quotas cannot be changed yet.
 pub(crate) const NOT_YET: &str =
     "Users, ACLs and quotas can be changed once every node of the cluster has been upgraded and is up.";
 
 impl Controller {
-    /// CreateAcls. A binding that exists is no error.
+    /// Plans CreateAcls. Creating an existing binding is not an error.
     pub fn plan_create_acls(
         &mut self,
         request: &CreateAclsRequest,
@@ -45,7 +45,7 @@ impl Controller {
             let binding = binding.and_then(|binding| match known.len() + added.len() < BINDINGS_MAX {
                 true => Ok(binding),
                 false => {
-                    let why = format!("There are {BINDINGS_MAX} ACLs already: use prefixes");
+                    let why = format!("The limit of {BINDINGS_MAX} ACLs has been reached: use prefixed patterns");
                     Err(RowError::new(ResponseError::PolicyViolation, why))
                 }
             });
@@ -64,7 +64,7 @@ impl Controller {
         self.finish_acls(Vec::new(), added, response, context)
     }
 
-    /// DeleteAcls: each filter answers with the bindings that it has removed.
+    /// Plans DeleteAcls. The result for each filter lists the bindings that it removed.
     pub fn plan_delete_acls(
         &mut self,
         request: &DeleteAclsRequest,
@@ -110,7 +110,7 @@ impl Controller {
         self.finish_request(commands, response, Vec::new(), context.request)
     }
 
-    /// Refuses while some node could not read the metadata log any more.
+    /// Fails while some node would be unable to read security commands in the metadata log.
     pub(super) fn allow_security(&self) -> Result<(), RowError> {
         match self.speculative.has_security() {
             true => Ok(()),
@@ -119,10 +119,10 @@ impl Controller {
     }
 }
 
-/// The binding that a request wants.
+/// Parses and validates the binding in a CreateAcls request.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A message that describes the invalid field.
 pub fn binding(creation: &AclCreation) -> Result<Binding, String> {
     let unknown = |what: &str, code: i8| format!("Unknown {what}: {code}");
     let binding = Binding {
@@ -142,10 +142,10 @@ pub fn binding(creation: &AclCreation) -> Result<Binding, String> {
     Ok(binding)
 }
 
-/// The filter of a DeleteAcls request.
+/// Parses a filter of a DeleteAcls request.
 ///
 /// # Errors
-/// Which of its codes is unknown.
+/// A message that names the unknown code.
 pub fn filter(asked: &DeleteAclsFilter) -> Result<Filter, String> {
     let text = |text: &Option<StrBytes>| text.as_ref().map(ToString::to_string);
     Ok(Filter {
@@ -160,10 +160,10 @@ pub fn filter(asked: &DeleteAclsFilter) -> Result<Filter, String> {
     })
 }
 
-/// The filter of a DescribeAcls request.
+/// Parses the filter of a DescribeAcls request.
 ///
 /// # Errors
-/// As [`filter`].
+/// The same as [`filter`].
 pub fn described(asked: &DescribeAclsRequest) -> Result<Filter, String> {
     filter(
         &DeleteAclsFilter::default()

@@ -1,4 +1,4 @@
-//! AlterConfigs and IncrementalAlterConfigs: of topics, of groups, of one broker, of all brokers.
+//! AlterConfigs and IncrementalAlterConfigs for topics, groups, one broker or all brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ pub const RESOURCE_BROKER: i8 = 4;
 /// Resource type of a group.
 pub const RESOURCE_GROUP: i8 = 32;
 
-/// What to do with one config.
+/// An operation on one config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {
     Set,
@@ -46,17 +46,17 @@ struct Alteration<'a> {
     value: Option<&'a str>,
 }
 
-/// One resource of either request.
+/// One resource of an AlterConfigs or IncrementalAlterConfigs request.
 struct Resource<'a> {
     kind: i8,
     name: &'a str,
-    /// The legacy request: whatever is not named is removed.
+    /// True for the legacy AlterConfigs, which removes every config that the request does not list.
     replace: bool,
     alterations: Result<Vec<Alteration<'a>>, RowError>,
 }
 
 impl Controller {
-    /// AlterConfigs 0 to 2: each resource gets exactly the configs that are named.
+    /// Plans AlterConfigs, versions 0 to 2. Each resource gets exactly the listed configs.
     pub fn plan_alter_configs(
         &mut self,
         request: &AlterConfigsRequest,
@@ -89,7 +89,7 @@ impl Controller {
         self.finish_request(commands, response, Vec::new(), context.request)
     }
 
-    /// IncrementalAlterConfigs 0 to 1: SET, DELETE, APPEND, SUBTRACT.
+    /// Plans IncrementalAlterConfigs, versions 0 to 1: SET, DELETE, APPEND, SUBTRACT.
     pub fn plan_incremental_alter_configs(
         &mut self,
         request: &IncrementalAlterConfigsRequest,
@@ -177,7 +177,7 @@ fn config_error(error: &ConfigError) -> RowError {
     RowError::new(code, error.to_string())
 }
 
-/// The command for one resource; none when nothing is to change.
+/// Returns the command for one resource, or `None` if nothing changes.
 fn plan_resource(
     resource: &Resource<'_>,
     state: &MetadataState,
@@ -235,14 +235,14 @@ fn check_shape(alterations: &[Alteration<'_>], bytes_left: &mut usize) -> Result
         }
         let bytes = alteration.value.map_or(0, str::len);
         *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| {
-            let message = "The config values of this request are too large together.";
+            let message = "The total size of the config values in this request is too large.";
             RowError::new(ResponseError::PolicyViolation, message)
         })?;
     }
     Ok(())
 }
 
-/// The scope of these configs, and the values that are set now.
+/// Returns a resource's config scope and its current config values.
 fn find_resource<'a>(
     resource: &Resource<'_>,
     state: &'a MetadataState,
@@ -272,20 +272,20 @@ fn find_resource<'a>(
     }
 }
 
-/// What is set for a group.
+/// Returns the configs that are set for a group.
 fn find_group<'a>(name: &str, state: &'a MetadataState) -> Result<&'a ConfigMap, RowError> {
     static NONE: ConfigMap = ConfigMap::new();
     match state.group_configs.get(name) {
         Some(configs) => Ok(configs),
         None if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
         None if state.feature_level(GROUPS) == 0 => Err(invalid_request(
-            "Groups have configs once every node of the cluster has been upgraded and is up.",
+            "Group configs can be set once every node of the cluster has been upgraded and is up.",
         )),
         None => Ok(&NONE),
     }
 }
 
-/// What the config is to be; none to remove it.
+/// Returns the config's new value, or `None` to remove it.
 fn altered_value(
     alteration: &Alteration<'_>,
     scope: &ConfigScope,
@@ -300,7 +300,8 @@ fn altered_value(
     };
     let for_all = *scope == ConfigScope::Cluster;
     if alteration.operation == Operation::Delete {
-        // A config that cannot be set is not set either, so Kafka refuses no removal (checked with 4.3.1).
+        // Kafka never rejects a removal, because a config that cannot be set is never present (checked with
+        // 4.3.1).
         return Ok(None);
     }
     let definition = definition.map_err(|error| config_error(&error))?;
@@ -322,8 +323,8 @@ fn altered_value(
         false => check_dynamic(definition.name, &value, for_all),
     };
     checked.map(Some).map_err(|error| match (&error, of_topic) {
-        // Kafka answers a bad value of a broker config like this; INVALID_CONFIG is for topics only (checked
-        // with 4.3.1).
+        // Kafka returns INVALID_REQUEST for a bad broker config value and INVALID_CONFIG only for topics
+        // (checked with 4.3.1).
         (ConfigError::BadValue { .. }, false) => invalid_request(error.to_string()),
         _ => config_error(&error),
     })
@@ -368,7 +369,7 @@ fn merged_list(
     Ok(items.join(","))
 }
 
-/// The coordinators rely on the policy of their topics: it stays as the broker set it.
+/// Prevents changes to the `cleanup.policy` of an internal topic, which the coordinators rely on.
 fn keep_internal_policy(
     replace: bool,
     changes: &mut BTreeMap<String, Option<String>>,

@@ -15,7 +15,7 @@ use crate::metadata::command::Command;
 use crate::metadata::state::Topic;
 
 impl Controller {
-    /// DeleteTopics 1 to 6, by name or by id.
+    /// Plans DeleteTopics, versions 1 to 6, by name or by id.
     pub fn plan_delete_topics(
         &mut self,
         request: &DeleteTopicsRequest,
@@ -44,7 +44,8 @@ impl Controller {
                 }
             };
             if retry && found.is_ok() {
-                // A successor of the deleted topic, unless the quota has rejected this row the first time.
+                // This topic is a successor of the deleted one, unless the quota rejected this entry on the
+                // first attempt.
                 let unknown = super::outcome_unknown();
                 rows.push(match context.quota {
                     Some(_) => row.with_error_code(unknown.code.code()).with_error_message(message(&unknown)),
@@ -55,7 +56,8 @@ impl Controller {
             let found = found.and_then(|topic| context.take(topic.partitions.len()).map(|()| topic));
             rows.push(match found {
                 Ok(topic) => {
-                    // Names and ids of one topic are refused as duplicates, so each topic comes here once.
+                    // A topic given by both name and id is rejected as a duplicate, so each topic gets here
+                    // only once.
                     commands.push(Command::DeleteTopic { id: topic.id });
                     row.with_name(Some(TopicName(text(&topic.name)))).with_topic_id(topic.id)
                 }
@@ -113,7 +115,7 @@ fn is_unknown(code: ResponseError) -> bool {
     matches!(code, ResponseError::UnknownTopicOrPartition | ResponseError::UnknownTopicId)
 }
 
-/// Versions below 6 name topics in a list of their own.
+/// Returns the topics to delete. Versions below 6 use a separate list of names.
 fn delete_targets(request: &DeleteTopicsRequest, version: i16) -> Vec<DeleteTopicState> {
     if version >= 6 {
         return request.topics.clone();

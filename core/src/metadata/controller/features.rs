@@ -1,9 +1,12 @@
-//! Feature levels: what the cluster may write because every node reads it, and what clients go by.
+//! Feature levels. They control which formats the cluster may write, depending on what every node can read,
+//! and which protocols clients use.
 //!
-//! A private feature is allowed (level 1) once every broker has been seen to run a chronik that has it, and
-//! taken back should an older one come. Its next level says that it has been used: then no older node is let
-//! in. `transaction.version` and those of the kinds of groups are Kafka's own, for clients: administrators change
-//! them with UpdateFeatures.
+//! A chronik-specific feature is allowed (level 1) once every broker has been seen running a version that
+//! supports it, and is revoked if an older broker joins. The next level records that the feature has been
+//! used, after which older nodes are rejected.
+//!
+//! `transaction.version` and the features for the group kinds are Kafka's own and are visible to clients.
+//! Administrators change them with UpdateFeatures.
 
 use chronik_net::codec::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 use chronik_net::codec::messages::update_features_response::{
@@ -24,15 +27,15 @@ use crate::metadata::command::{
 };
 use crate::metadata::names::{SHARE_STATE, TRANSACTION_STATE};
 
-/// Kafka's code of an ordinary upgrade; 2 and 3 are downgrades.
+/// Kafka's upgrade type code for an upgrade; 2 and 3 are downgrades.
 const UPGRADE: i8 = 1;
 const UNSAFE_DOWNGRADE: i8 = 3;
-/// Last UpdateFeatures version whose answer has a row for each feature.
+/// Last UpdateFeatures version whose response has an entry per feature.
 const ROWS_TO: i16 = 1;
 
 impl Controller {
-    /// A broker runs an older chronik, with this version of the protocol between nodes. What it lacks
-    /// and has not been used yet is not allowed any more.
+    /// Revokes the unused features that an older broker does not support. `version` is that broker's peer
+    /// protocol version.
     pub fn plan_fewer_features(&mut self, version: u16) -> Plan<()> {
         let mut commands = Vec::new();
         if version < COMPACTION_FROM && self.speculative.feature_level(COMPACTION) == 1 {
@@ -54,8 +57,9 @@ impl Controller {
         self.finish(commands, (), Vec::new())
     }
 
-    /// Every broker speaks this version of the protocol between nodes or a newer one, and at least
-    /// [`GROUPS_FROM`]. `compacts_all`: topics without a policy of their own are compacted.
+    /// Enables the features that all brokers support. `version` is the lowest peer protocol version among
+    /// them and is at least [`GROUPS_FROM`]. `compacts_all` is whether topics without their own cleanup
+    /// policy are compacted.
     pub fn plan_features(&mut self, version: u16, compacts_all: bool) -> Plan<()> {
         let caching = i16::from(version >= WRITE_CACHING_FROM);
         let compaction = if compacts_all { COMPACTION_USED } else { 1 };
@@ -80,13 +84,13 @@ impl Controller {
             .chain([set(GROUPS, level)])
     }
 
-    /// The first consumer, share or streams group is about to be made.
+    /// Marks the groups feature as used, before the first consumer, share or streams group is created.
     pub fn plan_use_of_groups(&mut self) -> Plan<()> {
         let mark = (self.speculative.feature_level(GROUPS) > 0).then(|| set(GROUPS, GROUPS_USED));
         self.finish(mark.into_iter().collect(), (), Vec::new())
     }
 
-    /// UpdateFeatures 0 to 2: all of the updates, or none.
+    /// Plans UpdateFeatures, versions 0 to 2. Either all updates are applied or none.
     pub fn plan_feature_updates(
         &mut self,
         request: &UpdateFeaturesRequest,
@@ -143,7 +147,7 @@ impl Controller {
         };
         if self.speculative.feature_level(allowed_by) == 0 {
             return Err(
-                "It can be changed once every node of the cluster has been upgraded and is up.".to_owned()
+                "The feature can be changed once every node of the cluster has been upgraded and is up.".to_owned()
             );
         }
         if level > most {
@@ -161,7 +165,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Clients believe the answer with the highest epoch: each change has one of its own.
+    /// Sets a client-visible feature and increments the features epoch, because clients use the response with
+    /// the highest epoch.
     fn change_public(&self, name: &str, level: i16) -> Vec<Command> {
         if self.speculative.feature_level(name) == level {
             return Vec::new();
@@ -171,7 +176,7 @@ impl Controller {
     }
 }
 
-/// The commands that say that something is used from these commands on.
+/// Returns the commands that mark the features needed by `commands` as used.
 pub(super) fn marks_of_use(controller: &Controller, commands: &[Command]) -> Vec<Command> {
     let level = |name| controller.speculative.feature_level(name);
     let makes_transactions =

@@ -1,6 +1,6 @@
-//! Changes of replicas that no client asks for: targets that leaders report as reached, replicas that have
-//! lost their log, internal topics that grow with the cluster. Changes that clients ask for are in
-//! `reassign/mod.rs`.
+//! Replica changes that are not requested by clients: completing reassignments reported by leaders, replacing
+//! replicas that lost their log, and adding replicas to internal topics as the cluster grows.
+//! Client-requested changes are in `reassign/mod.rs`.
 
 use std::collections::BTreeSet;
 
@@ -15,12 +15,13 @@ use crate::metadata::requests::Reached;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::{MetadataReplicas, Partition, same_members};
 
-/// Partitions of internal topics that get replicas at a time: each fills a new disk before the next ones do.
+/// Maximum number of internal topic partitions that gain replicas at a time. Each set is copied to the new
+/// disk before the next set starts.
 const GROWING_MAX: usize = 10;
 
 impl Controller {
-    /// The leader of a partition has brought Raft to these members; ignored if the placement has changed
-    /// since.
+    /// Completes a partition's reassignment after its leader has reached this Raft membership. Ignored if the
+    /// assignment has changed since.
     pub fn plan_completed_placement(&mut self, topic: &Uuid, number: i32, reached: &Reached) -> Plan<()> {
         let partition = self.speculative.partition(topic, number);
         let is_so = |partition: &Partition| {
@@ -35,8 +36,8 @@ impl Controller {
         self.finish(commands, (), Vec::new())
     }
 
-    /// Raft has brought the metadata group to the target of this placement; ignored if the placement has
-    /// changed since.
+    /// Completes a membership change of the metadata quorum after Raft has reached the target. Ignored if the
+    /// target has changed since.
     pub fn plan_completed_metadata_placement(&mut self, placed: &MetadataReplicas) -> Plan<()> {
         let members = self.speculative.metadata_replicas();
         let mut commands = Vec::new();
@@ -46,7 +47,8 @@ impl Controller {
         self.finish(commands, (), Vec::new())
     }
 
-    /// A replica has lost part of its log: its node gets a fresh one, if others have the log.
+    /// Replaces a replica that lost part of its log with a new replica on the same node, provided that other
+    /// replicas have the log.
     pub fn plan_renewal(&mut self, topic: &Uuid, number: i32, lost: Replica) -> Plan<()> {
         let target = self.speculative.partition(topic, number).map(Partition::target);
         let mut commands = Vec::new();
@@ -60,9 +62,9 @@ impl Controller {
         self.finish(commands, (), Vec::new())
     }
 
-    /// Internal topics that were made while there were fewer brokers get more replicas, some partitions at a
-    /// time. Empty while there is nothing to do, or some are still growing. Never onto brokers that are being
-    /// drained: growing and draining would undo each other.
+    /// Adds replicas to internal topics that were created when there were fewer brokers, a few partitions at
+    /// a time. The plan is empty if there is nothing to do or earlier additions are still in progress.
+    /// Draining brokers are skipped, because adding replicas would undo the drain.
     pub fn plan_growth(&mut self, snapshot: &Snapshot) -> Plan<()> {
         let candidates = candidates(self, snapshot);
         let ring = ring(&candidates);
@@ -104,7 +106,7 @@ fn candidates(controller: &Controller, snapshot: &Snapshot) -> Vec<Candidate> {
     live.map(|(node, broker)| Candidate { node: *node, rack: broker.rack.clone() }).collect()
 }
 
-/// How many replicas a partition of an internal topic is to have: as configured, but no more than there are
+/// Returns the replication factor for an internal topic: the configured value, capped at the number of
 /// brokers.
 pub(super) fn internal_replicas(snapshot: &Snapshot, topic: &str, brokers: usize) -> usize {
     let configured = match topic {

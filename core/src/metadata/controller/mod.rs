@@ -1,8 +1,9 @@
-//! Turns admin requests into commands of the metadata log. Pure; lives on shard 0 of the metadata leader
-//! only.
+//! Converts admin requests to commands of the metadata log. Pure; runs only on shard 0 of the active
+//! controller.
 //!
-//! It plans against the committed state plus the commands in flight, so that requests need not wait for one
-//! another and still see each other: of two creations of one topic the second is refused at once.
+//! Requests are planned against the committed state plus the commands in flight, so they see each other's
+//! effects without waiting for each other. For example, the second of two requests to create the same topic
+//! is rejected immediately.
 //!
 //! ```text
 //! Leader ──▶ Controller::new(&state)
@@ -10,7 +11,7 @@
 //!              commands empty  ──▶ send the response
 //!              else propose as one batch; when its entry is applied: committed(&state), publish,
 //!              then send the response once each awaited topic `is_ready(snapshot, topic)`, or soon after
-//! leadership lost, or a proposal refused ──▶ fail all that wait, drop the controller (or `abandon(&state)`)
+//! leadership lost, or a proposal rejected ──▶ fail waiting requests, drop the controller (or `abandon(&state)`)
 //! ```
 
 use std::sync::Arc;
@@ -48,63 +49,63 @@ mod tokens;
 pub mod topics;
 pub mod users;
 
-/// The most partitions that one request may make (Kafka's `MAX_PARTITIONS_PER_BATCH`): a batch of the
-/// metadata log holds them all, and a count in a request of a few bytes must not reserve gigabytes.
+/// Maximum number of partitions that one request may create (Kafka's `MAX_PARTITIONS_PER_BATCH`). They must
+/// all fit in one batch of the metadata log, and a request of a few bytes must not be able to allocate
+/// gigabytes.
 pub const REQUEST_PARTITIONS_MAX: usize = 10_000;
 
-/// The most bytes of config values that one request may set: they go into one batch of the metadata log,
-/// which must stay well below the 32 MiB that a WAL segment holds.
+/// Maximum total size in bytes of the config values that one request may set. They go into one batch of the
+/// metadata log, which must stay well below the 32 MiB that a WAL segment holds.
 pub const REQUEST_CONFIG_BYTES_MAX: usize = 4 << 20;
 
 /// The plan for one request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan<R> {
-    /// To be proposed as one batch. Empty when nothing is to change.
+    /// The commands to propose as one batch. Empty if nothing changes.
     pub commands: Vec<Command>,
-    /// The answer, if the commands are committed.
+    /// The response to send if the commands are committed.
     pub response: R,
-    /// Topics whose partitions must all have a leader before the answer is sent.
+    /// Topics whose partitions must all have a leader before the response is sent.
     pub awaited: Vec<Uuid>,
 }
 
 impl<R> Plan<R> {
-    /// The same plan with its answer in another form.
+    /// Maps the plan's response to another type.
     pub fn map<S>(self, form: impl FnOnce(R) -> S) -> Plan<S> {
         Plan { commands: self.commands, response: form(self.response), awaited: self.awaited }
     }
 }
 
-/// What planning needs besides the state.
+/// The inputs to planning other than the metadata state.
 pub struct PlanContext<'a> {
-    /// The picture of the cluster as this node knows it: which brokers are there, what this node's configs
-    /// are.
+    /// This node's view of the cluster, including the live brokers and this node's configs.
     pub snapshot: &'a Snapshot,
-    /// Draws a random (version 4) UUID.
+    /// Generates a random (version 4) UUID.
     pub random: &'a mut dyn FnMut() -> Uuid,
     /// Set when another node forwarded the request (core/docs/safety.md, rule 21).
     pub request: Option<RequestId>,
-    /// How many partitions may be made and deleted; none where that is not limited.
+    /// The client's quota for creating and deleting partitions; `None` if unlimited.
     pub quota: Option<MutationQuota<'a>>,
 }
 
-/// One row of a response that failed.
+/// The error for one entry of a response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RowError {
-    /// Kafka's error.
+    /// The Kafka error code.
     pub code: ResponseError,
-    /// What was wrong, in a sentence.
+    /// The error message.
     pub message: String,
 }
 
 impl RowError {
-    /// A row that failed for this reason.
+    /// Creates an error from a code and a message.
     pub fn new(code: ResponseError, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 }
 
-/// For a row of a request that was sent again and would still change something: the first attempt has either
-/// rejected the row, or its effect has been undone since.
+/// Returns the error for an entry of a retried request that would still change something. Either the first
+/// attempt rejected the entry, or its effect has since been undone.
 fn outcome_unknown() -> RowError {
     RowError::new(
         ResponseError::RequestTimedOut,
@@ -112,25 +113,25 @@ fn outcome_unknown() -> RowError {
     )
 }
 
-/// Plans every change of the metadata. See the head of this file.
+/// Plans every metadata change. See the module documentation.
 #[derive(Clone, Debug)]
 pub struct Controller {
-    /// Committed and in flight together.
+    /// The committed state with the in-flight commands applied.
     speculative: MetadataState,
-    /// Plans with commands that are not yet committed.
+    /// Number of plans whose commands are not yet committed.
     in_flight: usize,
-    /// The load of `speculative`, once a creation has needed it.
+    /// The replica load of `speculative`, computed when a creation first needs it.
     load: Option<Arc<Load>>,
 }
 
 impl Controller {
-    /// A controller for a leader that has applied everything up to its own term.
+    /// Creates the controller for a leader that has applied all entries up to its own term.
     #[must_use]
     pub fn new(state: &MetadataState) -> Self {
         Self { speculative: state.clone(), in_flight: 0, load: None }
     }
 
-    /// The commands of the oldest plan in flight have been applied; `state` is the state after them.
+    /// Records that the oldest in-flight plan has been applied. `state` is the resulting state.
     pub fn committed(&mut self, state: &MetadataState) {
         self.in_flight = self.in_flight.saturating_sub(1);
         if self.in_flight == 0 {
@@ -138,15 +139,15 @@ impl Controller {
         }
     }
 
-    /// The state that the next plan is made on.
+    /// Returns the state that the next plan is based on.
     #[must_use]
     pub fn planned(&self) -> &MetadataState {
         &self.speculative
     }
 
-    /// Names the cluster if it has no name yet, and lets its first users in. The first plan of a new cluster
-    /// (core/docs/safety.md, rule 18). They come in this very batch and never again: a later start must not
-    /// bring an old password back.
+    /// Assigns the cluster id if there is none, and creates the initial users. This is the first plan of a
+    /// new cluster (core/docs/safety.md, rule 18). The users are created only in this batch, so that a later
+    /// restart cannot restore an old password.
     pub fn plan_cluster_id(
         &mut self,
         first_users: &[PasswordChange],
@@ -164,7 +165,7 @@ impl Controller {
         self.finish(commands, (), Vec::new())
     }
 
-    /// Registers a broker, if what is registered differs.
+    /// Registers a broker, unless its registration is unchanged.
     pub fn plan_registration(&mut self, node: NodeId, broker: &Broker) -> Plan<()> {
         let mut commands = Vec::new();
         if self.speculative.brokers().get(&node) != Some(broker) {
@@ -180,30 +181,30 @@ impl Controller {
         self.finish(commands, (), Vec::new())
     }
 
-    /// Gives a block of producer ids to a node; the response is its first id and how many there are.
+    /// Allocates a block of producer ids to a node. The response is the block's first id and its size.
     pub fn plan_producer_ids(&mut self, node: NodeId) -> Plan<(i64, i64)> {
         let first = self.speculative.next_producer_id();
         let commands = vec![Command::AllocateProducerIds { node, first, count: BLOCK_IDS }];
         self.finish(commands, (first, BLOCK_IDS), Vec::new())
     }
 
-    /// Applies the commands to the state that the next plan is made on.
+    /// Applies the commands to the speculative state and returns the plan.
     fn finish<R>(&mut self, mut commands: Vec<Command>, response: R, awaited: Vec<Uuid>) -> Plan<R> {
-        // The name of the cluster is the first command of every log.
+        // The cluster id must be the first command of the metadata log.
         let at = usize::from(matches!(commands.first(), Some(Command::MintClusterId { .. })));
         commands.splice(at..at, features::marks_of_use(self, &commands));
         for command in &commands {
-            // A plan that contradicts the state it was made on would be refused on every node after it was
-            // acknowledged.
+            // A plan that conflicts with its base state would be acknowledged and then rejected on every
+            // node.
             let applied = self.speculative.apply(command);
-            assert!(applied.is_ok(), "planned a command that does not fit: {applied:?}");
+            assert!(applied.is_ok(), "planned a conflicting command: {applied:?}");
             self.update_load(command);
         }
         self.in_flight += usize::from(!commands.is_empty());
         Plan { commands, response, awaited }
     }
 
-    /// As [`Self::finish`], for a request that may have been forwarded.
+    /// Like [`Self::finish`], for a request that may have been forwarded.
     fn finish_request<R>(
         &mut self,
         mut commands: Vec<Command>,
@@ -212,7 +213,8 @@ impl Controller {
         request: Option<RequestId>,
     ) -> Plan<R> {
         match request {
-            // Its commands were applied with its id. Planned again by name, they could hit a re-created topic.
+            // The request's commands were already applied. Planning them again by topic name could affect a
+            // re-created topic.
             Some(request) if self.speculative.is_answered(&request) => commands.clear(),
             Some(request) if !commands.is_empty() => commands.push(Command::CompleteRequest { request }),
             _ => {}
@@ -225,7 +227,7 @@ impl Controller {
     }
 }
 
-/// Whether a topic of users may be compacted from this command on.
+/// Whether this command enables compaction for any user topic.
 fn compacts(command: &Command) -> bool {
     match command {
         Command::CreateTopic { name, configs, .. } => {
@@ -243,7 +245,7 @@ fn is_write_caching(config: &str) -> bool {
     matches!(config, "write.caching" | "log.write.caching")
 }
 
-/// Why a config is refused that some node of the cluster does not understand yet.
+/// Returns the error message for a config that some node of the cluster does not support yet.
 fn refused_yet(state: &MetadataState, name: &str, value: &str) -> Option<String> {
     if is_write_caching(name) && state.feature_level(super::command::WRITE_CACHING) == 0 {
         return Some(format!("{name} can be set once every node of the cluster has been upgraded and is up"));
@@ -251,8 +253,8 @@ fn refused_yet(state: &MetadataState, name: &str, value: &str) -> Option<String>
     let is_policy = matches!(name, "cleanup.policy" | "log.cleanup.policy");
     if is_policy && is_compacting(value) && !state.compacts() {
         return Some(format!(
-            "Invalid value {value} for configuration {name}: topics are compacted once every node of the cluster has been \
-             upgraded and is up"
+            "Invalid value {value} for configuration {name}: topics can be compacted once every node of the \
+             cluster has been upgraded and is up"
         ));
     }
     let limit = state.message_bytes_max();
@@ -265,17 +267,17 @@ fn refused_yet(state: &MetadataState, name: &str, value: &str) -> Option<String>
     })
 }
 
-/// Whether every partition of this topic has a leader. A topic that is gone again is not waited for.
+/// Whether every partition of this topic has a leader. A topic that has since been deleted counts as ready.
 #[must_use]
 pub fn is_ready(snapshot: &Snapshot, awaited: &Uuid) -> bool {
     let topic = snapshot.topic_by_id(awaited);
     topic.is_none_or(|topic| topic.partitions.iter().all(|partition| partition.leader.is_some()))
 }
 
-/// A response in which every row that had succeeded can be turned into a failure: at the timeout
-/// (`RequestTimedOut`; the change is made nevertheless) or when leadership is lost (`NotController`).
+/// A response whose successful entries can be converted to errors. This happens on a timeout
+/// (`RequestTimedOut`; the change is still applied) or a loss of leadership (`NotController`).
 pub trait AdminResponse {
-    /// Fails the rows that had succeeded.
+    /// Sets `code` on every successful entry.
     fn fail(&mut self, code: ResponseError);
 }
 
@@ -302,7 +304,7 @@ admin_response!(IncrementalAlterConfigsResponse, responses);
 #[must_use]
 pub fn uuid_base64(id: &Uuid) -> String {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    // 128 bits are 21 digits of 6 bits and one of the last 2 bits, filled up with zeros.
+    // 128 bits are 21 digits of 6 bits, plus one digit with the last 2 bits padded with zeros.
     let number = id.as_u128();
     let digit = |at: u32| if at < 21 { number >> (122 - 6 * at) } else { number << 4 };
     (0..22).map(|at| char::from(DIGITS[usize::try_from(digit(at) & 63).expect("six bits")])).collect()

@@ -1,5 +1,5 @@
-//! The quota of partitions made and deleted (KIP-599), as a request is planned: it counts what would be done, so
-//! that a request which changes nothing costs nothing.
+//! The controller mutation quota (KIP-599), which limits partition creations and deletions. It is charged
+//! during planning for the changes that would be made, so a request that changes nothing costs nothing.
 
 use chronik_security::quota::{Bucket, Buckets, QuotaKey, QuotaSet};
 use kafka_protocol::error::ResponseError;
@@ -7,18 +7,19 @@ use kafka_protocol::error::ResponseError;
 use super::{PlanContext, RowError};
 use crate::metadata::requests::Mutator;
 
-/// What the client that asks has left.
+/// The remaining quota of the requesting client.
 pub struct MutationQuota<'a> {
     bucket: &'a mut Bucket,
     per_second: f64,
     now_ms: u64,
-    /// Whether the client knows the refusal; else all is done and it waits.
+    /// Whether the client supports THROTTLING_QUOTA_EXCEEDED. If not, the request is carried out in full and
+    /// the client is throttled.
     may_refuse: bool,
     wait_ms: u64,
 }
 
 impl<'a> MutationQuota<'a> {
-    /// The quota of a client; none where it has none.
+    /// Returns a client's quota, or `None` if it has none.
     #[must_use]
     pub fn find(quotas: &QuotaSet, buckets: &'a mut Buckets, mutator: &Mutator, now_ms: u64) -> Option<Self> {
         let key = QuotaKey::ControllerMutationRate;
@@ -45,16 +46,16 @@ impl<'a> MutationQuota<'a> {
 }
 
 impl PlanContext<'_> {
-    /// Counts the partitions of a topic that are about to be made or deleted.
+    /// Charges the quota for the partitions of a topic that are about to be created or deleted.
     ///
     /// # Errors
-    /// THROTTLING_QUOTA_EXCEEDED: nothing is to be done to this topic.
+    /// THROTTLING_QUOTA_EXCEEDED, in which case the topic must not be changed.
     pub(super) fn take(&mut self, partitions: usize) -> Result<(), RowError> {
         let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
         self.quota.as_mut().map_or(Ok(()), |quota| quota.take(partitions))
     }
 
-    /// The `throttle_time_ms` of the answer.
+    /// Returns the `throttle_time_ms` of the response.
     pub(super) fn throttle_ms(&self) -> i32 {
         let wait_ms = self.quota.as_ref().map_or(0, |quota| quota.wait_ms);
         i32::try_from(wait_ms).unwrap_or(i32::MAX)
@@ -75,8 +76,8 @@ mod tests {
     const EXISTS: i16 = 36;
     const EXCEEDED: i16 = 89;
 
-    /// A cluster in which the client may make and delete a partition a second: eleven at once, and what is begun
-    /// then is done whole.
+    /// A cluster in which the client may create or delete one partition per second, with a burst of eleven. A
+    /// topic operation that starts within the quota is carried out in full.
     struct Limited {
         world: World,
         quotas: QuotaSet,
@@ -111,7 +112,7 @@ mod tests {
             world.commit(plan)
         }
 
-        /// Makes three topics of eight partitions.
+        /// Creates three topics of eight partitions each.
         fn create(&mut self, knows_refusal: bool, validate_only: bool) -> (Vec<i16>, i32) {
             let request = topics(&["a", "b", "c"]).with_validate_only(validate_only);
             let plan = |controller: &mut Controller, context: &mut PlanContext<'_>| {
@@ -130,14 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_is_refused_or_done_and_waited_for() {
+    fn requests_over_the_quota_are_rejected_or_throttled() {
         let mut cluster = Limited::new();
-        assert_eq!(cluster.create(true, true), (vec![0, 0, 0], 0), "nothing was made");
+        assert_eq!(cluster.create(true, true), (vec![0, 0, 0], 0), "nothing was created");
         assert_eq!(cluster.create(true, false), (vec![0, 0, EXCEEDED], 5_000));
         assert_eq!(
             cluster.create(true, false),
             (vec![EXISTS, EXISTS, EXCEEDED], 5_000),
-            "nothing is taken twice"
+            "existing topics are not charged again"
         );
         assert_eq!(cluster.create(false, false), (vec![EXISTS, EXISTS, 0], 13_000), "older clients wait");
     }

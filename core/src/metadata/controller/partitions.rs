@@ -15,7 +15,7 @@ use crate::metadata::command::{Command, PartitionPlacement};
 use crate::metadata::state::Topic;
 
 impl Controller {
-    /// CreatePartitions 0 to 3.
+    /// Plans CreatePartitions, versions 0 to 3.
     pub fn plan_create_partitions(
         &mut self,
         request: &CreatePartitionsRequest,
@@ -74,7 +74,7 @@ fn added(command: &Command) -> usize {
     if let Command::AddPartitions { partitions, .. } = command { partitions.len() } else { 0 }
 }
 
-/// The command, or none when a retry finds its work done.
+/// Returns the command for one topic, or `None` if the request is a retry and the partitions already exist.
 fn plan_topic(
     request: &CreatePartitionsTopic,
     draft: &Draft,

@@ -1,7 +1,8 @@
-//! Gives new partitions their brokers, group ids and peer ids, with Kafka's errors. Pure; part of the controller.
+//! Assigns brokers, Raft group ids and peer ids to new partitions, and reports Kafka's errors. Pure; part of
+//! the controller.
 //!
-//! `metadata/placement` makes the choices. This file says which brokers are eligible, and keeps the cluster's
-//! [`Load`] between requests, so that a creation does not count all partitions again.
+//! `metadata/placement` makes the choices. This module determines which brokers are eligible, and caches the
+//! cluster's [`Load`] between requests so that a creation does not recount all partitions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::metadata::placement::{Assigner, Candidate, Load, ring};
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::{MetadataState, Topic};
 
-/// The metadata and its load as they are after the commands that one request has planned so far.
+/// The metadata state and load after applying the commands planned so far for one request.
 pub(super) struct Draft {
     pub(super) state: MetadataState,
     load: Arc<Load>,
@@ -26,23 +27,24 @@ impl Draft {
     /// Applies a command that creates partitions.
     pub(super) fn apply(&mut self, command: &Command) {
         let applied = self.state.apply(command);
-        assert!(applied.is_ok(), "planned partitions that do not fit: {applied:?}");
+        assert!(applied.is_ok(), "planned conflicting partitions: {applied:?}");
         count_created(&mut self.load, command);
     }
 
-    /// Whether a broker is drained: marked, and without replicas. The mark alone does not say so, because
-    /// earlier versions set it for a lower replication factor of any topic.
+    /// Whether a broker is drained, meaning that it is marked and has no replicas. The mark alone is not
+    /// enough, because earlier versions set it whenever the replication factor of any topic was lowered.
     fn is_drained(&self, node: NodeId) -> bool {
         self.state.draining().contains(&node) && self.load.is_empty_on(node)
     }
 
-    /// The brokers that new partitions may go to, reachable or not.
+    /// Returns the brokers that may receive new partitions, whether or not they are reachable.
     pub(super) fn eligible(&self) -> impl Iterator<Item = Candidate> {
         let brokers = self.state.brokers().iter().filter(|(node, _)| !self.is_drained(**node));
         brokers.map(|(node, broker)| Candidate { node: *node, rack: broker.rack.clone() })
     }
 
-    /// `default.replication.factor`. Where it is not set, drained brokers do not count.
+    /// Returns `default.replication.factor`. If it is not set explicitly, drained brokers do not count
+    /// towards the default.
     pub(super) fn default_replication_factor(&self, snapshot: &Snapshot) -> i16 {
         let factor = snapshot.config.default_replication_factor;
         let drained = self.state.brokers().len() - self.eligible().count();
@@ -77,7 +79,7 @@ impl Controller {
         Draft { load: Arc::clone(load), state }
     }
 
-    /// Keeps the cached load in step with a planned command.
+    /// Updates the cached load for a planned command.
     pub(super) fn update_load(&mut self, command: &Command) {
         if matches!(command, Command::DeleteTopic { .. } | Command::PlaceReplicas { .. }) {
             self.load = None;
@@ -98,7 +100,7 @@ pub(super) struct Placer<'a> {
 }
 
 impl<'a> Placer<'a> {
-    /// A placer for a new topic, or for one that gets more partitions.
+    /// Creates a placer for a new topic, or for an existing topic that gets more partitions.
     pub(super) fn new(draft: &'a Draft, snapshot: &'a Snapshot, topic: Option<&Topic>) -> Self {
         let (next_group, next_peer) = draft.state.next_ids();
         let existing = topic.into_iter().flat_map(|topic| &topic.partitions);
@@ -107,7 +109,7 @@ impl<'a> Placer<'a> {
         Self { draft, snapshot, assigner, next_group, next_peer }
     }
 
-    /// `count` partitions on the least loaded brokers.
+    /// Assigns `count` partitions to the least loaded brokers.
     pub(super) fn automatic(
         &mut self,
         count: usize,
@@ -118,7 +120,8 @@ impl<'a> Placer<'a> {
         let (live, away) = (ring(&live), ring(&away));
         let mut partitions = Vec::with_capacity(count);
         for _ in 0..count {
-            // As in Kafka, topics can be created with one broker of three down; but a partition needs a quorum.
+            // As in Kafka, topics can be created while one of three brokers is down. Each partition still
+            // needs a live quorum.
             let nodes = self.assigner.brokers(&live, &away, replication_factor);
             let nodes = nodes.filter(|_| live.len() > replication_factor / 2);
             let nodes = nodes.ok_or_else(|| self.too_few_brokers(replication_factor, live.len()))?;
@@ -138,7 +141,8 @@ impl<'a> Placer<'a> {
         RowError::new(ResponseError::InvalidReplicationFactor, message)
     }
 
-    /// A partition on the brokers that the request names; `expected` is how many replicas the others have.
+    /// Assigns a partition to the brokers listed in the request. `expected` is the replica count of the
+    /// topic's other partitions.
     pub(super) fn manual(
         &mut self,
         partition: i32,

@@ -1,4 +1,4 @@
-//! Tests of the controller: a row for each of Kafka's errors, pipelined requests that see each other,
+//! Tests of the controller: each of Kafka's errors, pipelined requests that see each other's effects, and
 //! retries.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ fn endpoint(host: &str, port: u16) -> Endpoint {
     Endpoint { host: host.to_owned(), port }
 }
 
-/// A metadata leader with brokers 1 to `brokers`, whose plans are committed when the test says so.
+/// An active controller with brokers 1 to `brokers`. The test decides when plans are committed.
 pub(super) struct World {
     pub(super) state: MetadataState,
     pub(super) builder: SnapshotBuilder,
@@ -37,7 +37,7 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn with(brokers: i32, fixed: &[(&str, &str)]) -> Self {
-        // As the node's configuration has it for a node on its own.
+        // The same value as in the configuration of a single node.
         let fixed = fixed.iter().chain(&[("offsets.topic.replication.factor", "1")]);
         let fixed: ConfigMap = fixed.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let mut state = MetadataState::default();
@@ -143,7 +143,7 @@ pub(super) fn assigned(topic_name: &str, assignments: &[(i32, &[i32])]) -> Creat
 }
 
 #[test]
-fn topics_are_made_with_defaults_configs_and_ids() {
+fn topics_are_created_with_defaults_configs_and_ids() {
     let mut world = World::with(3, &[("num.partitions", "4"), ("default.replication.factor", "2")]);
     let response = world.create(vec![with_config(topic("a", -1, -1), "retention.ms", Some("5"))]);
     let row = &response.topics[0];
@@ -195,9 +195,10 @@ fn a_deleted_topic_frees_its_broker_for_the_next() {
     assert_eq!(broker_of(&mut world, "d"), 2);
 }
 
-/// During a rolling restart, topics of three replicas can be made, but no topic that would lack a quorum.
+/// During a rolling restart, topics with three replicas can be created, but not topics that would lack a
+/// quorum.
 #[test]
-fn brokers_that_are_away_get_replicas_only_where_there_are_too_few_others() {
+fn unreachable_brokers_get_replicas_only_if_too_few_others_are_live() {
     let mut world = World::with(3, &[]);
     world.builder.broker_reachable(NodeId(3), false);
     let response = world.create(vec![topic("two", 6, 2), topic("three", 6, 3)]);
@@ -281,7 +282,7 @@ fn every_error_of_create_topics() {
 }
 
 #[test]
-fn good_topics_are_made_beside_bad_ones_and_duplicates_are_told_once() {
+fn valid_topics_are_created_despite_invalid_ones_and_duplicates_are_reported_once() {
     let mut world = World::new();
     let topics = vec![topic("a", 1, 1), topic("twice", 1, 1), topic("b", 0, 1), topic("twice", 2, 1)];
     let response = world.create(topics);
@@ -290,13 +291,13 @@ fn good_topics_are_made_beside_bad_ones_and_duplicates_are_told_once() {
     assert_eq!(response.topics.len(), 3);
     assert_eq!(rows, BTreeMap::from([("a".into(), 0), ("twice".into(), 42), ("b".into(), 37)]));
     assert_eq!(world.state.topics().len(), 1);
-    // Two names of one request that collide: the second is refused.
+    // If two names in one request collide, the second is rejected.
     let response = world.create(vec![topic("x.y", 1, 1), topic("x_y", 1, 1)]);
     assert_eq!(response.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [0, 17]);
 }
 
 #[test]
-fn validate_only_makes_nothing() {
+fn validate_only_creates_nothing() {
     let mut world = World::new();
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic("a", 2, 1), topic("b", 0, 1)])
@@ -323,7 +324,7 @@ fn pipelined_requests_see_each_other_and_abandoned_ones_are_forgotten() {
     let fourth = world.plan(|controller, context| controller.plan_create_topics(&request, context));
     assert_eq!(fourth.response.topics[0].error_code, 0, "deleted in between");
     let id = first.response.topics[0].topic_id;
-    assert_ne!(fourth.response.topics[0].topic_id, id, "made again, it is another topic");
+    assert_ne!(fourth.response.topics[0].topic_id, id, "a re-created topic has a new id");
     world.commit(first);
     world.commit(third);
     // Leadership is lost before the fourth is committed.
@@ -353,11 +354,11 @@ fn a_response_waits_for_leaders_and_fails_as_kafkas_does() {
     );
     response.fail(ResponseError::RequestTimedOut);
     assert_eq!(response.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [7, 37]);
-    assert!(world.state.topic("a").is_some(), "the topic is there nevertheless");
+    assert!(world.state.topic("a").is_some(), "the topic exists despite the timeout");
 }
 
 #[test]
-fn a_forwarded_retry_is_not_told_that_the_topic_exists() {
+fn a_forwarded_retry_does_not_fail_with_topic_already_exists() {
     let mut world = World::new();
     let id = Some(RequestId { node: NodeId(2), incarnation: 1, sequence: 1 });
     let request = CreateTopicsRequest::default().with_topics(vec![topic("a", 1, 1)]);
@@ -566,7 +567,7 @@ fn brokers_and_the_cluster_have_configs_of_their_own() {
 }
 
 #[test]
-fn the_legacy_request_replaces_what_it_does_not_name() {
+fn legacy_alter_configs_removes_unlisted_configs() {
     let mut world = World::new();
     world.create(vec![with_config(topic("a", 1, 1), "retention.ms", Some("5"))]);
     let offsets =
@@ -593,7 +594,7 @@ fn the_legacy_request_replaces_what_it_does_not_name() {
 }
 
 #[test]
-fn topics_are_made_when_asked_for() {
+fn topics_are_auto_created() {
     let mut world = World::with(1, &[("num.partitions", "2"), ("offsets.topic.num.partitions", "5")]);
     let names = ["a", "b", "__consumer_offsets", "__transaction_state"];
     let plan = world.plan(|controller, context| controller.plan_auto_creation(&names, context));
@@ -608,17 +609,17 @@ fn topics_are_made_when_asked_for() {
     assert_eq!(config.segment_bytes, 104_857_600);
     let again = world.plan(|controller, context| controller.plan_auto_creation(&["a"], context));
     assert!(again.commands.is_empty() && again.response.is_empty());
-    assert_eq!(again.awaited.len(), 1, "it is waited for, nevertheless");
+    assert_eq!(again.awaited.len(), 1, "an existing topic is still awaited");
 }
 
-/// What clients are told: the level of `transaction.version`, and the epoch of that.
+/// Returns the level of `transaction.version` and the features epoch, as reported to clients.
 fn told(world: &World) -> (i16, i16) {
     let features = world.builder.current().features;
     (features.transaction_version, features.epoch)
 }
 
 #[test]
-fn levels_change_as_administrators_ask() {
+fn update_features_changes_feature_levels() {
     let mut world = World::new();
     let update = |world: &mut World, feature: &str, level, upgrade_type, validate_only| {
         let update = FeatureUpdateKey::default()
@@ -653,14 +654,14 @@ fn levels_change_as_administrators_ask() {
         assert!(code == 95 && why.contains(expected), "{feature} {level}: {why}");
     }
     assert_eq!(update(&mut world, NAME, 1, 2, true).0, 0);
-    assert_eq!(told(&world), (2, 1), "it was only to be checked");
+    assert_eq!(told(&world), (2, 1), "validate_only changes nothing");
     assert_eq!(update(&mut world, NAME, 0, 2, false).0, 0);
     newer(&mut world);
-    assert_eq!(told(&world), (0, 2), "what was chosen stays");
+    assert_eq!(told(&world), (0, 2), "the administrator's level is kept");
     assert!(update(&mut world, NAME, 1, 2, false).1.contains("Can't downgrade to a newer version"));
     assert_eq!(update(&mut world, NAME, 2, 1, false).0, 0);
     assert_eq!(told(&world), (2, 3), "the epoch never goes back");
-    // An older node comes: there was no transaction yet.
+    // An older node joins before any transaction has been used.
     let older = world.plan(|controller, _| controller.plan_fewer_features(1));
     world.commit(older);
     assert_eq!(told(&world), (0, 4));
@@ -692,7 +693,7 @@ fn producer_id_blocks_never_overlap() {
 }
 
 #[test]
-fn the_cluster_is_named_once_and_brokers_register_when_they_change() {
+fn the_cluster_id_is_assigned_once_and_brokers_register_only_on_change() {
     let mut world = World::with(0, &[]);
     let plan = world.plan(|controller, context| controller.plan_cluster_id(&[], context.random));
     world.commit(plan);
@@ -737,10 +738,9 @@ fn three_thousand_topics_in_one_request() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Whatever is asked in whatever order, with commits lagging behind, every command fits when it is
-    /// applied.
+    /// For any sequence of requests, with commits lagging behind, every command applies without a conflict.
     #[test]
-    fn plans_always_fit(steps in prop::collection::vec((0u8..6, 0usize..4, 1i32..4), 0..60)) {
+    fn plans_never_conflict(steps in prop::collection::vec((0u8..6, 0usize..4, 1i32..4), 0..60)) {
         let names = ["a", "b.c", "b_c", "__consumer_offsets"];
         let mut world = World::with(2, &[("offsets.topic.num.partitions", "2")]);
         let mut in_flight: std::collections::VecDeque<Plan<()>> = std::collections::VecDeque::new();

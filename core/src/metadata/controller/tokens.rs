@@ -1,7 +1,7 @@
-//! Plans the making, renewing and ending of delegation tokens.
+//! Plans the creation, renewal and expiry of delegation tokens.
 //!
-//! Times are those of the node that the client asked. A token that has ended lets nobody in wherever it is still
-//! stored; it is removed when the next one is made.
+//! Times come from the node that received the client's request. An expired token cannot be used to
+//! authenticate even while it is still stored, and it is removed when the next token is created.
 
 use chronik_security::sasl::delegation::Token;
 use kafka_protocol::error::ResponseError;
@@ -10,9 +10,10 @@ use super::{Controller, Plan, PlanContext, RowError};
 use crate::metadata::command::Command;
 use crate::metadata::security::TokenChange;
 
-/// Most tokens of a cluster: all of them are in memory on every node.
+/// Maximum number of tokens in a cluster. Every node keeps all of them in memory.
 const TOKENS_MAX: usize = 20_000;
-/// Most tokens that one user has asked for. That takes no right, so nobody may use up all.
+/// Maximum number of tokens requested by one user. Creating a token needs no permission, so one user must not
+/// be able to exhaust the cluster limit.
 const TOKENS_OF_USER_MAX: usize = 2_000;
 
 impl Controller {
@@ -61,7 +62,8 @@ impl Controller {
         let own = good.iter().filter(|token| token.grant.requester == new.grant.requester).count();
         if good.len() >= TOKENS_MAX || own >= TOKENS_OF_USER_MAX {
             let why =
-                format!("there may be {TOKENS_MAX} tokens, and {TOKENS_OF_USER_MAX} that one user asked for");
+                format!("the limit of {TOKENS_MAX} tokens per cluster or {TOKENS_OF_USER_MAX} per requesting \
+                     user has been reached");
             return Err(RowError::new(ResponseError::PolicyViolation, why));
         }
         let removed = ended.into_iter().map(|token| token.id.clone()).collect();

@@ -1,4 +1,4 @@
-//! CreateTopics, and the topics that the broker makes by itself.
+//! CreateTopics and automatic topic creation.
 
 use std::sync::Arc;
 
@@ -32,7 +32,8 @@ struct NewTopic {
 }
 
 impl Controller {
-    /// CreateTopics 0 to 7. One row for each name; those that pass are made together.
+    /// Plans CreateTopics, versions 0 to 7. The response has one entry per name, and all valid topics are
+    /// created in one batch.
     pub fn plan_create_topics(
         &mut self,
         request: &CreateTopicsRequest,
@@ -79,7 +80,7 @@ impl Controller {
             }
         }
         if request.validate_only {
-            // Nothing is made, so there is no id to name.
+            // Nothing is created, so there is no topic id to return.
             rows.iter_mut().for_each(|row| row.topic_id = Uuid::nil());
             (commands, awaited) = (Vec::new(), Vec::new());
         }
@@ -88,9 +89,8 @@ impl Controller {
         self.finish_request(commands, response, awaited, context.request)
     }
 
-    /// Makes the topics that a Metadata request named and that do not exist (field report 000: from any
-    /// node). The response has the error of each name that cannot be made; a name that exists by now is no
-    /// error.
+    /// Creates the nonexistent topics listed in a Metadata request to any node. The response has the error
+    /// for each topic that cannot be created. A topic that has been created in the meantime is not an error.
     pub fn plan_auto_creation(
         &mut self,
         names: &[&str],
@@ -108,7 +108,7 @@ impl Controller {
             let topic = automatic_topic(name, &context.snapshot.config);
             partitions += usize::try_from(topic.num_partitions).unwrap_or(1);
             if partitions > REQUEST_PARTITIONS_MAX {
-                // The client asks again for those that are still missing.
+                // The client retries for the topics that are still missing.
                 failed.push(((*name).to_owned(), ResponseError::UnknownTopicOrPartition));
                 continue;
             }
@@ -137,7 +137,7 @@ pub(super) fn message(error: &RowError) -> Option<StrBytes> {
     Some(text(&error.message))
 }
 
-/// Names that occur more than once, each once; and the topics whose names occur once.
+/// Returns the names that occur more than once (deduplicated), and the topics whose names occur once.
 fn split_duplicates(topics: &[CreatableTopic]) -> (Vec<&TopicName>, Vec<&CreatableTopic>) {
     let mut counts = std::collections::BTreeMap::new();
     topics.iter().for_each(|topic| *counts.entry(&topic.name).or_insert(0) += 1);
@@ -149,7 +149,7 @@ fn total_partitions(topics: &[&CreatableTopic], config: &BrokerConfig) -> usize 
     topics.iter().map(|topic| partitions_of(topic, config)).fold(0, usize::saturating_add)
 }
 
-/// How many partitions a topic is to have; 0 where the request makes no sense.
+/// Returns the number of partitions requested for a topic, or 0 if the request is invalid.
 #[must_use]
 pub fn partitions_of(topic: &CreatableTopic, config: &BrokerConfig) -> usize {
     match (topic.assignments.len(), topic.num_partitions) {
@@ -183,8 +183,8 @@ fn plan_topic(
             format!("Topic '{name}' collides with existing topic: {other}"),
         ));
     }
-    // The broker keeps state in its own topics; a client that creates one gets the topic that the broker
-    // would have made.
+    // The broker stores state in internal topics, so a client that creates one gets the topic that the broker
+    // would have created.
     if is_internal(name) {
         return plan_internal(topic, draft, context);
     }
@@ -196,7 +196,7 @@ fn plan_topic(
     Ok(NewTopic { configs, partitions })
 }
 
-/// An internal topic: configs are the broker's, since its own coordinators rely on them.
+/// Plans an internal topic. The broker sets its configs, because the coordinators rely on them.
 fn plan_internal(
     topic: &CreatableTopic,
     draft: &Draft,
@@ -216,7 +216,7 @@ fn plan_internal(
     }
     let mut topic = topic.clone();
     if topic.assignments.is_empty() {
-        // As many as there are brokers for: the topic gets more replicas when more brokers come.
+        // Use as many replicas as the live brokers allow. More are added as brokers join.
         let live = draft.eligible().filter(|broker| !context.snapshot.fenced.contains(&broker.node)).count();
         let replicas = internal_replicas(context.snapshot, &topic.name, live);
         topic.replication_factor = i16::try_from(replicas).unwrap_or(i16::MAX);
@@ -251,7 +251,7 @@ fn requested_configs(topic: &CreatableTopic, bytes_left: &mut usize) -> Result<C
             return Err(refuse(format!("Null value not supported for topic configs: {}", &*config.name)));
         };
         *bytes_left = bytes_left.checked_sub(value.len()).ok_or_else(|| {
-            let message = "The config values of this request are too large together.";
+            let message = "The total size of the config values in this request is too large.";
             RowError::new(ResponseError::PolicyViolation, message)
         })?;
         let value = check_topic_config(&config.name, value).map_err(|error| refuse(error.to_string()))?;
@@ -324,7 +324,7 @@ fn assigned_partitions(
     Ok(partitions)
 }
 
-/// The request that the broker makes of itself for a topic that no client's CreateTopics asked for.
+/// Builds the creation request for an automatically created topic.
 fn automatic_topic(name: &str, config: &BrokerConfig) -> CreatableTopic {
     let (partitions, replication_factor) = match name {
         CONSUMER_OFFSETS => (config.offsets_topic_num_partitions, config.offsets_topic_replication_factor),
@@ -347,11 +347,11 @@ fn create_command(id: Uuid, name: &str, new: NewTopic) -> Command {
     Command::CreateTopic { id, name: name.to_owned(), configs: new.configs, partitions: new.partitions }
 }
 
-/// Applies a planned creation to the state that the next topic of the same request is planned on.
+/// Applies a planned creation to the draft, so that the next topic of the same request sees it.
 fn apply_create(draft: &mut Draft, command: &Command) -> Arc<Topic> {
     let Command::CreateTopic { name, .. } = command else { unreachable!("only creations come here") };
     draft.apply(command);
-    Arc::clone(draft.state.topic(name).expect("just made"))
+    Arc::clone(draft.state.topic(name).expect("just created"))
 }
 
 fn duplicate_row(name: &TopicName) -> CreatableTopicResult {
@@ -368,8 +368,8 @@ fn failed_row(name: &TopicName, error: &RowError) -> CreatableTopicResult {
         .with_configs(Some(Vec::new()))
 }
 
-/// The configs of the topic before, as its row has them: most topics of a request have the same, and each row
-/// has some thirty.
+/// Caches the previous topic's config entries for the response. Most topics in a request have the same
+/// configs, and each has about thirty entries.
 #[derive(Default)]
 struct Echo {
     last: Option<(Arc<ConfigMap>, Vec<CreatableTopicConfigs>)>,

@@ -1,7 +1,7 @@
-//! Plans changes of users' passwords and of quotas.
+//! Plans changes to users' credentials and to quotas.
 //!
-//! A password comes as what is stored of it: the node that the client asked has made that, so that what the
-//! client sent goes no further.
+//! Passwords arrive as derived credentials. The node that received the client's request derives them, so that
+//! the password data sent by the client never leaves that node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,13 +68,13 @@ impl Controller {
             }
         }
         if known.len() + more + changes.len() > CREDENTIALS_MAX {
-            let why = format!("There are {CREDENTIALS_MAX} passwords already");
+            let why = format!("The limit of {CREDENTIALS_MAX} credentials has been reached");
             return Err(RowError::new(ResponseError::PolicyViolation, why));
         }
         Ok(())
     }
 
-    /// AlterClientQuotas: the changes of an entity are made together or not at all.
+    /// Plans AlterClientQuotas. The changes to one entity are applied either all or none.
     pub fn plan_quotas(
         &mut self,
         request: &AlterClientQuotasRequest,
@@ -113,7 +113,7 @@ impl Controller {
     }
 }
 
-/// Changes of quotas by Kafka's names; none removes.
+/// Quota changes by Kafka quota name; `None` removes a quota.
 type QuotaChanges = Vec<(String, Option<f64>)>;
 
 fn quotas(entry: &EntryData) -> Result<(Entity, QuotaChanges), String> {

@@ -1,9 +1,9 @@
-//! Questions between the shards 0 of two nodes, and the answers, as bytes: the bodies of `PeerMessage::Ask`
+//! Encodes the requests and replies exchanged between shard 0 of two nodes: the bodies of `PeerMessage::Ask`
 //! and `::Answer`.
 //!
-//! Layout: the length of the head (u32, little-endian), the head in JSON, then, where the head says so, a
-//! message in Kafka's encoding and in the version that the head names. The head carries the version of this
-//! format; a newer one is refused (core/docs/safety.md, rule 25). Pure.
+//! Layout: the header length (u32, little-endian), the header in JSON, and optionally a message in Kafka's
+//! encoding, whose API key and version are in the header. The header also contains the version of this
+//! format, and a newer version is rejected (core/docs/safety.md, rule 25). Pure.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
@@ -22,79 +22,80 @@ use crate::config::endpoint::Endpoint;
 /// The newest version that this build reads, and the one it writes.
 const FORMAT_VERSION: u32 = 1;
 
-/// A body that cannot be read.
+/// An error decoding a message body.
 #[derive(Debug, thiserror::Error)]
 pub enum ForwardError {
-    /// Cut short.
-    #[error("a body that ends within its head")]
+    /// The body is truncated.
+    #[error("the body ends within its header")]
     Short,
     /// Written by a newer chronik.
     #[error("a body of version {0}, this chronik reads up to {FORMAT_VERSION}: upgrade this node")]
     Newer(u32),
-    /// Not a head.
-    #[error("the head cannot be read: {0}")]
+    /// The header is invalid.
+    #[error("the header cannot be decoded: {0}")]
     Head(#[from] serde_json::Error),
-    /// The message after the head.
-    #[error("the message of kind {key}, version {version} cannot be read: {why}")]
+    /// The Kafka message after the header is invalid.
+    #[error("the message with API key {key}, version {version} cannot be decoded: {why}")]
     Message {
-        /// Its api key.
+        /// The message's API key.
         key: i16,
-        /// Its version.
+        /// The message's version.
         version: i16,
-        /// What is wrong.
+        /// The cause.
         why: String,
     },
 }
 
-/// A question to another node's shard 0.
+/// A request to another node's shard 0.
 #[derive(Clone, Debug)]
 pub enum Ask {
-    /// Asks for the state of the node. Sent by nodes that have no metadata yet.
+    /// Requests the node's bootstrap status. Sent by nodes that have no metadata yet.
     Hello {
-        /// The address of the asking node: the other node may not know it.
+        /// The sender's address, which the receiver may not know.
         raft: Option<Endpoint>,
     },
-    /// Asks where the node's metadata log ends.
+    /// Requests the last index of the node's metadata log.
     LogEnd,
-    /// Asks the node to hand over the groups of this list that it leads. Not answered.
+    /// Requests that the node transfer leadership of those listed Raft groups that it leads. There is no
+    /// reply.
     Transfer {
-        /// The groups, each with the node that is to lead it.
+        /// The Raft groups, each with its intended leader.
         transfers: Vec<(RaftGroupId, NodeId)>,
     },
-    /// A request to the leader of the metadata group.
+    /// A request to the active controller.
     Request {
-        /// Tells a retry from a new one.
+        /// Distinguishes a retry from a new request.
         id: RequestId,
-        /// How long the asking node waits.
+        /// Time that the sender waits for the reply.
         timeout_ms: u32,
-        /// What.
+        /// The request.
         request: ControllerRequest,
     },
 }
 
-/// The answer to an [`Ask`].
+/// The reply to an [`Ask`].
 #[derive(Clone, Debug)]
 pub enum Answer {
-    /// The state of the node that was asked.
+    /// The replying node's bootstrap status.
     Hello(Hello),
-    /// Where the metadata log of the node that was asked ends.
+    /// The end of the replying node's metadata log.
     LogEnd {
-        /// Its replica.
+        /// The peer id of the node's replica.
         peer: PeerId,
-        /// The last entry, committed or not.
+        /// Index of the last entry, whether or not it is committed.
         end: RaftIndex,
     },
-    /// Done, or refused for good.
+    /// The request succeeded or was rejected permanently.
     Done {
-        /// The end of the metadata log at that time: the asking node waits until it has applied as much, and
-        /// so reads its own writes.
+        /// The last index of the metadata log at that time. The sender waits until it has applied this index,
+        /// so that it reads its own writes.
         index: RaftIndex,
-        /// The answer.
+        /// The controller's reply.
         reply: ControllerReply,
     },
-    /// Not the leader: ask the node named here, or ask again later if there is none.
+    /// This node is not the active controller. Retry at `leader`, or later if there is none.
     NotController {
-        /// The leader of the metadata group.
+        /// The active controller, if known.
         leader: Option<NodeId>,
     },
 }
@@ -125,7 +126,7 @@ enum AskHead {
         id: RequestId,
         timeout_ms: u32,
         request: RequestHead,
-        /// Older nodes leave it out, and read over it: they limit nobody.
+        /// Older nodes omit this field and ignore it when reading, so they apply no quota.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         mutator: Option<Mutator>,
     },
@@ -208,7 +209,7 @@ const CREATE_ACLS: (i16, i16) = (30, 3);
 const DELETE_ACLS: (i16, i16) = (31, 3);
 const ALTER_CLIENT_QUOTAS: (i16, i16) = (49, 1);
 
-/// A question as bytes.
+/// Encodes a request.
 #[must_use]
 pub fn encode_ask(ask: &Ask) -> Bytes {
     let mut message = BytesMut::new();
@@ -226,7 +227,7 @@ pub fn encode_ask(ask: &Ask) -> Bytes {
     body(head, &message)
 }
 
-/// The question that [`encode_ask`] wrote.
+/// Decodes a request written by [`encode_ask`].
 ///
 /// # Errors
 /// See [`ForwardError`].
@@ -247,7 +248,7 @@ pub fn decode_ask(bytes: &Bytes) -> Result<Ask, ForwardError> {
     })
 }
 
-/// An answer as bytes.
+/// Encodes a reply.
 #[must_use]
 pub fn encode_answer(answer: &Answer) -> Bytes {
     let mut message = BytesMut::new();
@@ -262,7 +263,7 @@ pub fn encode_answer(answer: &Answer) -> Bytes {
     body(head, &message)
 }
 
-/// The answer that [`encode_answer`] wrote.
+/// Decodes a reply written by [`encode_answer`].
 ///
 /// # Errors
 /// See [`ForwardError`].
@@ -276,7 +277,7 @@ pub fn decode_answer(bytes: &Bytes) -> Result<Answer, ForwardError> {
     })
 }
 
-// --- requests: one line each way
+// --- Requests and replies: one match arm per variant and direction
 
 fn request_head(request: &ControllerRequest, out: &mut BytesMut) -> RequestHead {
     let (key, api_version) = match request {
@@ -373,7 +374,7 @@ fn reply_head(reply: &ControllerReply, out: &mut BytesMut) -> ReplyHead {
         ControllerReply::AddVoter(response) => put(response, ADD_RAFT_VOTER, out),
         ControllerReply::RemoveVoter(response) => put(response, REMOVE_RAFT_VOTER, out),
         ControllerReply::DescribeQuorum(response) => put(response, DESCRIBE_QUORUM, out),
-        // The rows are in the oldest versions alone.
+        // Only the oldest versions have per-feature results.
         ControllerReply::UpdateFeatures(response) if response.results.is_empty() => {
             put(response, (UPDATE_FEATURES, UPDATE_FEATURES_VERSIONS.1), out)
         }
@@ -430,19 +431,19 @@ fn reply_of(head: ReplyHead, message: &mut Bytes) -> Result<ControllerReply, For
     })
 }
 
-// --- the pieces
+// --- Helpers
 
-/// Appends a message in Kafka's encoding and gives its kind.
+/// Appends a message in Kafka's encoding and returns its API key and version.
 fn put<T: Encodable>(message: &T, kind: (i16, i16), out: &mut BytesMut) -> (i16, i16) {
-    // The version in the table can express all that a client says in an older version, and all that the
-    // controller answers.
+    // The version in the table can represent every field of an older request and of the controller's
+    // response.
     message.encode(out, kind.1).expect("every field fits the version of the table");
     kind
 }
 
 fn take<T: Decodable>(kind: (i16, i16), message: &mut Bytes) -> Result<T, ForwardError> {
     let (key, version) = kind;
-    // The link's checksum was right: these are the bytes that a member of this cluster wrote.
+    // The peer connection verified the checksum, so these bytes were written by a member of this cluster.
     T::decode(message, version).map_err(|error| ForwardError::Message {
         key,
         version,
@@ -451,13 +452,13 @@ fn take<T: Decodable>(kind: (i16, i16), message: &mut Bytes) -> Result<T, Forwar
 }
 
 fn unknown((key, version): (i16, i16)) -> ForwardError {
-    ForwardError::Message { key, version, why: "it is not known here".to_owned() }
+    ForwardError::Message { key, version, why: "this node does not support it".to_owned() }
 }
 
 fn body<T: Serialize>(head: T, message: &[u8]) -> Bytes {
-    let head = serde_json::to_vec(&Head { version: FORMAT_VERSION, head }).expect("a head is plain data");
+    let head = serde_json::to_vec(&Head { version: FORMAT_VERSION, head }).expect("a header is plain data");
     let mut out = BytesMut::with_capacity(4 + head.len() + message.len());
-    out.put_u32_le(u32::try_from(head.len()).expect("a head is far below 4 GiB"));
+    out.put_u32_le(u32::try_from(head.len()).expect("a header is far below 4 GiB"));
     out.put_slice(&head);
     out.put_slice(message);
     out.freeze()

@@ -1,4 +1,4 @@
-//! A question to another node arrives unchanged.
+//! Round-trip tests of the requests and replies between nodes.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +18,13 @@ fn name(name: &'static str) -> TopicName {
 fn round_trip(request: ControllerRequest) -> String {
     let id = RequestId { node: NodeId(2), incarnation: u64::MAX, sequence: 7 };
     let ask = Ask::Request { id, timeout_ms: 5, request };
-    let read = decode_ask(&encode_ask(&ask)).expect("it is read");
+    let read = decode_ask(&encode_ask(&ask)).expect("the request decodes");
     assert_eq!(format!("{read:?}"), format!("{ask:?}"));
     format!("{read:?}")
 }
 
 #[test]
-fn requests_of_clients_and_of_nodes_arrive_whole() {
+fn client_and_node_requests_round_trip() {
     let topic =
         CreatableTopic::default().with_name(name("t")).with_num_partitions(3).with_replication_factor(-1);
     let create =
@@ -56,7 +56,7 @@ fn requests_of_clients_and_of_nodes_arrive_whole() {
 }
 
 #[test]
-fn answers_arrive_whole() {
+fn replies_round_trip() {
     let row = CreatableTopicResult::default().with_name(name("t")).with_topic_id(Uuid::from_u128(5));
     let replies = [
         ControllerReply::CreateTopics(CreateTopicsResponse::default().with_topics(vec![row])),
@@ -66,13 +66,13 @@ fn answers_arrive_whole() {
     ];
     for reply in replies {
         let answer = Answer::Done { index: RaftIndex(u64::MAX), reply };
-        let read = decode_answer(&encode_answer(&answer)).expect("it is read");
+        let read = decode_answer(&encode_answer(&answer)).expect("the reply decodes");
         assert_eq!(format!("{read:?}"), format!("{answer:?}"));
     }
     let standing = Standing::Fresh { peers: vec![NodeId(1)], known: Vec::new() };
     let hello = Hello { node: NodeId(1), directory: Uuid::from_u128(1), standing };
     for answer in [Answer::Hello(hello), Answer::NotController { leader: Some(NodeId(-1)) }] {
-        let read = decode_answer(&encode_answer(&answer)).expect("it is read");
+        let read = decode_answer(&encode_answer(&answer)).expect("the reply decodes");
         assert_eq!(format!("{read:?}"), format!("{answer:?}"));
     }
 }

@@ -1,10 +1,12 @@
-//! Replica assignment for new partitions: which brokers hold one, and on which of their shards. Pure.
+//! Replica assignment for new partitions: chooses the brokers and the shard on each broker. Pure.
 //!
-//! A replica lives on shard `group id % shard count` of its broker, so the choice of the Raft group id is the
-//! choice of the shard. Each choice takes the least loaded candidate: first by the partitions of the same topic,
-//! so that one wide topic is even by itself, then by those of the cluster, so that many small topics are too.
+//! A replica is on shard `group id % shard count` of its broker, so choosing the Raft group id chooses the
+//! shard. Each choice picks the least loaded candidate. Load is compared first by partitions of the same
+//! topic, so that one large topic is balanced on its own, and then by partitions of the whole cluster, so
+//! that many small topics are balanced too.
 //!
-//! Invariants: replicas go to different racks while there are racks left; group ids only increase.
+//! Invariants: replicas are in different racks as long as unused racks remain, and Raft group ids only
+//! increase.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,12 +57,13 @@ struct NodeLoad {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Load {
     nodes: BTreeMap<NodeId, NodeLoad>,
-    /// Partitions by their first two replicas. The second takes over when the first fails.
+    /// Number of partitions for each pair of first and second replica. The second takes over when the first
+    /// fails.
     successions: BTreeMap<(NodeId, NodeId), u32>,
 }
 
 impl Load {
-    /// No partitions, on brokers with these numbers of shards.
+    /// Creates an empty load for brokers with the given shard counts.
     pub fn new(shard_counts: impl Iterator<Item = (NodeId, u16)>) -> Self {
         let empty = |shards: u16| NodeLoad {
             total: Count::default(),
@@ -100,7 +103,8 @@ impl Load {
         self.nodes.get(&node).map(|load| load.total).unwrap_or_default()
     }
 
-    /// The leaders on the first node's shard for `group`, and the replicas on that shard of all these nodes.
+    /// Returns the number of leaders on the first node's shard for `group`, and the total number of replicas
+    /// on that group's shard of each node.
     fn on_shards(&self, nodes: &[NodeId], group: RaftGroupId) -> Count {
         let on_shard = |node: &NodeId| {
             let shards = &self.nodes.get(node)?.shards;
@@ -120,15 +124,16 @@ impl Load {
 /// Assigns the partitions of one topic, one after the other.
 #[derive(Debug)]
 pub struct Assigner {
-    /// Includes the topic.
+    /// The cluster's load, including this topic.
     cluster: Load,
     topic: Load,
-    /// The broker that leads among equally loaded ones: the controller, which learns of a new partition first.
+    /// The preferred leader among equally loaded brokers. This is the active controller, which is the first
+    /// to learn of a new partition.
     tie_breaker: NodeId,
 }
 
 impl Assigner {
-    /// An assigner for a topic that has these partitions so far.
+    /// Creates an assigner for a topic with the given existing partitions.
     pub fn new<'a>(
         cluster: Load,
         existing: impl Iterator<Item = (RaftGroupId, &'a [Replica])>,
@@ -139,8 +144,9 @@ impl Assigner {
         Self { cluster, topic, tie_breaker }
     }
 
-    /// Chooses brokers for the next partition, the preferred leader first. Brokers that are `away` are taken
-    /// only when the `live` ones are too few, and never as the leader. Returns `None` when both are too few.
+    /// Chooses brokers for the next partition, with the preferred leader first. Unreachable (`away`) brokers
+    /// are used only if there are too few `live` ones, and never as the leader. Returns `None` if there are
+    /// too few brokers in total.
     #[must_use]
     pub fn brokers(&self, live: &[&Candidate], away: &[&Candidate], count: usize) -> Option<Vec<NodeId>> {
         let counts = |node| (self.topic.on_node(node), self.cluster.on_node(node));
@@ -163,7 +169,7 @@ impl Assigner {
             racks.insert(follower.rack.as_deref());
             chosen.push(follower.node);
         }
-        // The partitions of a failed broker then go to all others, not to one.
+        // Vary the second replica, so that a failed broker's leaderships spread over all other brokers.
         let rarest = |node: &NodeId| {
             (self.topic.succession(leader.node, *node), self.cluster.succession(leader.node, *node))
         };

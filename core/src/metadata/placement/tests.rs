@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A cluster that gets topics.
+/// A simulated cluster in which topics are created.
 struct Cluster {
     brokers: Vec<Candidate>,
     load: Load,
@@ -13,7 +13,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// One broker for each number of shards, spread over `racks` racks; 0 for none.
+    /// Creates one broker per entry of `shard_counts`, spread over `racks` racks (0 for no racks).
     fn new(shard_counts: &[u16], racks: usize) -> Self {
         let broker = |at: usize| Candidate {
             node: NodeId(at as i32 + 1),
@@ -48,7 +48,8 @@ fn spread(counts: impl Iterator<Item = u32> + Clone) -> u32 {
     counts.clone().max().unwrap() - counts.min().unwrap()
 }
 
-/// Brokers lead equally many partitions, and no shard more than 1.25 times its share plus one.
+/// Asserts that brokers lead equally many partitions, and that no shard leads more than 1.25 times its share
+/// plus one.
 fn assert_leaders_even(load: &Load, partitions: usize) {
     assert!(spread(load.nodes.values().map(|node| node.total.leaders)) <= 1, "{load:?}");
     for node in load.nodes.values() {
@@ -58,7 +59,8 @@ fn assert_leaders_even(load: &Load, partitions: usize) {
     }
 }
 
-/// Brokers have about equally many replicas, and no shard more than 1.25 times its share plus three.
+/// Asserts that brokers have about equally many replicas, and that no shard has more than 1.25 times its
+/// share plus three.
 fn assert_replicas_even(load: &Load, replicas: usize) {
     assert!(spread(load.nodes.values().map(|node| node.total.replicas)) <= 3, "{load:?}");
     for node in load.nodes.values() {
@@ -94,7 +96,7 @@ proptest! {
     }
 
     #[test]
-    fn a_wide_topic_is_even_by_itself_whatever_the_cluster_has(
+    fn a_large_topic_is_balanced_regardless_of_existing_load(
         shard_counts in prop::collection::vec(1u16..=32, 1..=6),
         earlier in prop::collection::vec(1usize..20, 0..8),
         partitions in 1usize..400,

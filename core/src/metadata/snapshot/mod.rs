@@ -1,9 +1,9 @@
-//! An immutable picture of the cluster, read by every shard. The builder on shard 0 makes the next one
-//! (`builder/mod.rs`).
+//! An immutable view of the cluster metadata, read by every shard. The builder on shard 0 creates each new
+//! snapshot (`builder/mod.rs`).
 //!
-//! Metadata, FindCoordinator and the like are answered from it alone.
+//! Metadata, FindCoordinator and similar requests are served from the snapshot alone.
 //!
-//! Invariant: no answer waits for the metadata group.
+//! Invariant: these responses never wait for the metadata quorum.
 
 mod builder;
 
@@ -40,46 +40,46 @@ pub struct Leader {
 /// A partition as clients see it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PartitionView {
-    /// Its Raft group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// Its replicas, the preferred leader first, those that come and those that go included.
+    /// All replicas, including those being added or removed, with the preferred leader first.
     pub replicas: Arc<[Replica]>,
-    /// Of these, the ones that join (see [`Partition::adding`]).
+    /// The replicas being added (see [`Partition::adding`]).
     pub adding: Arc<[Replica]>,
-    /// Of these, the ones that are to go (see [`Partition::removing`]).
+    /// The replicas being removed (see [`Partition::removing`]).
     pub removing: Arc<[Replica]>,
     /// See [`Partition::base_index`].
     pub base_index: RaftIndex,
-    /// The replicas that a joiner takes for the group's first configuration.
+    /// The replicas that a joining replica uses as the Raft group's initial configuration.
     pub base: Arc<[Replica]>,
-    /// The newest leader known; none only before the first election.
+    /// The newest known leader; `None` only before the first election.
     pub leader: Option<Leader>,
-    /// The replicas in sync.
+    /// The ISR.
     pub in_sync: Arc<[NodeId]>,
 }
 
 impl PartitionView {
-    /// The replicas as they are to be: what the leader drives Raft towards.
+    /// Returns the target replicas, to which the leader moves the Raft group.
     #[must_use]
     pub fn target(&self) -> Vec<Replica> {
         self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
     }
 
-    /// Whether a change of its replicas is in progress.
+    /// Whether a reassignment is in progress.
     #[must_use]
     pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// This node's replica of the partition: the one that stays, else the one that is to go.
+    /// Returns the partition's replica on `node`, preferring one that stays over one that is being removed.
     #[must_use]
     pub fn replica_on(&self, node: NodeId) -> Option<Replica> {
         let here = || self.replicas.iter().copied().filter(|replica| replica.node == node);
         here().find(|replica| !self.removing.contains(replica)).or_else(|| here().next())
     }
 
-    /// The brokers that hold it, each once: one that comes back with another directory is both joining and
-    /// leaving.
+    /// Returns the brokers that host the partition, without duplicates. A broker that returns with a
+    /// different directory has one replica being added and one being removed.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let first = |(at, replica): &(usize, &Replica)| {
             !self.replicas[..*at].iter().any(|before| before.node == replica.node)
@@ -95,16 +95,16 @@ pub struct TopicView {
     pub id: Uuid,
     /// Its name.
     pub name: Arc<str>,
-    /// What is set on the topic itself.
+    /// The topic's config overrides.
     pub overrides: Arc<ConfigMap>,
-    /// What its partitions act on.
+    /// The topic's effective config.
     pub config: Arc<TopicConfig>,
     /// Its partitions, by number.
     pub partitions: Vec<PartitionView>,
 }
 
 impl TopicView {
-    /// Whether the broker itself keeps state in it.
+    /// Whether this is an internal topic.
     #[must_use]
     pub fn is_internal(&self) -> bool {
         is_internal(&self.name)
@@ -120,25 +120,25 @@ impl TopicView {
 /// The nodes that were removed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Departures {
-    /// Those that are still in the metadata group: links to them stay until they are out, since the group may
-    /// need their votes.
+    /// Removed nodes that are still in the metadata quorum. Their peer connections stay open, because the
+    /// quorum may need their votes.
     pub leaving: BTreeMap<NodeId, Departed>,
-    /// Directories of those that are out: links to them are closed.
+    /// Directory ids of removed nodes that have left the quorum. Their peer connections are closed.
     pub removed: BTreeSet<Uuid>,
 }
 
-/// A picture of the cluster.
+/// A view of the cluster metadata at one point in time.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     /// This node.
     pub node: NodeId,
-    /// How many shards this node has.
+    /// Number of shards on this node.
     pub shard_count: u16,
     /// The numbers of shards that other nodes had when they were last connected.
     pub shard_counts: Arc<BTreeMap<NodeId, u16>>,
-    /// The cluster's id, once it has been minted.
+    /// The cluster id, once it has been assigned.
     pub cluster_id: Option<Arc<str>>,
-    /// The leader of the metadata group, as far as known.
+    /// The active controller, if known.
     pub controller: Option<NodeId>,
     /// The registered brokers.
     pub brokers: Arc<BTreeMap<NodeId, Broker>>,
@@ -146,46 +146,46 @@ pub struct Snapshot {
     pub departures: Arc<Departures>,
     /// Brokers that are being drained.
     pub draining: Arc<BTreeSet<NodeId>>,
-    /// Brokers that are registered but cannot be reached: not listed, given no partitions.
+    /// Brokers that are registered but unreachable. They are not listed to clients and get no new partitions.
     pub fenced: Arc<BTreeSet<NodeId>>,
-    /// The addresses of fresh nodes that ask to join: their answers go there.
+    /// The reply addresses of fresh nodes that are requesting to join.
     pub guests: Arc<BTreeMap<NodeId, Endpoint>>,
     /// The topics by name.
     pub topics: ChunkMap<Arc<str>, Arc<TopicView>>,
-    /// The names by id.
+    /// The topic names by id.
     pub names: ChunkMap<Uuid, Arc<str>>,
-    /// Where this node's configs come from.
+    /// The sources of this node's configs.
     pub layers: Arc<BrokerLayers>,
-    /// What this node acts on.
+    /// This node's effective config.
     pub config: Arc<BrokerConfig>,
-    /// Every node of the cluster reads the logs of compacted topics.
+    /// Whether every node of the cluster can read the logs of compacted topics.
     pub compacts: bool,
-    /// Some log may be compacted: older nodes are not let in any more.
+    /// Whether a partition log may have been compacted. If so, nodes without that feature are rejected.
     pub has_compacted: bool,
-    /// There may be transactions: the same.
+    /// Whether transactions may exist. If so, nodes without that feature are rejected.
     pub has_transactions: bool,
-    /// There may be users and access control lists: the same.
+    /// Whether users or ACLs may exist. If so, nodes without that feature are rejected.
     pub has_security: bool,
-    /// There may be consumer, share or streams groups: the same.
+    /// Whether consumer, share or streams groups may exist. If so, nodes without that feature are rejected.
     pub has_groups: bool,
-    /// What these obey.
+    /// The settings of consumer, share and streams groups.
     pub groups: Arc<GroupRules>,
-    /// `write.caching` has been set: nodes that do not know it are rejected.
+    /// Whether `write.caching` has been set. If so, nodes without that feature are rejected.
     pub has_write_caching: bool,
-    /// Who the clients are, and what they may do.
+    /// Users, ACLs, tokens and quotas.
     pub security: Arc<SecurityState>,
-    /// What clients are told of features.
+    /// The feature levels reported to clients.
     pub features: FinalizedFeatures,
 }
 
-/// The features that clients go by.
+/// The feature levels that are visible to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FinalizedFeatures {
     /// The level of `transaction.version`; 0 for none.
     pub transaction_version: i16,
     /// `group.version`, `share.version` and `streams.version`.
     pub group_versions: [i16; 3],
-    /// Grows with each change.
+    /// Incremented on each change.
     pub epoch: i16,
 }
 
@@ -208,8 +208,8 @@ impl Snapshot {
         self.topic_by_id(topic)?.partition(number)
     }
 
-    /// The partition of `__consumer_offsets` that a group belongs to, or of `__transaction_state` a
-    /// transactional id, and its number; none while the topic does not exist.
+    /// Returns the index and view of the partition of `__consumer_offsets` for a group id, or of
+    /// `__transaction_state` for a transactional id. Returns `None` if the topic does not exist yet.
     #[must_use]
     pub fn coordinator_partition(&self, topic: &str, key: &str) -> Option<(i32, &PartitionView)> {
         let topic = self.topic(topic)?;
@@ -217,19 +217,21 @@ impl Snapshot {
         Some((number, topic.partition(number)?))
     }
 
-    /// The shard of a group on this node.
+    /// Returns the shard that hosts a Raft group on this node.
     #[must_use]
     pub fn shard_of(&self, group: RaftGroupId) -> ShardId {
         shard_of(group, self.shard_count)
     }
 
-    /// The number of shards of a node. One that was never connected is taken to be like this one.
+    /// Returns a node's shard count. A node that has never been connected is assumed to have as many shards
+    /// as this node.
     #[must_use]
     pub fn shard_count_of(&self, node: NodeId) -> u16 {
         self.shard_counts.get(&node).copied().unwrap_or(self.shard_count)
     }
 
-    /// Where clients of a listener reach a broker; none when it is not there or has no such listener.
+    /// Returns a broker's address for a listener, or `None` if the broker is unavailable or has no such
+    /// listener.
     #[must_use]
     pub fn endpoint(&self, node: NodeId, listener: &str) -> Option<&Endpoint> {
         if self.fenced.contains(&node) {
@@ -249,8 +251,8 @@ impl Snapshot {
         })
     }
 
-    /// The broker that clients send admin requests to: the metadata leader if they can reach it, else any
-    /// broker in reach, which forwards them; −1 when there is none.
+    /// Returns the broker that clients should send admin requests to: the active controller if reachable,
+    /// otherwise any reachable broker, which forwards the requests. Returns −1 if there is none.
     #[must_use]
     pub fn controller_for(&self, listener: &str) -> NodeId {
         let leader = self.controller.filter(|node| self.endpoint(*node, listener).is_some());

@@ -1,6 +1,6 @@
-//! What each command does to topics, configs, ids and leaders. Membership of groups is in `replicas.rs`.
+//! Applies the commands for topics, configs, ids and leaders. Raft group membership is in `replicas.rs`.
 //!
-//! Every function checks first and changes afterwards: a conflict leaves everything as it was.
+//! Every function validates before it modifies anything, so a conflict leaves the state unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::metadata::names::collision_key;
 impl MetadataState {
     pub(super) fn mint(&mut self, cluster_id: &str) -> Result<Change, Conflict> {
         if let Some(id) = &self.cluster_id {
-            return conflict(format!("the cluster has the id {id} already"));
+            return conflict(format!("the cluster already has the id {id}"));
         }
         let id: Arc<str> = cluster_id.into();
         self.cluster_id = Some(Arc::clone(&id));
@@ -70,7 +70,7 @@ impl MetadataState {
     ) -> Result<Change, Conflict> {
         let count = self.topic_by_id(id).map(|topic| topic.partitions.len());
         if count.is_none() || count != usize::try_from(first).ok() {
-            return conflict(format!("partitions of {id} from {first} on, but there are {count:?}"));
+            return conflict(format!("cannot add partitions to topic {id} starting at {first}: its partition count is {count:?}"));
         }
         if i32::try_from(placements.len()).ok().and_then(|added| first.checked_add(added)).is_none() {
             return conflict(format!("too many partitions for {id}"));
@@ -89,7 +89,7 @@ impl MetadataState {
         let configs = match scope {
             ConfigScope::Topic(id) => match self.topic_mut(id) {
                 Some(topic) => &mut topic.configs,
-                None => return conflict(format!("configs of {id}, which does not exist")),
+                None => return conflict(format!("cannot change the configs of topic {id}, which does not exist")),
             },
             ConfigScope::Broker(node) => Arc::make_mut(&mut self.broker_configs).entry(*node).or_default(),
             ConfigScope::Cluster => &mut self.cluster_configs,
@@ -118,7 +118,7 @@ impl MetadataState {
     ) -> Result<Change, Conflict> {
         let end = first.checked_add(count);
         let Some(end) = end.filter(|_| count > 0 && first >= self.next_producer_id) else {
-            return conflict(format!("producer ids {first}+{count}, next is {}", self.next_producer_id));
+            return conflict(format!("cannot allocate {count} producer ids starting at {first}: the next free id is {}", self.next_producer_id));
         };
         self.next_producer_id = end;
         Ok(Change::ProducerIdsAllocated { node, first, count })
@@ -136,7 +136,7 @@ impl MetadataState {
             .leader
             .is_some_and(|(term, node)| term > leader.0 || (term == leader.0 && node != leader.1))
         {
-            return conflict(format!("leader of {id}-{number} in term {}, newer is known", leader.0));
+            return conflict(format!("cannot record the leader of {id}-{number} for term {}: a newer or different leader is known", leader.0));
         }
         partition.leader = Some(leader);
         partition.in_sync = in_sync.into();
@@ -146,7 +146,7 @@ impl MetadataState {
     pub(super) fn complete_request(&mut self, request: RequestId) -> Result<Change, Conflict> {
         let requests = Arc::make_mut(&mut self.requests);
         if !requests.set.insert(request) {
-            return conflict(format!("request {request:?} was answered before"));
+            return conflict(format!("request {request:?} was already completed"));
         }
         requests.order.push_back(request);
         if requests.order.len() > REQUESTS_KEPT_MAX
@@ -157,7 +157,7 @@ impl MetadataState {
         Ok(Change::RequestCompleted(request))
     }
 
-    /// Checks that the placements use ids never used before, and uses them.
+    /// Checks that the replica assignments use only unused ids, and marks those ids as used.
     fn new_partitions(&mut self, placements: &[PartitionPlacement]) -> Result<Vec<Partition>, Conflict> {
         let (mut last_group, mut last_peer) = (self.last_group, self.last_peer);
         let mut partitions = Vec::with_capacity(placements.len());
@@ -172,7 +172,7 @@ impl MetadataState {
                 placement.first_leader.or(placement.replicas.first().map(|replica| replica.node));
             let Some(first_leader) = first_leader.filter(|_| fresh && distinct(&placement.replicas)) else {
                 return conflict(format!(
-                    "placement {placement:?} uses an id again, or names no broker or one twice"
+                    "replica assignment {placement:?} reuses an id, has no broker, or lists a broker twice"
                 ));
             };
             partitions.push(Partition {
@@ -206,7 +206,7 @@ impl MetadataState {
     }
 }
 
-/// Whether no node and no peer id is named twice.
+/// Whether all nodes and all peer ids are distinct.
 pub(super) fn distinct(replicas: &[Replica]) -> bool {
     let nodes: BTreeSet<NodeId> = replicas.iter().map(|replica| replica.node).collect();
     let peers: BTreeSet<PeerId> = replicas.iter().map(|replica| replica.peer).collect();

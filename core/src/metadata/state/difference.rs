@@ -1,11 +1,12 @@
-//! The changes between two states, for the shards, when a snapshot took the place of the log between the two.
+//! Computes the changes between two states, for the shards, when a Raft snapshot has replaced the log entries
+//! between them.
 
 use std::sync::Arc;
 
 use super::{Change, MetadataState, Topic};
 use crate::metadata::command::ConfigScope;
 
-/// The changes that lead from `before` to `after`, as far as any part of the node acts on them.
+/// Returns the changes from `before` to `after` that some part of the node acts on.
 #[must_use]
 pub fn changes_between(before: &MetadataState, after: &MetadataState) -> Vec<Change> {
     let mut changes = Vec::new();
@@ -23,7 +24,7 @@ pub fn changes_between(before: &MetadataState, after: &MetadataState) -> Vec<Cha
     if before.metadata_replicas != after.metadata_replicas {
         changes.push(Change::MetadataReplicasPlaced);
     }
-    // Deletions first: a topic made again has the name of the one before.
+    // Deletions come first, because a re-created topic has the same name as its predecessor.
     for topic in before.topics.values().filter(|topic| after.topic_by_id(&topic.id).is_none()) {
         changes.push(Change::TopicDeleted(Arc::clone(topic)));
     }
@@ -34,7 +35,7 @@ pub fn changes_between(before: &MetadataState, after: &MetadataState) -> Vec<Cha
         }
     }
     let brokers = before.broker_configs != after.broker_configs;
-    // The features decide how far configs count.
+    // Feature levels limit the effective config values.
     if brokers || before.cluster_configs != after.cluster_configs || before.features != after.features {
         changes.push(Change::ConfigsChanged(ConfigScope::Cluster));
     }

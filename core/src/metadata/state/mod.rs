@@ -1,8 +1,9 @@
-//! The state that the metadata log adds up to. Every node has its own copy, on shard 0; all are equal at the
-//! same index of the log.
+//! The state that results from applying the metadata log. Every node has its own copy on shard 0, and all
+//! copies are equal at the same log index.
 //!
-//! `clone` is cheap (shared structure), so that the controller can plan on a copy that runs ahead of what is
-//! committed. A command that does not fit is a conflict: nothing of it is applied, on any node.
+//! `clone` is cheap because of structural sharing, so the controller can plan on a copy that is ahead of the
+//! committed state. A command that is inconsistent with the state is a conflict, and no node applies any part
+//! of it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -32,15 +33,16 @@ pub use difference::changes_between;
 pub use replicas::MetadataReplicas;
 pub(super) use replicas::same_members;
 
-/// Answered requests remembered: a retry comes within seconds, and no node sends this many in that time.
+/// Number of completed request ids remembered. Retries arrive within seconds, and no node sends this many
+/// requests in that time.
 pub const REQUESTS_KEPT_MAX: usize = 1024;
 
-/// Removed brokers remembered: a removed broker that is started again is started within days, and few are
-/// removed.
+/// Number of removed brokers remembered. Few brokers are removed, and a removed broker that is restarted is
+/// restarted within days.
 pub const DEPARTED_KEPT_MAX: usize = 256;
 
-/// A command that contradicts the state. Never seen unless a leader planned on a wrong state, so it is logged
-/// as an error.
+/// A command that is inconsistent with the state. It occurs only if a leader planned on an incorrect state,
+/// so it is logged as an error.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("metadata command refused: {0}")]
 pub struct Conflict(pub String);
@@ -51,44 +53,44 @@ pub struct Broker {
     /// Its data directory.
     #[serde(with = "uuid_text")]
     pub directory: Uuid,
-    /// Drawn anew at each of its starts.
+    /// Generated at each start of the broker.
     #[serde(with = "uuid_text")]
     pub incarnation: Uuid,
     /// Its rack.
     pub rack: Option<String>,
     /// Its Kafka listeners by name.
     pub listeners: BTreeMap<String, Endpoint>,
-    /// Where its peers reach it.
+    /// The address for peer connections.
     pub raft: Option<Endpoint>,
 }
 
-/// A broker that was removed, as it was.
+/// The last known identity of a removed broker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Departed {
     /// The broker.
     pub node: NodeId,
-    /// Its data directory: another one is another node.
+    /// The id of its data directory. A different directory counts as a different node.
     #[serde(with = "uuid_text")]
     pub directory: Uuid,
-    /// Where its peers reached it.
+    /// Its last address for peer connections.
     pub raft: Option<Endpoint>,
 }
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Topic {
-    /// Its id, never used for another one.
+    /// The topic id, which is never reused.
     pub id: Uuid,
     /// Its name.
     pub name: Arc<str>,
-    /// Its own configs.
+    /// The topic's config overrides.
     pub configs: Arc<ConfigMap>,
     /// Its partitions, by number.
     pub partitions: Vec<Partition>,
 }
 
 impl Topic {
-    /// Whether the broker itself keeps state in it.
+    /// Whether this is an internal topic.
     #[must_use]
     pub fn is_internal(&self) -> bool {
         is_internal(&self.name)
@@ -98,52 +100,51 @@ impl Topic {
 /// A partition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Partition {
-    /// Its Raft group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// Its replicas, those that come and those that go included; the first is preferred as leader.
+    /// All replicas, including those being added or removed. The first is the preferred leader.
     pub replicas: Arc<[Replica]>,
-    /// Of these, the ones that were not replicas when the last placement was complete: they join the group,
-    /// without a vote at first.
+    /// The replicas added since the last completed reassignment. They join the Raft group without a vote at
+    /// first.
     pub adding: Arc<[Replica]>,
-    /// Of these, the ones that are to go. A replica that is in `adding` as well was called off before it had
-    /// joined.
+    /// The replicas being removed. A replica that is also in `adding` was cancelled before it had joined.
     pub removing: Arc<[Replica]>,
-    /// The entry of its log with which the replicas that are not in `adding` became the members of its Raft
-    /// group; 0 for those that made it, or where it is not known.
+    /// Index of the Raft entry that made the replicas not in `adding` the members of the Raft group; 0 for
+    /// the founding members or if unknown.
     pub base_index: RaftIndex,
-    /// Those members, when `replicas` does not name all of them any more; else empty.
+    /// The members as of `base_index`, if some of them are no longer in `replicas`; otherwise empty.
     pub base: Arc<[Replica]>,
-    /// The replica that campaigns first when the partition has just been made.
+    /// The replica that campaigns first when the partition is created.
     pub first_leader: NodeId,
-    /// The newest leader that was recorded, and its term. A hint.
+    /// The newest recorded leader and its term. Only a hint.
     pub leader: Option<(Term, NodeId)>,
-    /// The replicas in sync when that was recorded; all of them before.
+    /// The ISR recorded with `leader`; all replicas until a leader is recorded.
     pub in_sync: Arc<[NodeId]>,
 }
 
-/// The change that a command made, for the parts of the node that act on it.
+/// The effect of a command, reported to the parts of the node that act on it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// The cluster has its id.
+    /// The cluster id was assigned.
     ClusterId(Arc<str>),
     /// A broker was registered.
     BrokerRegistered(NodeId),
-    /// A broker has left.
+    /// A broker was unregistered.
     BrokerUnregistered(NodeId),
-    /// A topic was made: make the groups of its partitions.
+    /// A topic was created, and the Raft groups of its partitions must be created.
     TopicCreated(Arc<Topic>),
-    /// A topic was deleted: remove its groups and files.
+    /// A topic was deleted, and its Raft groups and files must be removed.
     TopicDeleted(Arc<Topic>),
-    /// Partitions from this number on were added.
+    /// Partitions were added, starting at this index.
     PartitionsAdded(Arc<Topic>, i32),
-    /// A change of this partition's replicas has begun or is complete.
+    /// A reassignment of this partition has started or completed.
     ReplicasPlaced(Arc<Topic>, i32),
-    /// A broker was registered with another data directory: its replicas of these partitions have new peer
+    /// A broker registered with a different data directory, so its replicas of these partitions have new peer
     /// ids.
     BrokerReturned(NodeId, Vec<(Arc<Topic>, i32)>),
-    /// A change of the metadata group's members has begun or is complete.
+    /// A membership change of the metadata quorum has started or completed.
     MetadataReplicasPlaced,
-    /// A leader and an in-sync set were recorded for this partition.
+    /// A leader and ISR were recorded for this partition.
     LeaderRecorded(Arc<Topic>, i32),
     /// Configs of a topic, of a broker or of all brokers changed.
     ConfigsChanged(ConfigScope),
@@ -153,16 +154,16 @@ pub enum Change {
         node: NodeId,
         /// The first id.
         first: i64,
-        /// How many.
+        /// Number of ids.
         count: i64,
     },
-    /// A broker is being drained, or no longer is.
+    /// A broker's drain mark was set or cleared.
     DrainingMarked(NodeId),
     /// Users, access control lists or quotas have changed.
     SecurityChanged,
-    /// A feature has another level.
+    /// A feature's level changed.
     FeatureChanged(String),
-    /// A forwarded request has been answered.
+    /// A forwarded request was completed.
     RequestCompleted(RequestId),
 }
 
@@ -172,13 +173,13 @@ pub struct MetadataState {
     pub(super) cluster_id: Option<Arc<str>>,
     pub(super) metadata_replicas: Arc<MetadataReplicas>,
     pub(super) brokers: Arc<BTreeMap<NodeId, Broker>>,
-    /// The brokers that were removed last, oldest first.
+    /// The most recently removed brokers, oldest first.
     pub(super) departed: Arc<Vec<Departed>>,
-    /// Brokers that are being drained: internal topics do not grow onto these.
+    /// Brokers that are being drained. Internal topics get no additional replicas on them.
     pub(super) draining: Arc<BTreeSet<NodeId>>,
     pub(super) topics: ChunkMap<Arc<str>, Arc<Topic>>,
     pub(super) names: ChunkMap<Uuid, Arc<str>>,
-    /// Names with '.' or '_' by what they collide on.
+    /// Topic names that contain '.' or '_', by collision key.
     pub(super) collisions: ChunkMap<String, Arc<str>>,
     pub(super) cluster_configs: Arc<ConfigMap>,
     pub(super) broker_configs: Arc<BTreeMap<NodeId, Arc<ConfigMap>>>,
@@ -192,7 +193,7 @@ pub struct MetadataState {
     pub(super) requests: Arc<AnsweredRequests>,
 }
 
-/// The newest requests answered, oldest first.
+/// The most recently completed requests, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct AnsweredRequests {
     pub(super) order: VecDeque<RequestId>,
@@ -200,7 +201,8 @@ pub(super) struct AnsweredRequests {
 }
 
 impl MetadataState {
-    /// The state of a node whose group 0 has just been made: only its members are known.
+    /// Creates the state of a node whose Raft group 0 has just been created. Only the group's members are
+    /// known.
     #[must_use]
     pub fn of_members(replicas: MetadataReplicas) -> Self {
         let mut state = Self { metadata_replicas: Arc::new(replicas), ..Self::default() };
@@ -208,7 +210,7 @@ impl MetadataState {
         state
     }
 
-    /// The cluster's id, once it has been minted.
+    /// Returns the cluster id, once it has been assigned.
     #[must_use]
     pub fn cluster_id(&self) -> Option<&Arc<str>> {
         self.cluster_id.as_ref()
@@ -232,12 +234,14 @@ impl MetadataState {
         self.departed.iter().any(|departed| departed.directory == *directory)
     }
 
-    /// The removed brokers that are out of the metadata group as well: no node waits for a message from them.
+    /// Returns the removed brokers that have also left the metadata quorum. No node waits for messages from
+    /// them.
     pub fn removed(&self) -> impl Iterator<Item = &Departed> {
         self.departed.iter().filter(|departed| !self.is_member(&departed.directory))
     }
 
-    /// The removed brokers that are still in the metadata group: until they are out, it may need their votes.
+    /// Returns the removed brokers that are still in the metadata quorum, which may need their votes until
+    /// they have left.
     pub fn leaving(&self) -> impl Iterator<Item = &Departed> {
         self.departed.iter().filter(|departed| self.is_member(&departed.directory))
     }
@@ -276,38 +280,38 @@ impl MetadataState {
         self.topic_by_id(topic)?.partitions.get(usize::try_from(number).ok()?)
     }
 
-    /// The topic whose name collides with this one (itself not counted).
+    /// Returns a different topic whose name collides with `name`.
     #[must_use]
     pub fn colliding_topic(&self, name: &str) -> Option<&Arc<str>> {
         self.collisions.get(&collision_key(name)?).filter(|other| &***other != name)
     }
 
-    /// What is set for all brokers.
+    /// Returns the dynamic configs set for all brokers.
     #[must_use]
     pub fn cluster_configs(&self) -> &Arc<ConfigMap> {
         &self.cluster_configs
     }
 
-    /// What is set for one broker.
+    /// Returns the dynamic configs set for one broker.
     #[must_use]
     pub fn broker_configs(&self, node: NodeId) -> Arc<ConfigMap> {
         self.broker_configs.get(&node).cloned().unwrap_or_default()
     }
 
-    /// As [`Self::broker_configs`], borrowed.
+    /// Like [`Self::broker_configs`], but returns a reference.
     #[must_use]
     pub fn set_for_broker(&self, node: NodeId) -> &ConfigMap {
         static NONE: ConfigMap = ConfigMap::new();
         self.broker_configs.get(&node).map_or(&NONE, |configs| configs)
     }
 
-    /// The largest batch that every node of the cluster takes.
+    /// Returns the largest batch size that every node of the cluster accepts.
     #[must_use]
     pub fn message_bytes_max(&self) -> i32 {
         if self.feature_level(LARGE_BATCHES) > 0 { MESSAGE_BYTES_MAX } else { MESSAGE_BYTES_MAX_FIRST }
     }
 
-    /// Whether every node of the cluster reads the logs of compacted topics.
+    /// Whether every node of the cluster can read the logs of compacted topics.
     #[must_use]
     pub fn compacts(&self) -> bool {
         self.feature_level(COMPACTION) > 0
@@ -319,31 +323,31 @@ impl MetadataState {
         self.feature_level(COMPACTION) >= COMPACTION_USED
     }
 
-    /// Whether every node of the cluster reads the logs of transactions.
+    /// Whether every node of the cluster can read logs that contain transactions.
     #[must_use]
     pub fn has_transactions(&self) -> bool {
         self.feature_level(TRANSACTIONS) > 0
     }
 
-    /// Whether there may be transactions, so that an older node could not read some log.
+    /// Whether transactions may exist, in which case an older node could not read some partition logs.
     #[must_use]
     pub fn has_used_transactions(&self) -> bool {
         self.feature_level(TRANSACTIONS) >= TRANSACTIONS_USED
     }
 
-    /// Who the cluster's clients are, and what they may do.
+    /// Returns the users, ACLs, tokens and quotas.
     #[must_use]
     pub fn security(&self) -> &Arc<SecurityState> {
         &self.security
     }
 
-    /// Whether every node of the cluster knows users and access control lists.
+    /// Whether every node of the cluster supports users and ACLs.
     #[must_use]
     pub fn has_security(&self) -> bool {
         self.feature_level(SECURITY) > 0
     }
 
-    /// Whether there may be some, so that an older node could not read the metadata log.
+    /// Whether users or ACLs may exist, in which case an older node could not read the metadata log.
     #[must_use]
     pub fn has_used_security(&self) -> bool {
         self.feature_level(SECURITY) >= SECURITY_USED
@@ -355,31 +359,31 @@ impl MetadataState {
         self.features.get(name).copied().unwrap_or(0)
     }
 
-    /// Whether a forwarded request was answered before.
+    /// Whether a forwarded request has already been completed.
     #[must_use]
     pub fn is_answered(&self, request: &RequestId) -> bool {
         self.requests.set.contains(request)
     }
 
-    /// The first producer id not yet given away.
+    /// Returns the first unallocated producer id.
     #[must_use]
     pub fn next_producer_id(&self) -> i64 {
         self.next_producer_id
     }
 
-    /// The next group id and the next peer id that were never used.
+    /// Returns the next unused Raft group id and peer id.
     #[must_use]
     pub fn next_ids(&self) -> (RaftGroupId, PeerId) {
         (RaftGroupId(self.last_group + 1), PeerId(self.highest_peer() + 1))
     }
 
-    /// The members of the metadata group. Empty before the first broker has registered.
+    /// Returns the members of the metadata quorum. Empty until the first broker has registered.
     #[must_use]
     pub fn metadata_replicas(&self) -> &Arc<MetadataReplicas> {
         &self.metadata_replicas
     }
 
-    /// Applies the commands of one batch in order; a conflict skips that command alone.
+    /// Applies the commands of one batch in order. A conflict skips only the conflicting command.
     pub fn apply_batch(&mut self, commands: &[Command]) -> Vec<Result<Change, Conflict>> {
         commands.iter().map(|command| self.apply(command)).collect()
     }
@@ -387,7 +391,7 @@ impl MetadataState {
     /// Applies one command.
     ///
     /// # Errors
-    /// [`Conflict`] when it does not fit; then nothing has changed.
+    /// [`Conflict`] if the command is inconsistent with the state, which is then unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<Change, Conflict> {
         match command {
             Command::MintClusterId { cluster_id } => self.mint(cluster_id),

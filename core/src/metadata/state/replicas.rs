@@ -1,18 +1,22 @@
-//! Membership of groups: brokers, replicas of partitions, members of the metadata group.
+//! Raft group membership: brokers, partition replicas and the members of the metadata quorum.
 //!
-//! A placement is a target. What was there before stays listed until the group's leader has brought Raft to
-//! the target:
+//! A replica assignment is a target. The previous replicas stay listed until the leader has moved the Raft
+//! group to the target:
 //!
 //! ```text
-//! replicas = target, then what goes      adding = replicas not there at the last completion      removing = replicas not in the target
-//! joiners begin with  replicas - adding  as their first configuration, as of the entry that made it;  the leader drives towards  replicas - removing
-//! (with  base  where one of these has lost its log while it was to go)
+//! replicas   the target, followed by the replicas being removed
+//! adding     the replicas added since the last completed reassignment
+//! removing   the replicas that are not in the target
+//! replicas - removing   the membership that the leader moves towards
+//! replicas - adding     a joining replica's initial configuration, as of the entry that established it
+//!                       (`base` instead, if one of these lost its log while it was being removed)
 //! ```
-//! A replica that is called off while it joins stays in both `adding` and `removing` until the leader has
-//! removed it from Raft: it may have a vote by then, and acknowledged records may rest on its disk.
+//! A replica that is cancelled while joining stays in both `adding` and `removing` until the leader has
+//! removed it from Raft. It may already have a vote, and acknowledged records may depend on its disk.
 //!
-//! Invariants: a peer id is never given twice, in any group; a broker that comes back with another directory
-//! is another peer in every group (core/docs/safety.md, rule 8), in the very command that registers it.
+//! Invariants: a peer id is never reused, in any Raft group. A broker that returns with a different directory
+//! becomes a new peer in every Raft group (core/docs/safety.md, rule 8), within the command that registers
+//! it.
 
 use std::sync::Arc;
 
@@ -26,53 +30,53 @@ use super::{
 };
 use crate::metadata::command::{MetadataReplica, Replica};
 
-/// The members of the metadata group. The three lists are as those of [`Partition`].
+/// The members of the metadata quorum. The three lists have the same meaning as in [`Partition`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataReplicas {
-    /// All of them, those that come and those that go included.
+    /// All members, including those being added or removed.
     pub replicas: Vec<MetadataReplica>,
-    /// Those that were none when the last placement was complete.
+    /// The members added since the last completed membership change.
     #[serde(default)]
     pub adding: Vec<MetadataReplica>,
-    /// Those that are to go.
+    /// The members being removed.
     #[serde(default)]
     pub removing: Vec<MetadataReplica>,
 }
 
 impl MetadataReplicas {
-    /// The members that a joiner takes for the first configuration.
+    /// Returns the members that a joining node uses as its initial configuration.
     #[must_use]
     pub fn base(&self) -> Vec<MetadataReplica> {
         without(&self.replicas, &self.adding)
     }
 
-    /// The members as they are to be.
+    /// Returns the target members.
     #[must_use]
     pub fn target(&self) -> Vec<MetadataReplica> {
         without(&self.replicas, &self.removing)
     }
 
-    /// Whether the members are the target.
+    /// Whether no membership change is in progress.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.adding.is_empty() && self.removing.is_empty()
     }
 
-    /// What this node is to be in the group, with its peer id; none when it is no member or is to go.
+    /// Returns a node's entry in the target, or `None` if it is not a member or is being removed.
     #[must_use]
     pub fn of_node(&self, node: NodeId) -> Option<&MetadataReplica> {
         let stays = |replica: &&MetadataReplica| replica.node == node && !self.removing.contains(replica);
         self.replicas.iter().find(stays)
     }
 
-    /// Whether its log is gone: it is to go, and its node is a member by another directory
-    /// (core/docs/safety.md, rule 8).
+    /// Whether a member's log is lost, meaning that it is being removed and its node has rejoined with a
+    /// different directory (core/docs/safety.md, rule 8).
     #[must_use]
     pub fn is_lost(&self, replica: &MetadataReplica) -> bool {
         self.removing.contains(replica) && self.of_node(replica.node).is_some()
     }
 
-    /// The members whose logs are gone.
+    /// Returns the members whose logs are lost.
     #[must_use]
     pub fn replaced(&self) -> Vec<PeerId> {
         self.removing.iter().filter(|replica| self.is_lost(replica)).map(|replica| replica.peer).collect()
@@ -91,7 +95,7 @@ impl MetadataReplicas {
 }
 
 impl Partition {
-    /// The replicas that a joiner takes for the first configuration.
+    /// Returns the replicas that a joining replica uses as its initial configuration.
     #[must_use]
     pub fn base(&self) -> Vec<Replica> {
         match self.base.is_empty() {
@@ -100,13 +104,13 @@ impl Partition {
         }
     }
 
-    /// The replicas as they are to be.
+    /// Returns the target replicas.
     #[must_use]
     pub fn target(&self) -> Vec<Replica> {
         without(&self.replicas, &self.removing)
     }
 
-    /// Whether a change of its replicas is in progress.
+    /// Whether a reassignment is in progress.
     #[must_use]
     pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
@@ -119,7 +123,7 @@ impl Partition {
 }
 
 impl MetadataState {
-    /// The highest peer id used so far, in any group.
+    /// Returns the highest peer id used so far in any Raft group.
     pub(super) fn highest_peer(&self) -> u64 {
         let metadata = self.metadata_replicas.replicas.iter().map(|replica| replica.peer.0).max();
         self.last_peer.max(metadata.unwrap_or(0))
@@ -135,7 +139,8 @@ impl MetadataState {
         let before = self.brokers.get(&node).map(|known| known.directory);
         Arc::make_mut(&mut self.brokers).insert(node, broker);
         if self.is_departed(&directory) {
-            // No controller of this version does that; one that knew nothing of it may have.
+            // This version's controller never registers a removed broker, but an older one that did not track
+            // removals may have.
             Arc::make_mut(&mut self.departed).retain(|departed| departed.directory != directory);
         }
         self.admit(node, directory);
@@ -145,10 +150,10 @@ impl MetadataState {
         }
     }
 
-    /// Every broker is a member of the metadata group, by its present directory.
+    /// Makes a broker a member of the metadata quorum with its current directory. Every broker is a member.
     fn admit(&mut self, node: NodeId, directory: Uuid) {
         if self.metadata_replicas.replicas.is_empty() {
-            // The very first broker made the group, as its first peer.
+            // The first broker created the Raft group and is its first peer.
             let replica = MetadataReplica { node, peer: PeerId(1), directory };
             self.metadata_replicas =
                 Arc::new(MetadataReplicas { replicas: vec![replica], ..MetadataReplicas::default() });
@@ -165,7 +170,7 @@ impl MetadataState {
         members.place(&target);
     }
 
-    /// The replicas of a node are others from now on: their logs are gone, and with them their votes.
+    /// Gives all replicas of a node new peer ids, because their logs and votes are lost.
     fn renew_replicas(&mut self, node: NodeId) -> Vec<(Arc<Topic>, i32)> {
         let stays = |partition: &Partition| {
             partition.replicas.iter().any(|r| r.node == node && !partition.removing.contains(r))
@@ -195,16 +200,16 @@ impl MetadataState {
         renewed
     }
 
-    /// A replica that is to go also gets a new id until it is gone: the empty one must not vote under the id
-    /// of the lost one. It counts as joining, so that no node takes it for a voter. The lost one stays a
-    /// member of the Raft group until the leader has removed it: a joiner that did not know of the lost one
-    /// would count other quorums than the rest.
+    /// Gives new peer ids to the node's replicas that are being removed, so that an empty replica cannot vote
+    /// under the id of the lost one. The new replica counts as joining, so no node treats it as a voter. The
+    /// lost replica stays in the Raft group until the leader removes it, because a joining replica that did
+    /// not know about it would compute different quorums than the other members.
     fn renew_leaving(&mut self, node: NodeId) -> Vec<(Arc<Topic>, i32)> {
         let mut leaving = Vec::new();
         for topic in self.topics.values() {
             for (number, partition) in (0i32..).zip(&topic.partitions) {
-                // If another replica of the node stays, the node makes that one; and a joiner needs another
-                // member to begin with.
+                // Skip the partition if another replica on this node stays, since the node creates that one
+                // instead, or if there is no other member for the new replica to start from.
                 let stays = partition.target().iter().any(|replica| replica.node == node);
                 let has_others = partition.base().iter().any(|replica| replica.node != node);
                 let is_made = !stays && has_others;
@@ -239,7 +244,7 @@ impl MetadataState {
         let mut target = self.metadata_replicas.target();
         target.retain(|replica| replica.node != node);
         if target.is_empty() {
-            return conflict(format!("broker {node} is the last one"));
+            return conflict(format!("broker {node} is the last one in the cluster"));
         }
         Arc::make_mut(&mut self.metadata_replicas).place(&target);
         Arc::make_mut(&mut self.brokers).remove(&node);
@@ -272,7 +277,7 @@ impl MetadataState {
         let partition = self.partition_mut(id, number)?;
         let fits = |replica: &Replica| replica.peer.0 > last_peer || partition.replicas.contains(replica);
         if target.is_empty() || !target.iter().all(fits) || !distinct(target) {
-            return conflict(format!("replicas of {id}-{number}: {target:?}"));
+            return conflict(format!("invalid replicas for {id}-{number}: {target:?}"));
         }
         partition.place(target);
         let highest = target.iter().map(|replica| replica.peer.0).max().unwrap_or(0);
@@ -290,7 +295,7 @@ impl MetadataState {
         let partition = self.partition_mut(id, number)?;
         let target = partition.target();
         if !same_members(&target, reached) {
-            return conflict(format!("{id}-{number} has reached {reached:?}, but is to have {target:?}"));
+            return conflict(format!("{id}-{number} has reached the replicas {reached:?}, but its target is {target:?}"));
         }
         let nodes = |node: &NodeId| target.iter().any(|replica| replica.node == *node);
         partition.in_sync = partition.in_sync.iter().copied().filter(nodes).collect();
@@ -306,7 +311,7 @@ impl MetadataState {
         let plain: Vec<Replica> =
             target.iter().map(|replica| Replica { node: replica.node, peer: replica.peer }).collect();
         if target.is_empty() || !target.iter().all(fits) || !distinct(&plain) {
-            return conflict(format!("members of the metadata group: {target:?}"));
+            return conflict(format!("invalid members for the metadata quorum: {target:?}"));
         }
         let members = Arc::make_mut(&mut self.metadata_replicas);
         match members.replicas.is_empty() {
@@ -324,7 +329,7 @@ impl MetadataState {
         let target = self.metadata_replicas.target();
         if !same_members(&target, reached) {
             return conflict(format!(
-                "the metadata group has reached {reached:?}, but is to have {target:?}"
+                "the metadata quorum has reached the members {reached:?}, but its target is {target:?}"
             ));
         }
         self.metadata_replicas =
@@ -333,7 +338,7 @@ impl MetadataState {
     }
 }
 
-/// The lists after `target` has been set: all, those that come, those that go.
+/// Returns the `replicas`, `adding` and `removing` lists after setting `target`.
 fn placed<T: Copy + PartialEq>(replicas: &[T], adding: &[T], target: &[T]) -> (Vec<T>, Vec<T>, Vec<T>) {
     let base = without(replicas, adding);
     let leaving = without(replicas, target);
@@ -347,7 +352,7 @@ fn without<T: Copy + PartialEq>(all: &[T], some: &[T]) -> Vec<T> {
     all.iter().copied().filter(|one| !some.contains(one)).collect()
 }
 
-/// Whether two lists name the same, in whatever order.
+/// Whether two lists have the same elements, in any order.
 pub(in crate::metadata) fn same_members<T: PartialEq>(left: &[T], right: &[T]) -> bool {
     left.len() == right.len() && left.iter().all(|one| right.contains(one))
 }

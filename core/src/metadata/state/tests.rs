@@ -1,5 +1,5 @@
-//! Tests of the metadata state: what is refused, what is never used twice, and that the image holds all of
-//! it.
+//! Tests of the metadata state: conflicts are rejected, ids are never reused, and the image contains the
+//! whole state.
 
 use proptest::prelude::*;
 
@@ -98,7 +98,7 @@ fn answered_requests_are_remembered_up_to_a_bound() {
     for sequence in 0..=REQUESTS_KEPT_MAX as u64 {
         state.apply(&Command::CompleteRequest { request: request(sequence) }).unwrap();
     }
-    assert!(!state.is_answered(&request(0)), "the oldest has gone");
+    assert!(!state.is_answered(&request(0)), "the oldest request id was evicted");
     assert!(state.is_answered(&request(1)));
     assert!(state.apply(&Command::CompleteRequest { request: request(1) }).is_err());
 }
@@ -115,7 +115,8 @@ fn images_of_other_versions_and_garbage_are_refused() {
     assert!(matches!(image::decode(b"CHRNKMDI\x01\0\0\0{}"), Err(image::ImageError::Malformed(_))));
 }
 
-/// Commands that mostly fit: names and ids from a small range, so that creates, deletes and changes meet.
+/// Generates commands that are mostly valid. Names and ids come from a small range, so that creations,
+/// deletions and changes affect the same topics.
 fn any_command() -> impl Strategy<Value = Command> {
     let id = (0u128..12).prop_map(Uuid::from_u128);
     let node = (0i32..3).prop_map(NodeId);
@@ -172,7 +173,7 @@ proptest! {
         prop_assert_eq!(state.topics().len(), state.names.len());
         let restored = image::decode(&image::encode(&state)).unwrap();
         prop_assert_eq!(&restored, &state);
-        // What comes after the image is applied alike.
+        // Later commands apply identically to the original and the restored state.
         let next = create(99, "zz", state.last_group + 1, state.last_peer + 1);
         let (mut left, mut right) = (state, restored);
         prop_assert_eq!(left.apply(&next), right.apply(&next));
@@ -209,7 +210,7 @@ fn partition(state: &MetadataState) -> &Partition {
 }
 
 #[test]
-fn a_placement_lists_what_comes_and_goes_until_it_is_complete() {
+fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
     let (mut state, id) = placed_on_two();
     let target = replicas(&[(3, 3), (1, 1)]);
     state.apply(&Command::PlaceReplicas { id, partition: 0, replicas: target.clone() }).unwrap();
@@ -233,23 +234,23 @@ fn a_placement_lists_what_comes_and_goes_until_it_is_complete() {
         .unwrap();
     let now = partition(&state);
     assert_eq!((&*now.replicas, now.is_reassigning()), (&target[..], false));
-    assert_eq!(now.base_index, RaftIndex(7), "as of which they are the members");
+    assert_eq!(now.base_index, RaftIndex(7), "the index at which they became the members");
     assert_eq!(partition(&image::decode(&image::encode(&state)).unwrap()).base_index, RaftIndex(7));
     let untold = br#"{"version":1,"command":{"type":"complete_placement","id":"00000000-0000-0000-0000-000000000001","partition":0,"replicas":[]}}"#;
     let untold = command::decode(untold).unwrap();
     assert!(
         matches!(untold, Command::CompletePlacement { index: RaftIndex(0), .. }),
-        "as it was written before"
+        "older records without an index still decode"
     );
-    assert_eq!(&*now.in_sync, [NodeId(1)], "who is gone is in sync no more");
+    assert_eq!(&*now.in_sync, [NodeId(1)], "a removed replica leaves the ISR");
     let reused = replicas(&[(1, 1), (2, 2)]);
     assert!(state.apply(&Command::PlaceReplicas { id, partition: 0, replicas: reused }).is_err());
 }
 
-/// A replica that is to go loses its disk first: the empty replica that comes back has another id and no
+/// A replica loses its disk while it is being removed. The empty replica that replaces it has a new id and no
 /// vote.
 #[test]
-fn a_replica_that_goes_is_another_too_when_its_disk_is_another() {
+fn a_replica_being_removed_gets_a_new_id_when_its_disk_is_replaced() {
     let (mut state, id) = placed_on_two();
     let target = replicas(&[(1, 1)]);
     state.apply(&register(2, 22)).unwrap();
@@ -259,12 +260,12 @@ fn a_replica_that_goes_is_another_too_when_its_disk_is_another() {
     let now = partition(&state);
     assert!(now.replicas.iter().all(|replica| !before.contains(replica)), "{now:?}");
     assert_eq!((now.removing.len(), now.target()), (1, target));
-    assert_eq!(&*now.adding, &*now.removing, "nobody takes it for a voter");
-    assert_eq!(now.base(), replicas(&[(1, 1), (2, 2)]), "what Raft has");
+    assert_eq!(&*now.adding, &*now.removing, "the new replica is not a voter");
+    assert_eq!(now.base(), replicas(&[(1, 1), (2, 2)]), "the base matches the Raft membership");
 }
 
 #[test]
-fn what_is_called_off_stays_until_raft_is_rid_of_it() {
+fn a_cancelled_replica_stays_listed_until_raft_has_removed_it() {
     let (mut state, id) = placed_on_two();
     let place = |replicas| Command::PlaceReplicas { id, partition: 0, replicas };
     state.apply(&place(replicas(&[(1, 1), (2, 2), (3, 3)]))).unwrap();
@@ -273,7 +274,7 @@ fn what_is_called_off_stays_until_raft_is_rid_of_it() {
     let now = partition(&state);
     assert_eq!((now.base(), now.target()), (original.clone(), original.clone()));
     assert_eq!((&*now.adding, &*now.removing), (&replicas(&[(3, 3)])[..], &replicas(&[(3, 3)])[..]));
-    // It may even be wanted back.
+    // A cancelled replica can be requested again.
     let mut wanted = state.clone();
     wanted.apply(&place(replicas(&[(3, 3), (1, 1)]))).unwrap();
     assert_eq!(partition(&wanted).base(), original);
@@ -294,9 +295,9 @@ fn every_broker_becomes_a_member_of_the_metadata_group() {
     let mut state = MetadataState::default();
     state.apply(&register(1, 11)).unwrap();
     let first = MetadataReplica { node: NodeId(1), peer: PeerId(1), directory: Uuid::from_u128(11) };
-    assert_eq!(state.metadata_replicas().replicas, [first], "the first one made the group");
+    assert_eq!(state.metadata_replicas().replicas, [first], "the first broker created the Raft group");
     assert!(state.metadata_replicas().is_complete());
-    // Data of a node on its own: peers of partitions are counted from 1 there.
+    // In data written by a single node, partition peer ids start at 1.
     state.apply(&create(1, "a", 1, 1)).unwrap();
     state.apply(&register(2, 22)).unwrap();
     let second = MetadataReplica { node: NodeId(2), peer: PeerId(2), directory: Uuid::from_u128(22) };
@@ -333,7 +334,7 @@ fn a_removed_node_is_known_by_its_directory_once_it_is_out_of_the_metadata_group
     let bytes = image::encode(&state);
     assert_eq!(bytes[8..12], 2u32.to_le_bytes());
     assert_eq!(image::decode(&bytes).unwrap(), state);
-    // As a new node it comes back, and may go again, many times.
+    // The node can rejoin with a new directory and be removed again, many times.
     for directory in 100..100 + DEPARTED_KEPT_MAX as u128 {
         state.apply(&register(2, directory)).unwrap();
         state.apply(&unregister).unwrap();
@@ -341,11 +342,11 @@ fn a_removed_node_is_known_by_its_directory_once_it_is_out_of_the_metadata_group
     assert_eq!(state.departed.len(), DEPARTED_KEPT_MAX);
     assert!(!state.is_departed(&Uuid::from_u128(22)) && state.is_departed(&Uuid::from_u128(100)));
     state.apply(&register(2, 100)).unwrap();
-    assert!(!state.is_departed(&Uuid::from_u128(100)), "what is committed counts");
+    assert!(!state.is_departed(&Uuid::from_u128(100)), "a committed registration overrides the removal");
 }
 
 #[test]
-fn another_directory_is_another_peer_everywhere() {
+fn a_new_directory_gives_a_node_new_peer_ids_in_every_raft_group() {
     let mut state = MetadataState::default();
     for (node, directory) in [(1, 11), (2, 22)] {
         state.apply(&register(node, directory)).unwrap();
@@ -371,17 +372,17 @@ fn another_directory_is_another_peer_everywhere() {
     assert_eq!((&*now.adding, &*now.removing), (&replicas(&[(2, 9)])[..], &replicas(&[(2, 4)])[..]));
     assert!(!state.topic("a").unwrap().partitions[1].is_reassigning());
     assert_eq!(state.topic("a").unwrap().partitions[2].target(), replicas(&[(2, 10), (1, 7)]));
-    // Wiped once more before it had arrived: the one in between is called off.
+    // The disk is wiped again before the new replica has joined, so that replica is cancelled.
     state.apply(&register(2, 100)).unwrap();
     assert_eq!(partition(&state).removing.len(), 2);
     assert_eq!(partition(&state).base(), replicas(&[(1, 3), (2, 4)]));
     assert_eq!(image::decode(&image::encode(&state)).unwrap(), state);
 }
 
-/// A replica that is to go loses its log: it gets another id, and the old one stays a member until the
-/// group's leader has removed it.
+/// A replica loses its log while it is being removed. It gets a new id, and the old id stays a member until
+/// the Raft leader has removed it.
 #[test]
-fn a_joiner_knows_of_a_member_that_lost_its_log_while_it_was_to_go() {
+fn the_base_membership_keeps_a_replica_that_lost_its_log_during_removal() {
     let mut state = MetadataState::default();
     for node in 1..=4 {
         state.apply(&register(node, node as u128)).unwrap();
@@ -417,15 +418,15 @@ fn a_joiner_knows_of_a_member_that_lost_its_log_while_it_was_to_go() {
     assert_eq!((partition(&state).base(), image::encode(&state)[8]), (reached, 1));
 }
 
-/// A chronik that knows only version 1 reads an image as long as it would lose nothing of it.
+/// A chronik that knows only version 1 can read an image as long as no information would be lost.
 #[test]
-fn a_mark_is_in_the_image_and_goes_with_the_broker() {
+fn a_drain_mark_is_stored_in_the_image_and_removed_with_the_broker() {
     let mut state = MetadataState::default();
     for node in [1, 2] {
         state.apply(&register(node, node as u128)).unwrap();
     }
     let mark = |node, draining| Command::MarkDraining { node: NodeId(node), draining };
-    assert!(state.apply(&mark(3, true)).is_err(), "nobody knows it");
+    assert!(state.apply(&mark(3, true)).is_err(), "broker 3 is not registered");
     let unmarked = image::encode(&state);
     assert_eq!(unmarked[8..12], 1u32.to_le_bytes());
     assert!(!String::from_utf8_lossy(&unmarked).contains("draining"));
@@ -442,7 +443,7 @@ fn a_mark_is_in_the_image_and_goes_with_the_broker() {
 }
 
 #[test]
-fn an_image_of_before_there_were_peers_is_read() {
+fn an_image_without_metadata_replicas_can_be_read() {
     let json = br#"{"cluster_id":"x","brokers":[],"topics":[{"id":"00000000-0000-0000-0000-000000000001","name":"a","configs":{},"partitions":[{"group":1,"replicas":[{"node":1,"peer":1}],"first_leader":1,"leader":null,"in_sync":[1]}]}],"cluster_configs":{},"broker_configs":[],"features":{},"last_group":1,"last_peer":1,"next_producer_id":0,"requests":[]}"#;
     let state = image::decode(&[b"CHRNKMDI\x01\0\0\0", &json[..]].concat()).unwrap();
     assert!(state.metadata_replicas().replicas.is_empty());
@@ -461,5 +462,5 @@ fn a_member_is_replaced_when_its_node_has_a_new_directory() {
         adding: vec![member(3, 4)],
         removing: vec![member(3, 3), member(2, 2)],
     };
-    assert_eq!(replicas.replaced(), [PeerId(3)], "2 leaves with its log");
+    assert_eq!(replicas.replaced(), [PeerId(3)], "peer 2 is being removed but has not lost its log");
 }

@@ -1,7 +1,8 @@
-//! Who is to read which partition. Pure functions of numbers: topics and members are places in lists.
+//! Partition assignors. They are pure functions in which topics and members are list indexes.
 //!
-//! `range` gives what Kafka's gives. Kafka's others break ties by the order of hash maps, so these give equal shares
-//! and move no more, but may name other members. `tasks` has the assignor of streams groups.
+//! `range` produces the same result as Kafka's. Kafka's other assignors break ties by hash map order, so ours
+//! are equally balanced and move no more partitions, but may pick different members. `tasks` contains the
+//! assignor for streams groups.
 
 mod tasks;
 
@@ -10,34 +11,37 @@ use std::rc::Rc;
 
 pub use self::tasks::{Worker, sticky};
 
-/// Rounds in which members of different subscriptions hand partitions on; each brings them nearer.
+/// Maximum number of rounds that move partitions between members with different subscriptions. Each round
+/// improves the balance.
 const LEVELLING_ROUNDS_MAX: usize = 16;
 
-/// A topic or subtopology by its place, and the number of a partition or task.
+/// The index of a topic or subtopology, and a partition or task number.
 pub type Slot = (usize, usize);
 
-/// A member as assignors see it.
+/// An assignor's input for one member.
 #[derive(Clone, Debug)]
 pub struct Subscriber {
-    /// Its topics, in rising order.
+    /// Indexes of the subscribed topics, in ascending order.
     pub topics: Rc<[usize]>,
-    /// Its last target.
+    /// The member's previous target assignment.
     pub had: Vec<Slot>,
 }
 
-/// A way to share partitions out.
+/// A partition assignment strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Assignor {
-    /// Equally many for each, and as few as possible move.
+    /// Gives every member the same number of partitions and moves as few as possible.
     Uniform,
-    /// Each topic in runs, so that equal numbers of equal topics meet in one member.
+    /// Splits each topic into contiguous ranges, so that topics of equal size have the same partition numbers
+    /// on the same member.
     Range,
-    /// For share groups: as uniform, and a partition goes to several members where else some had none.
+    /// For share groups. Like `Uniform`, but assigns a partition to several members if some members would
+    /// otherwise get none.
     Simple,
 }
 
 impl Assignor {
-    /// Kafka's name.
+    /// Returns the assignor's name in Kafka.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -47,7 +51,7 @@ impl Assignor {
         }
     }
 
-    /// The partitions of each member, of topics that have so many each.
+    /// Returns the partitions of each member, given the partition count of each topic.
     #[must_use]
     pub fn assign(self, counts: &[usize], members: &[Subscriber]) -> Vec<Vec<Slot>> {
         let mut sharing = Sharing {
@@ -76,11 +80,11 @@ impl Assignor {
     }
 }
 
-/// An assignment in the making.
+/// An assignment under construction.
 struct Sharing<'a> {
     counts: &'a [usize],
     members: &'a [Subscriber],
-    /// To how many members each partition has gone.
+    /// Number of members that each partition has been assigned to.
     holders: Vec<Vec<usize>>,
     given: Vec<Vec<Slot>>,
 }
@@ -94,19 +98,19 @@ impl Sharing<'_> {
         }
     }
 
-    /// What a member had of these topics, as far as it is still there.
+    /// Returns the member's previous partitions of these topics that still exist.
     fn had_of(&self, member: usize, topics: &[usize]) -> Vec<Slot> {
         let had = self.members[member].had.iter().copied();
         had.filter(|(topic, number)| topics.binary_search(topic).is_ok() && *number < self.counts[*topic])
             .collect()
     }
 
-    /// Shares topics out among members that all read them.
+    /// Distributes topics among members that all subscribe to every one of them.
     fn spread(&mut self, topics: &[usize], readers: &[usize], is_shared: bool) {
         let total: usize = topics.iter().map(|topic| self.counts[*topic]).sum();
         let copies = if is_shared { readers.len().div_ceil(total.max(1)) } else { 1 };
         let quota = |place| share(total * copies, readers.len(), place);
-        // The larger shares are for those that had most.
+        // The larger quotas go to the members that previously had the most partitions.
         let mut hands: Vec<(usize, Vec<Slot>)> =
             readers.iter().map(|one| (*one, self.had_of(*one, topics))).collect();
         hands.sort_by_key(|(_, had)| std::cmp::Reverse(had.len()));
@@ -127,7 +131,7 @@ impl Sharing<'_> {
                 hand.extend(free.remove(at));
             }
         }
-        // Those with room had these already.
+        // The remaining partitions were already held by every member below its quota.
         for slot in free {
             let without = hands.iter_mut().map(|(_, hand)| hand).filter(|hand| !hand.contains(&slot));
             if let Some(hand) = without.min_by_key(|hand| hand.len()) {
@@ -137,8 +141,9 @@ impl Sharing<'_> {
         hands.into_iter().for_each(|(member, hand)| self.given[member].extend(hand));
     }
 
-    /// For different subscriptions: all keep what they had, the rest goes to the readers with fewest, and then
-    /// partitions move from readers with more to readers with fewer.
+    /// Assigns partitions for heterogeneous subscriptions. Members keep their previous partitions, unassigned
+    /// partitions go to the least loaded subscribers, and then partitions move from more loaded to less
+    /// loaded subscribers.
     fn level(&mut self, mut topics: Vec<(usize, Vec<usize>)>) {
         let mut owners: Vec<Vec<Option<usize>>> =
             self.counts.iter().map(|count| vec![None; *count]).collect();
@@ -148,7 +153,8 @@ impl Sharing<'_> {
                 loads[member] += usize::from(*owners[topic][number].get_or_insert(member) == member);
             }
         }
-        // First the topics that weigh most on each of their readers: the others can make up for that.
+        // Start with the topics that have the most partitions per subscriber, so that the other topics can
+        // even out the load.
         topics.sort_by(|(one, of_one), (other, of_other)| {
             let weight = (self.counts[*other] * of_one.len()).cmp(&(self.counts[*one] * of_other.len()));
             weight.then(of_one.len().cmp(&of_other.len()))
@@ -176,7 +182,8 @@ impl Sharing<'_> {
     }
 }
 
-/// Moves partitions of one topic from the fullest of their owners to the emptiest reader; gives how many.
+/// Moves partitions of one topic from the most loaded owners to the least loaded subscribers. Returns the
+/// number moved.
 fn level_topic(owners: &mut [Option<usize>], readers: &[usize], loads: &mut [usize]) -> usize {
     let mut held: BTreeSet<(usize, usize)> =
         owners.iter().zip(0..).filter_map(|(owner, number)| Some(((*owner)?, number))).collect();
@@ -199,7 +206,7 @@ fn level_topic(owners: &mut [Option<usize>], readers: &[usize], loads: &mut [usi
     moved
 }
 
-/// How many of `total` the member at `place` gets; the first ones get what does not go even.
+/// Returns the quota of the member at index `place`. The first members get the remainder of the division.
 fn share(total: usize, member_count: usize, place: usize) -> usize {
     total / member_count + usize::from(place < total % member_count)
 }

@@ -1,6 +1,7 @@
-//! The assignor `sticky` of streams groups: a task stays where its state is, as far as shares stay equal. Pure.
+//! The `sticky` assignor for streams groups. A task stays with the member that has its state, as long as the
+//! load stays balanced. Pure.
 //!
-//! Invariant: no process has a task twice, in whatever roles.
+//! Invariant: no process holds the same task twice, in any combination of roles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,15 +10,16 @@ use super::Slot;
 /// A member of a streams group, with its tasks.
 #[derive(Clone, Debug, Default)]
 pub struct Worker {
-    /// The instance of the application that it is a thread of, numbered from 0.
+    /// Index, from 0, of the application instance that this thread belongs to.
     pub process: usize,
-    /// What it runs.
+    /// The active tasks.
     pub active: Vec<Slot>,
-    /// Whose state it keeps a copy of.
+    /// The standby tasks.
     pub standby: Vec<Slot>,
 }
 
-/// The workers with their new tasks. Each subtopology has so many tasks, and state or not.
+/// Returns the workers with their new tasks. Each subtopology is given as its task count and whether it is
+/// stateful.
 #[must_use]
 pub fn sticky(subtopologies: &[(usize, bool)], standby_count: usize, before: &[Worker]) -> Vec<Worker> {
     if before.is_empty() {
@@ -45,16 +47,16 @@ pub fn sticky(subtopologies: &[(usize, bool)], standby_count: usize, before: &[W
     floor.workers
 }
 
-/// Its workers by their loads, and its tasks.
+/// A process: its workers ordered by load, and its tasks.
 type Process = (BTreeSet<(usize, usize)>, BTreeSet<Slot>);
 type Role = fn(&mut Worker) -> &mut Vec<Slot>;
 
-/// An assignment in the making.
+/// An assignment under construction.
 struct Floor {
     workers: Vec<Worker>,
 
     processes: Vec<Process>,
-    /// Processes by the load of their emptiest worker, then by tasks for each worker.
+    /// Processes ordered by the load of their least loaded worker, then by tasks per worker.
     by_load: BTreeSet<(usize, usize, usize)>,
 }
 
@@ -71,14 +73,15 @@ impl Floor {
         floor
     }
 
-    /// Gives tasks to those that had them, while these have less than their share; the rest to who has least.
+    /// Assigns tasks to their previous holders while those are below their quota, and the rest to the least
+    /// loaded workers.
     fn hand_out(&mut self, mut tasks: Vec<Slot>, formers: &[BTreeMap<Slot, Vec<usize>>], role: Role) {
         let everybody = 0..self.workers.len();
         let total = tasks.len() + everybody.clone().map(|one| self.load(one)).sum::<usize>();
         let share = total / everybody.len();
         let mut larger_shares =
             (total % everybody.len()).saturating_sub(everybody.filter(|one| self.load(*one) > share).count());
-        // By number: who has too many keeps some of each subtopology.
+        // Sort by task number, so that an overloaded worker keeps some tasks of each subtopology.
         tasks.sort_by_key(|(part, number)| (*number, *part));
         for holders in formers {
             tasks.retain(|task| {
@@ -91,7 +94,7 @@ impl Floor {
                 false
             });
         }
-        // By subtopology: each is dealt round.
+        // Sort by subtopology, so that each subtopology is distributed round-robin.
         tasks.sort_unstable();
         for task in tasks {
             let mut processes = self.by_load.iter().map(|(_, _, process)| &self.processes[*process]);

@@ -33,7 +33,7 @@ pub(super) const fn range(low: u32, high: u32) -> Set {
     (Set::MAX >> (127 - high)) & (Set::MAX << low)
 }
 
-/// As [`range`], with the letters that the Kelvin sign and the long s stand for when case is ignored.
+/// Like [`range`], plus the ASCII letters that the Kelvin sign and the long s match when case is ignored.
 pub(super) fn folding_range(low: u32, high: u32) -> Set {
     let also = |code: u32, letter: u8| Set::from((low..=high).contains(&code)) << letter;
     range(low, high) | also(0x212a, b'k') | also(0x17f, b's')

@@ -16,12 +16,12 @@ use self::classes::Set;
 const REPEAT_MAX: u32 = 1_000;
 /// The `regex` crate's own limit is 250 levels, of which a group takes up to four.
 const DEPTH_MAX: usize = 60;
-/// Bounds the time of translating, which happens on the shard.
+/// Limits the translation time, because translation runs on the shard.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
 
 type Parsed<T> = Result<T, &'static str>;
 
-/// The pattern for the `regex` crate with Unicode off, or why RE2 rejects it.
+/// Returns the pattern for the `regex` crate with Unicode off, or the reason why RE2 rejects it.
 pub(super) fn translate(pattern: &str) -> Parsed<String> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err("it is longer than 64 KiB");
@@ -44,7 +44,8 @@ struct Parser<'a> {
     /// For each open group: where it begins in `out`, and `ignores_case` before it.
     groups: Vec<(usize, bool)>,
     names: BTreeSet<&'a str>,
-    /// Where in `out` the item begins that an operator would repeat, and whether it is repeated already.
+    /// Position in `out` of the item that an operator would repeat, and whether that item is already
+    /// repeated.
     item: Option<(usize, bool)>,
     /// An operator must not follow here.
     is_after_operator: bool,
@@ -61,7 +62,7 @@ impl<'a> Parser<'a> {
         self.rest.strip_prefix(prefix).map(|rest| self.rest = rest).is_some()
     }
 
-    /// The text before `end`; consumes both.
+    /// Consumes input up to and including `end`, and returns the text before `end`.
     fn until(&mut self, end: &str) -> Option<&'a str> {
         let (before, after) = self.rest.split_once(end)?;
         self.rest = after;
@@ -109,7 +110,7 @@ impl<'a> Parser<'a> {
     }
 
     fn push_set(&mut self, mut set: Set) {
-        // The empty set is a byte that no name has.
+        // Represent the empty set by a byte that no topic name contains.
         self.push(if set == 0 { r"[\xff" } else { "[" });
         while set != 0 {
             let low = set.trailing_zeros();
@@ -150,7 +151,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// After `{`: the text of `n}`, `n,}` or `n,m}`. Before anything else the brace is a literal.
+    /// Parses `n}`, `n,}` or `n,m}` after `{`. If anything else follows, the brace is a literal.
     fn counts(&mut self) -> Parsed<Option<&'a str>> {
         let rest = self.rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
         let counts = &self.rest[..self.rest.len() - rest.len()];
@@ -168,7 +169,7 @@ impl<'a> Parser<'a> {
         if low > high || high > REPEAT_MAX { Err("invalid repeat count") } else { Ok(Some(counts)) }
     }
 
-    /// After `(`: a group, or flags for the rest of the enclosing one.
+    /// Parses what follows `(`: a group, or flags for the rest of the enclosing group.
     fn open_group(&mut self) -> Parsed<()> {
         let before = self.ignores_case;
         if self.eat("?P<") || self.eat("?<") {
@@ -190,7 +191,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// After `(?`. Returns whether a group follows the flags.
+    /// Parses the flags after `(?`. Returns whether a group follows them.
     fn flags(&mut self) -> Parsed<bool> {
         let (mut is_on, mut lacks_flag) = (true, false);
         loop {
@@ -204,7 +205,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// After `\`, outside a class.
+    /// Parses an escape after `\`, outside a character class.
     fn escape(&mut self) -> Parsed<()> {
         if let Some(letter) = ["A", "z", "b", "B"].into_iter().find(|letter| self.eat(letter)) {
             self.push(&format!(r"(?:\{letter})"));
@@ -219,7 +220,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// After `\`: `\d`, `\p{…}` and the like, if one follows.
+    /// Parses a class such as `\d` or `\p{…}` after `\`, if one follows.
     fn escaped_class(&mut self) -> Parsed<Option<Set>> {
         let Some(letter) = self.rest.chars().next() else { return Ok(None) };
         let is_negated = letter.is_ascii_uppercase();
@@ -238,7 +239,7 @@ impl<'a> Parser<'a> {
         Ok(Some(self.named(set, is_negated != name.starts_with('^'))))
     }
 
-    /// After `\`: the code point that the escape stands for.
+    /// Parses an escaped character after `\` and returns its code point.
     fn escaped_character(&mut self) -> Parsed<u32> {
         let octal = self.rest.bytes().take(3).take_while(|byte| matches!(byte, b'0'..=b'7')).count();
         // A single digit other than 0 would be a backreference.
@@ -263,7 +264,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A code point in the next `digits` digits.
+    /// Parses the next `digits` digits as a code point.
     fn number(&mut self, digits: usize, radix: u32) -> Parsed<u32> {
         let text = self.rest.get(..digits).filter(|text| text.chars().all(|c| c.is_digit(radix)));
         let code = text.and_then(|text| u32::from_str_radix(text, radix).ok());
@@ -272,7 +273,7 @@ impl<'a> Parser<'a> {
         Ok(code)
     }
 
-    /// After `[`.
+    /// Parses a character class after `[`.
     fn class(&mut self) -> Parsed<Set> {
         let is_negated = self.eat("^");
         let mut set = self.class_item()?;
@@ -318,9 +319,10 @@ mod tests {
     use super::super::patterns::compile;
     use super::*;
 
-    /// Each row: pattern, whether it is valid, a name that it matches, one that it does not; by RE2/J 1.8.
+    /// Each row has a pattern, whether it is valid, a name that matches and a name that does not, according
+    /// to RE2/J 1.8.
     #[test]
-    fn patterns_mean_what_they_mean_in_re2j() {
+    fn patterns_match_as_in_re2j() {
         for row in include_str!("cases.tsv").lines() {
             let [pattern, valid, matched, unmatched] = row.split('\t').collect::<Vec<_>>()[..] else {
                 panic!("four columns: {row}")
@@ -336,7 +338,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_translated_compiles(pattern in r"[-a1é,:^$.*+?|(){}\[\]\\QEpxdi<>]{0,12}") {
+        fn translated_patterns_compile(pattern in r"[-a1é,:^$.*+?|(){}\[\]\\QEpxdi<>]{0,12}") {
             prop_assert_eq!(translate(&pattern).is_ok(), compile(&pattern).is_ok());
         }
     }

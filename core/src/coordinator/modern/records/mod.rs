@@ -1,9 +1,10 @@
-//! The records of modern groups in `__consumer_offsets`, as Kafka 4.3.1 has them: a group is cut into [`Part`]s, and
-//! each part is a key. Pure. `values` has the forms of the values, `parts` what goes into them.
+//! The records of modern groups in `__consumer_offsets`, in the format of Kafka 4.3.1. A group is split into
+//! [`Part`]s, and each part has its own record key. Pure. `values` defines the value schemas, and `parts`
+//! converts between group state and values.
 //!
 //! ```text
 //! key    i16 type, string group [, string member or regular expression]
-//! value  i16 version 0, then flexible; none deletes
+//! value  i16 version 0, then the flexible encoding; a null value is a tombstone
 //! ```
 
 mod parts;
@@ -17,26 +18,26 @@ use crate::coordinator::Name;
 use crate::coordinator::records::RecordError;
 use crate::coordinator::wire::{Reader, put_string};
 
-/// What one record holds of a group; in the order in which they are written.
+/// The part of a group that one record stores. The variants are in the order in which they are written.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
-    /// What a member says of itself.
+    /// A member's profile.
     Member(Name),
     /// The topics that a regular expression matches.
     Regex(Name),
     /// The group's epoch.
     Group,
-    /// The topology of a streams group; the topics in which a share group has states.
+    /// The topology of a streams group, or the topics for which a share group has states.
     Topics,
-    /// What a member is to have.
+    /// A member's target assignment.
     Target(Name),
-    /// The epoch of the targets.
+    /// The epoch of the target assignment.
     TargetEpoch,
-    /// What a member has.
+    /// A member's current assignment.
     Current(Name),
 }
 
-/// What a record is about.
+/// The key of a modern group's record.
 pub(super) struct Key {
     pub group: Name,
     pub kind: Kind,
@@ -48,7 +49,7 @@ impl Part {
         [Self::Member(id.clone()), Self::Target(id.clone()), Self::Current(id.clone())]
     }
 
-    /// The order in which they are deleted.
+    /// Returns the position of this part in the deletion order.
     pub fn deletion_rank(&self) -> u8 {
         match self {
             Self::Current(_) => 0,
@@ -60,7 +61,7 @@ impl Part {
         }
     }
 
-    /// Kafka's type of its record in a group of this kind.
+    /// Returns Kafka's record type for this part in a group of the given kind.
     fn record_type(&self, kind: Kind) -> i16 {
         let by_kind = match self {
             Self::Member(_) => [5, 10, 19],
@@ -87,7 +88,7 @@ impl Key {
         bytes.freeze()
     }
 
-    /// None for a record of another type.
+    /// Decodes a key. Returns `None` if the record does not belong to a modern group.
     pub fn decode(bytes: &[u8]) -> Result<Option<Self>, RecordError> {
         let mut reader = Reader::new(bytes);
         let record_type = reader.i16()?;

@@ -1,4 +1,4 @@
-//! From the parts of a group to the values of their records, and back. Pure.
+//! Conversion between the parts of a group and their record values. Pure.
 
 use bytes::Bytes;
 use chronik_net::codec::modern::{Assignment, KeyValue, Partitions, Tasks, TopicPartitions, Topology};
@@ -12,11 +12,11 @@ use super::values::*;
 use crate::coordinator::records::RecordError;
 use crate::coordinator::wire::{decode_value, encode_value};
 
-/// The one setting that an assignment of tasks depends on.
+/// The only setting that a task assignment depends on.
 const STANDBY_COUNT: &str = "num.standby.replicas";
 
 impl ModernGroup {
-    /// The value of a part's record; none where the part is gone.
+    /// Returns the record value for a part, or `None` if the part has been removed.
     pub fn value(&self, part: &Part) -> Option<Bytes> {
         Some(match part {
             Part::Member(id) => write_profile(self.kind, self.members.get(id)?.profile.clone()),
@@ -57,7 +57,7 @@ impl ModernGroup {
         })
     }
 
-    /// Takes in a part. Its indexes are made when all are there.
+    /// Restores a part from its record value. The group's indexes are built after all parts are restored.
     pub fn restore(&mut self, part: &Part, bytes: &[u8]) -> Result<(), RecordError> {
         let (kind, value) = (self.kind, (part.record_type(self.kind), bytes));
         match part {
@@ -91,7 +91,7 @@ impl ModernGroup {
                 self.application.is_valid = validated_topology_epoch.is_some_and(|epoch| epoch >= 0);
             }
             Part::Topics => match kind {
-                // Kafka 4.0 alone wrote it.
+                // Only Kafka 4.0 wrote this record.
                 Kind::Consumer => {}
                 Kind::Share => self.restore_shared(decode_value(value)?),
                 Kind::Streams => {
@@ -140,7 +140,7 @@ impl ModernGroup {
 /// The type of a record, and its value.
 type Typed<'a> = (i16, &'a [u8]);
 
-/// A struct of the fields of the same names in another one, and of what follows.
+/// Builds a struct from the same-named fields of another struct, plus the fields listed after the semicolon.
 macro_rules! moved {
     ($from:ident => $to:ident: $($field:ident)*; $($rest:tt)*) => { $to { $($field: $from.$field,)* $($rest)* } };
 }
@@ -191,7 +191,7 @@ fn read_target(kind: Kind, value: Typed<'_>) -> Result<Units, RecordError> {
     Ok(units(&topics, Source::Topic).collect())
 }
 
-/// Kafka numbers the states of members from 0, and in streams groups from 1.
+/// Kafka numbers member states from 0, except in streams groups, where it starts at 1.
 fn first_state(kind: Kind) -> i8 {
     i8::from(kind == Kind::Streams)
 }
@@ -251,7 +251,8 @@ fn read_current(kind: Kind, value: Typed<'_>) -> Result<Current, RecordError> {
             (read.epoch, read.previous_epoch, read.state, both)
         }
     };
-    // By what it has, so that a state of a newer version hands nothing on too soon.
+    // Check for pending revocations first, so that an unknown state from a newer version cannot release units
+    // too early.
     let progress = match state == first_state(kind) {
         _ if !revoking.is_empty() => Progress::Unrevoked,
         true => Progress::Stable,
@@ -269,7 +270,7 @@ fn with_epochs<K: Clone + PartialEq>(held: &Held, key: fn(&Source) -> Option<&K>
     list
 }
 
-/// Where a record has no epochs of units, the member's counts.
+/// Reads units with their epochs. Units without a stored epoch get the member's epoch.
 fn held<K: Clone>(list: &[Partitions<K>], source: fn(K) -> Source, member_epoch: i32) -> Held {
     let epochs = list.iter().flat_map(|row| {
         let stored = row.epochs.iter().flatten().flatten().copied();

@@ -1,5 +1,5 @@
-//! The forms of the records' values, by the schemas of Kafka's group coordinator. Targets and topologies have the
-//! forms that requests give them.
+//! The record value schemas of Kafka's group coordinator. Target assignments and topologies reuse the
+//! protocol message types.
 
 use bytes::Bytes;
 use chronik_net::codec::modern::{KeyValue, Partitions, TaskIds, TopicPartitions, UserEndpoint};
@@ -10,13 +10,13 @@ use uuid::Uuid;
 use crate::coordinator::Name;
 
 flexible! {
-    /// Type 3, with the hash of the topics; types 6, 12 and 20, with the time.
+    /// Type 3, where `beside` is the topics hash, and types 6, 12 and 20, where it is a timestamp.
     struct Epoch {
         epoch: i32,
         0 => beside: i64,
     }
 
-    /// Types 11 and 17; the latter has the tagged fields.
+    /// Types 11 and 17. Only type 17 has the tagged fields.
     struct HashedEpoch {
         epoch: i32,
         hash: i64,
@@ -37,14 +37,14 @@ flexible! {
         0 => classic: MaybeClassic,
     }
 
-    /// What only a member of the classic protocol has.
+    /// Metadata of a member that uses the classic protocol.
     struct Classic {
         session_timeout_ms: i32,
-        /// At least one, the best first.
+        /// At least one, in order of preference.
         protocols: Vec<Protocol>,
     }
 
-    /// An assignor of its own, with its subscription.
+    /// A client-side assignor, with the member's subscription for it.
     struct Protocol {
         name: Name,
         metadata: Bytes,
@@ -145,7 +145,8 @@ impl Classic {
     }
 }
 
-/// In a tagged field null is 0, not −1. It is always written: Kafka takes a member without the field for a classic one.
+/// An optional [`Classic`] in a tagged field, where null is encoded as 0 rather than −1. The field is always
+/// written, because Kafka treats a member without it as a classic member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MaybeClassic(pub Option<Classic>);
 

@@ -1,17 +1,17 @@
-//! Who gets which partition, in cases that can be followed by hand. `tests/tests/together/group_assignors.rs` has
-//! thousands more, beside Kafka's own classes.
+//! Assignor tests that are small enough to check by hand. `tests/tests/together/group_assignors.rs` compares
+//! thousands more cases with Kafka's own classes.
 
 use super::*;
 use crate::coordinator::modern::assignors::{Assignor, Slot, Subscriber};
 
-/// Members of these topics that had this.
+/// Runs an assignor for members given as (subscribed topics, previous partitions).
 fn assign(assignor: Assignor, counts: &[usize], members: &[(&[usize], &[Slot])]) -> Vec<Vec<Slot>> {
     let member =
         |(topics, had): &(&[usize], &[Slot])| Subscriber { topics: (*topics).into(), had: had.to_vec() };
     assignor.assign(counts, &members.iter().map(member).collect::<Vec<_>>())
 }
 
-/// The same of one topic, by the numbers of its partitions.
+/// Runs an assignor for a single topic, with partitions given by number.
 fn of_one_topic(assignor: Assignor, count: usize, had: &[&[usize]]) -> Vec<Vec<usize>> {
     let had: Vec<Vec<Slot>> =
         had.iter().map(|numbers| numbers.iter().map(|number| (0, *number)).collect()).collect();
@@ -21,7 +21,7 @@ fn of_one_topic(assignor: Assignor, count: usize, had: &[&[usize]]) -> Vec<Vec<u
 }
 
 #[test]
-fn range_gives_each_topic_in_runs() {
+fn range_assigns_contiguous_ranges_of_each_topic() {
     assert_eq!(of_one_topic(Assignor::Range, 4, &[&[3], &[], &[0]]), [vec![0, 1], vec![2], vec![3]]);
     let first = vec![(0, 0), (0, 1), (1, 0), (1, 1)];
     assert_eq!(
@@ -35,7 +35,7 @@ fn range_gives_each_topic_in_runs() {
 }
 
 #[test]
-fn range_takes_static_members_first_in_the_order_of_their_instances() {
+fn range_orders_static_members_first_by_instance_id() {
     let mut bench = Bench::modern();
     for (member, instance) in [("a", None), ("b", Some("second")), ("c", Some("first"))] {
         let (instance_id, assignor) = (instance.map(Into::into), Some("range".into()));

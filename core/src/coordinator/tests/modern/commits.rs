@@ -11,7 +11,7 @@ fn commit(bench: &mut Bench, version: i16, member: &str, epoch: i32, partition: 
 }
 
 #[test]
-fn an_older_epoch_commits_what_the_member_has_had_since() {
+fn an_older_epoch_may_commit_partitions_held_since_that_epoch() {
     let mut bench = Bench::modern();
     let (old, _) = bench.say(beat("a", 0, &[])).unwrap();
     bench.set_topic("t", 1, 7);

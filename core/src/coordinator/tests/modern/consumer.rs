@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_partition_moves_once_its_owner_is_rid_of_it_whoever_coordinates() {
+fn a_partition_moves_only_after_its_owner_revokes_it_across_failovers() {
     let mut bench = Bench::modern();
     let steps: [(&str, &[i32], &[i32], &str); 13] = [
         ("a", &[], &ALL, "Stable"),
@@ -33,11 +33,11 @@ fn a_partition_moves_once_its_owner_is_rid_of_it_whoever_coordinates() {
     assert_eq!([bench.step("a", &[0, 1]), bench.step("b", &[3, 4])], [[0, 1, 2], [3, 4, 5]]);
     let written = bench.log.len();
     bench.step("a", &[0, 1, 2]);
-    assert_eq!(bench.log.len(), written, "a heartbeat at rest writes nothing");
+    assert_eq!(bench.log.len(), written, "a steady-state heartbeat writes nothing");
 }
 
 #[test]
-fn a_topic_that_comes_grows_and_is_made_again_is_assigned() {
+fn created_expanded_and_recreated_topics_are_assigned() {
     let mut bench = Bench::modern();
     bench.topics.0.clear();
     bench.configure(|_| {});
@@ -50,7 +50,7 @@ fn a_topic_that_comes_grows_and_is_made_again_is_assigned() {
 }
 
 #[test]
-fn only_its_epoch_the_one_before_and_zero_are_taken() {
+fn only_the_current_epoch_the_previous_epoch_and_zero_are_accepted() {
     let mut bench = Bench::modern();
     let (old, _) = bench.say(beat("a", 0, &[])).unwrap();
     bench.step("b", &[]);
@@ -69,7 +69,7 @@ fn only_its_epoch_the_one_before_and_zero_are_taken() {
 }
 
 #[test]
-fn who_is_silent_or_gives_nothing_up_is_removed() {
+fn members_that_time_out_or_do_not_revoke_are_removed() {
     let mut bench = Bench::modern();
     let (epoch, _) = bench.say(beat("a", 0, &[])).unwrap();
     for _ in 0..4 {
@@ -87,7 +87,7 @@ fn who_is_silent_or_gives_nothing_up_is_removed() {
 }
 
 #[test]
-fn a_static_member_returns_unnoticed_and_is_there_once() {
+fn a_static_member_rejoins_without_a_rebalance_and_duplicates_are_fenced() {
     let mut bench = Bench::modern();
     let own =
         |member, epoch| ConsumerHeartbeat { instance_id: Some("one".into()), ..beat(member, epoch, &[]) };
@@ -143,7 +143,7 @@ fn an_expression_matches_whole_names_that_its_member_may_see() {
 }
 
 #[test]
-fn a_wrong_heartbeat_leaves_nothing_behind() {
+fn an_invalid_heartbeat_writes_no_records() {
     let (mut bench, good) = (Bench::modern(), || beat("a", 0, &[]));
     for (wrong, code) in [
         (beat(" ", 0, &[]), 42),
@@ -164,7 +164,7 @@ fn a_wrong_heartbeat_leaves_nothing_behind() {
 }
 
 #[test]
-fn the_assignor_is_that_of_the_majority() {
+fn the_assignor_is_chosen_by_majority() {
     let mut bench = Bench::modern();
     for (member, named, chosen) in
         [("a", "range", "range"), ("b", "uniform", "uniform"), ("c", "range", "range")]
@@ -175,7 +175,7 @@ fn the_assignor_is_that_of_the_majority() {
 }
 
 #[test]
-fn no_answer_leaves_before_its_records_and_it_may_be_asked_for_again() {
+fn responses_wait_for_their_records_and_requests_can_be_retried() {
     for was_committed in [false, true] {
         let mut bench = Bench::modern();
         let (epoch, _) = bench.say(beat("a", 0, &[])).unwrap();
@@ -204,7 +204,7 @@ fn no_answer_leaves_before_its_records_and_it_may_be_asked_for_again() {
 }
 
 #[test]
-fn a_hundred_members_at_once_cost_two_targets_and_three_heartbeats() {
+fn a_hundred_members_joining_together_need_two_target_assignments_and_three_heartbeats() {
     let mut bench = Bench::new();
     bench.set_topic("t", 1, 300);
     let mut members = vec![(0, Vec::new()); 100];
@@ -225,9 +225,9 @@ fn a_hundred_members_at_once_cost_two_targets_and_three_heartbeats() {
     }
 }
 
-/// One that repeats its timeout is never taken for a heartbeat at rest, and means the same.
+/// A heartbeat that repeats its rebalance timeout has the same meaning but never takes the fast path.
 #[test]
-fn heartbeats_at_rest_lead_to_the_same_answers_and_records_as_any() {
+fn fast_path_heartbeats_give_the_same_responses_and_records_as_the_regular_path() {
     use rand::{Rng, SeedableRng};
     let run = |seed, rebalance_timeout_ms| {
         let (mut bench, mut rng) = (Bench::modern(), rand::rngs::SmallRng::seed_from_u64(seed));

@@ -5,7 +5,7 @@ use crate::coordinator::tests::group_listing::{delete_codes, delete_request, des
 
 const KINDS: [&str; 4] = ["classic", "consumer", "share", "streams"];
 
-/// A member joins the three new kinds of groups, or leaves them. Each has its kind for a name.
+/// Joins or leaves one group of each modern kind. Each group is named after its kind.
 fn beat_all(bench: &mut Bench, member: &str, member_epoch: i32) {
     let consumer = ConsumerHeartbeat { group_id: "consumer".into(), ..beat(member, member_epoch, &[]) };
     let share = ShareHeartbeat {
@@ -26,7 +26,7 @@ fn beat_all(bench: &mut Bench, member: &str, member_epoch: i32) {
     assert!(faults.iter().all(|fault| fault.is_none()), "{faults:?}");
 }
 
-/// The kinds of the groups that pass these filters.
+/// Returns the kinds of the groups that match these filters.
 fn kinds(bench: &mut Bench, states: &[&str], types: &[&str]) -> Vec<String> {
     let mut found = listed_as(bench, states, types, |group| {
         assert_eq!(group.group_id.0, group.group_type);
@@ -36,7 +36,7 @@ fn kinds(bench: &mut Bench, states: &[&str], types: &[&str]) -> Vec<String> {
     found
 }
 
-/// Error and state of the three new groups, each as its own API describes it.
+/// Returns the error code and state of the three modern groups, each from its own describe API.
 fn states(bench: &mut Bench) -> [(i16, String); 3] {
     let about = |id: &str| DescribeGroups { group_ids: vec![id.into()], ..Default::default() };
     let consumer = ask!(bench, ConsumerGroupDescribe, about("consumer")).groups.remove(0);
@@ -47,7 +47,7 @@ fn states(bench: &mut Bench) -> [(i16, String); 3] {
 }
 
 #[test]
-fn each_kind_is_listed_described_and_deleted_as_what_it_is() {
+fn each_group_kind_is_listed_described_and_deleted() {
     let mut bench = Bench::modern();
     assert_eq!(states(&mut bench).map(|(code, _)| code), [69; 3]);
     let classic = bench.stable_group("classic", 1);

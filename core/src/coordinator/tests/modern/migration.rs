@@ -1,11 +1,11 @@
-//! From the classic protocol to the new one and back.
+//! Tests of migration from the classic protocol to the consumer protocol and back.
 
 use kafka_protocol::messages::ConsumerProtocolAssignment;
 use kafka_protocol::protocol::Decodable;
 
 use super::*;
 
-/// Partitions of `t`, as subscriptions and assignments have them.
+/// Encodes partitions of `t` in the format of subscriptions and assignments.
 fn embedded(partitions: &[i32]) -> Vec<u8> {
     let numbers = [partitions.len() as i32].into_iter().chain(partitions.iter().copied());
     [0, 0, 0, 1, 0, 1, b't'].into_iter().chain(numbers.flat_map(i32::to_be_bytes)).collect()
@@ -18,7 +18,7 @@ fn join_owning(id: &str, owned: &[i32]) -> RequestKind {
     )
 }
 
-/// A classic group of one member that had `owned` when it joined, and gave itself `assigned`.
+/// Creates a classic group with one member that owned `owned` when it joined and assigned itself `assigned`.
 fn classic(owned: &[i32], assigned: &[i32], user_data: &[u8]) -> (Bench, String) {
     let mut bench = Bench::modern();
     let call = bench.send(3, join_owning("", owned));
@@ -30,7 +30,7 @@ fn classic(owned: &[i32], assigned: &[i32], user_data: &[u8]) -> (Bench, String)
     (bench, id)
 }
 
-/// A classic member of a consumer group is told to join, does so, and syncs: what it may have.
+/// Heartbeats, rejoins and syncs as a classic member of a consumer group. Returns the assigned partitions.
 fn rejoin(bench: &mut Bench, id: &str, owned: &[i32]) -> Vec<i32> {
     let epoch = bench.epoch_of(id);
     assert_eq!(bench.heartbeat("g", id, epoch), 27);
@@ -42,7 +42,7 @@ fn rejoin(bench: &mut Bench, id: &str, owned: &[i32]) -> Vec<i32> {
 }
 
 #[test]
-fn there_and_back_with_another_coordinator_after_each_step() {
+fn upgrade_and_downgrade_with_a_failover_after_each_step() {
     let (mut bench, old) = classic(&[], &ALL, b"");
     assert_eq!(commit_code(Some(bench.ask(8, member_commit("g", &old, 1, 7)))), 0);
     for owned in [&ALL[..], &ALL[..3]] {
@@ -62,7 +62,7 @@ fn there_and_back_with_another_coordinator_after_each_step() {
 }
 
 #[test]
-fn what_a_cooperative_member_is_giving_up_stays_its_own_through_both_changes() {
+fn a_cooperative_member_keeps_unrevoked_partitions_through_upgrade_and_downgrade() {
     let (mut bench, old) = classic(&ALL, &[0, 1, 2], b"");
     assert!(bench.step("new", &[]).is_empty());
     assert_eq!(rejoin(&mut bench, &old, &ALL), [0, 1, 2]);
@@ -73,13 +73,13 @@ fn what_a_cooperative_member_is_giving_up_stays_its_own_through_both_changes() {
 }
 
 #[test]
-fn the_policy_or_an_assignor_with_data_keeps_a_group_as_it_is() {
+fn the_migration_policy_or_assignor_user_data_prevents_an_upgrade() {
     for (user_data, may_change) in [(&b"own"[..], true), (b"", false)] {
         let (mut bench, old) = classic(&[], &ALL, user_data);
         bench.configure(|settings| (settings.may_upgrade, settings.may_downgrade) = (may_change, may_change));
         assert_eq!((bench.say(beat("new", 0, &[])), bench.heartbeat("g", &old, 1)), (Err(69), 0));
         bench.ask(5, leave_request("g", &[(&old, None)]));
-        assert_eq!(bench.step("new", &[]), ALL, "an empty one changes in any case");
+        assert_eq!(bench.step("new", &[]), ALL, "an empty group can always be converted");
         assert_eq!(
             joined(Some(bench.ask(9, join_owning("", &[])))).error_code,
             if may_change { 79 } else { 23 }

@@ -15,7 +15,7 @@ use crate::coordinator::modern::Settings;
 
 const ALL: [i32; 6] = [0, 1, 2, 3, 4, 5];
 
-/// The answer to a request of this API.
+/// Sends a request of this API and returns its response.
 macro_rules! ask {
     ($bench:expr, $api:ident, $request:expr) => {
         match $bench.ask(1, kind(ModernRequest::$api($request))) {
@@ -34,7 +34,7 @@ fn about_g() -> DescribeGroups {
     DescribeGroups { group_ids: vec!["g".into()], ..Default::default() }
 }
 
-/// A heartbeat that says everything.
+/// Returns a full heartbeat, with subscription, timeout and owned partitions.
 fn beat(member: &str, member_epoch: i32, owned: &[i32]) -> ConsumerHeartbeat {
     let row = Partitions { of: Uuid::from_u128(1), partitions: owned.to_vec(), epochs: None };
     ConsumerHeartbeat {
@@ -48,7 +48,7 @@ fn beat(member: &str, member_epoch: i32, owned: &[i32]) -> ConsumerHeartbeat {
     }
 }
 
-/// The epoch and the partitions in an answer, or its error.
+/// Returns the epoch and partitions in a response, or its error code.
 fn told(answer: HeartbeatAnswer) -> Result<(i32, Vec<i32>), i16> {
     let partitions =
         answer.assignment.into_iter().flat_map(|given| given.topics).flat_map(|row| row.partitions);
@@ -60,7 +60,7 @@ fn told(answer: HeartbeatAnswer) -> Result<(i32, Vec<i32>), i16> {
 }
 
 impl Bench {
-    /// Every change gets its target at once.
+    /// Creates a bench in which the target assignment is recomputed immediately after every change.
     fn modern() -> Self {
         let mut bench = Self::new();
         bench.configure(|settings| {
@@ -85,7 +85,8 @@ impl Bench {
         told(ask!(self, ConsumerGroupHeartbeat, beat))
     }
 
-    /// A member that has these partitions sends a heartbeat at its epoch, or joins. Gives what it may have.
+    /// Sends a heartbeat at the member's epoch with these owned partitions, or joins. Returns the assigned
+    /// partitions.
     fn step(&mut self, member: &str, owned: &[i32]) -> Vec<i32> {
         let epoch = self.epoch_of(member);
         self.say(beat(member, epoch, owned)).unwrap().1
@@ -99,7 +100,8 @@ impl Bench {
         ask!(self, ConsumerGroupDescribe, about_g()).groups.remove(0)
     }
 
-    /// A failover to a log that has been written again, up to the middle of the copy; and one to the copy alone.
+    /// Fails over twice: to a partition log that ends halfway through being rewritten, and to the rewritten
+    /// copy alone.
     fn fail_over_rewritten(&mut self) {
         let (before, live) = (self.group(), self.coordinator.live_records().collect::<Vec<_>>());
         for log in [[&self.log, &live[..live.len() / 2]].concat(), live] {
@@ -109,7 +111,7 @@ impl Bench {
         }
     }
 
-    /// Whatever byte of a record is wrong, a coordinator loads the rest.
+    /// Checks that a coordinator loads the remaining records whichever byte of one record is corrupt.
     fn survives_damage(&self) {
         let live: Vec<Record> = self.coordinator.live_records().collect();
         for record in &live {

@@ -1,4 +1,4 @@
-//! Share groups at their group coordinator.
+//! Tests of the group coordinator's handling of share groups.
 
 use chronik_net::codec::ErrorCode;
 
@@ -16,7 +16,8 @@ fn join(bench: &mut Bench, member: &str) -> Result<Vec<i32>, i16> {
     told(ask!(bench, ShareGroupHeartbeat, beat)).map(|(_, given)| given)
 }
 
-/// Answers the changes that share coordinators are asked for within a moment.
+/// Advances the clock briefly and replies with `error` to the state changes requested from share
+/// coordinators.
 fn serve(bench: &mut Bench, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
     bench.errands.clear();
     bench.advance(200);
@@ -30,7 +31,7 @@ fn serve(bench: &mut Bench, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
 }
 
 #[test]
-fn partitions_are_assigned_once_they_have_states_and_these_go_before_the_group() {
+fn states_are_created_before_assignment_and_deleted_before_the_group() {
     let mut bench = Bench::modern();
     bench.set_topic("t", 1, 1);
     for error in [ErrorCode::NotCoordinator, ErrorCode::None] {
@@ -65,9 +66,10 @@ fn partitions_are_assigned_once_they_have_states_and_these_go_before_the_group()
     assert!(bench.answer(call).is_some() && bench.coordinator.live_records().count() == 0);
 }
 
-/// One that repeats its topics is never taken for a heartbeat at rest, and is always told its partitions.
+/// A heartbeat that repeats its topics never takes the fast path, and its response always includes the
+/// assignment.
 #[test]
-fn heartbeats_at_rest_lead_to_the_same_partitions_and_records_as_any() {
+fn fast_path_heartbeats_give_the_same_partitions_and_records_as_the_regular_path() {
     use rand::{Rng, SeedableRng};
     let run = |seed, repeats: bool| {
         let (mut bench, mut rng) = (Bench::modern(), rand::rngs::SmallRng::seed_from_u64(seed));

@@ -1,8 +1,9 @@
-//! Streams groups. Subtopology 0 joins `t` and `u` and writes to `moved`; subtopology 1 reads that and has a state.
+//! Tests of streams groups. Subtopology 0 joins `t` and `u` and writes to `moved`. Subtopology 1 reads
+//! `moved` and is stateful.
 
 use super::*;
 
-/// A member joins; the first letter of its id is its process.
+/// Returns the heartbeat with which a member joins. The first letter of the member id is its process id.
 pub(super) fn joining(member: &str) -> StreamsHeartbeat {
     let internal = |name: &str| vec![InternalTopic { name: name.into(), ..Default::default() }];
     let copartitions = vec![Copartition { sources: vec![0, 1], ..Default::default() }];
@@ -53,7 +54,7 @@ fn ready() -> Bench {
 }
 
 #[test]
-fn members_are_told_what_stands_in_the_way_whoever_coordinates() {
+fn members_get_the_status_that_blocks_the_topology_across_failovers() {
     let mut bench = Bench::modern();
     let steps: [(&str, usize, &[i8], &[&str]); 6] = [
         ("other", 1, &[1], &[]),
@@ -116,7 +117,7 @@ fn no_task_is_active_twice_nor_in_one_process_twice() {
 }
 
 #[test]
-fn the_first_assignment_waits_and_a_shutdown_lasts_until_all_have_gone() {
+fn the_first_assignment_is_delayed_and_a_shutdown_lasts_until_all_members_leave() {
     let mut bench = ready();
     bench.configure(|settings| settings.initial_delay_ms = 3_000);
     for _ in 0..2 {
@@ -129,7 +130,7 @@ fn the_first_assignment_waits_and_a_shutdown_lasts_until_all_have_gone() {
 }
 
 #[test]
-fn wrong_topologies_and_classic_members_are_refused() {
+fn invalid_topologies_and_classic_members_are_rejected() {
     let mut bench = ready();
     let members = bench.stable_group("g", 1);
     assert_eq!(ask!(bench, StreamsGroupHeartbeat, joining("a")).fault.code, 69);

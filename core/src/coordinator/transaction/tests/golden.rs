@@ -1,4 +1,4 @@
-//! The bytes of the log against those of Kafka's own classes.
+//! Compares the record encoding with bytes produced by Kafka's own classes.
 
 use super::*;
 use crate::coordinator::transaction::records::{decode_key, encode_key};
@@ -33,7 +33,7 @@ fn ongoing(topic_ids: [u128; 2]) -> TransactionValue {
 }
 
 #[test]
-fn records_are_kafkas() {
+fn records_are_encoded_as_in_kafka() {
     assert_eq!(&encode_key("moves-ü")[..], golden("key"));
     assert_eq!(&*decode_key(&golden("key")).unwrap(), "moves-ü");
     assert_eq!(&value(State::Empty).encode()[..], golden("empty"));
@@ -48,9 +48,9 @@ fn records_are_kafkas() {
     assert_eq!(TransactionValue::decode(&golden("ongoing-1")).unwrap(), newer);
 }
 
-/// What Kafka has no field for stands in tags that it passes over.
+/// Fields that Kafka does not have are stored in tagged fields that Kafka ignores.
 #[test]
-fn what_is_written_is_read_and_damage_is_refused() {
+fn records_round_trip_and_corruption_is_rejected() {
     let mut value = ongoing([3, 4]);
     (value.last_epoch, value.client_version) = (2, 2);
     let bytes = value.encode();

@@ -1,8 +1,8 @@
-//! Markers, time, and changes of coordinators.
+//! Tests of markers, timeouts and coordinator failovers.
 
 use super::*;
 
-/// A producer whose transaction of two partitions is open.
+/// Opens a transaction with two partitions and returns its producer.
 fn open(bench: &mut Bench, version: i16) -> ProducerEpoch {
     let TransactionAnswer::Producer(producer) = bench.init(None) else { panic!("no producer") };
     assert_eq!(bench.begin(producer, version), TransactionAnswer::Added);
@@ -10,7 +10,7 @@ fn open(bench: &mut Bench, version: i16) -> ProducerEpoch {
 }
 
 #[test]
-fn a_decision_outlives_its_coordinator() {
+fn a_commit_decision_survives_a_failover() {
     let mut bench = Bench::new();
     let known = open(&mut bench, 2);
     assert_eq!(bench.end(known, true, 2), TransactionAnswer::Producer(of(known.id, 1)));
@@ -21,7 +21,7 @@ fn a_decision_outlives_its_coordinator() {
     assert_eq!(bench.state(), State::PrepareCommit);
     let markers: Vec<_> = bench.orders.iter().map(|order| (order.marker, order.producer.epoch)).collect();
     let marker = chronik_wal::records::Marker { commits: true, coordinator_epoch: 7 };
-    assert_eq!(markers, [(marker, 1), (marker, 1)], "both once more, in the new coordinator's name");
+    assert_eq!(markers, [(marker, 1), (marker, 1)], "both markers are resent with the new coordinator epoch");
     bench.advance(100);
     let figures = |bench: &Bench| bench.coordinator.figures(bench.wall_ms());
     let open = TransactionFigures { open: 1, oldest_ms: 100, ..TransactionFigures::default() };
@@ -30,21 +30,21 @@ fn a_decision_outlives_its_coordinator() {
     assert_eq!(bench.state(), State::CompleteCommit);
     assert_eq!(figures(&bench), TransactionFigures { committed: 1, ..TransactionFigures::default() });
     bench.fail_over(8);
-    assert_eq!(figures(&bench), TransactionFigures::default(), "what it has read it has not ended");
+    assert_eq!(figures(&bench), TransactionFigures::default(), "loaded transactions are not counted again");
 }
 
 #[test]
-fn markers_are_asked_for_until_they_are_there() {
+fn markers_are_retried_until_they_are_written() {
     let mut bench = Bench::new();
     let known = open(&mut bench, 1);
     bench.end(known, false, 1);
     bench.mark(ErrorCode::NotLeaderOrFollower);
     assert_eq!(bench.orders.len(), 0);
     bench.advance(50);
-    assert_eq!(bench.orders.len(), 2, "another leader may take them");
+    assert_eq!(bench.orders.len(), 2, "the markers are retried for the next leader");
     bench.orders.clear();
     bench.advance(1_100);
-    assert_eq!(bench.orders.len(), 2, "the answers were lost");
+    assert_eq!(bench.orders.len(), 2, "the markers are resent after their replies were lost");
     bench.mark(ErrorCode::TransactionCoordinatorFenced);
     assert_eq!(bench.state(), State::CompleteAbort, "a newer coordinator has written them");
 }
@@ -61,17 +61,17 @@ fn a_deleted_topic_needs_no_marker() {
 }
 
 #[test]
-fn a_transaction_ends_when_its_time_is_up() {
+fn a_transaction_is_aborted_when_it_times_out() {
     let mut bench = Bench::new();
     let known = open(&mut bench, 2);
     bench.advance(TIMEOUT_MS as u64 - 1_000);
-    assert_eq!(bench.begin(known, 2), TransactionAnswer::Added, "more of it gives it no more time");
+    assert_eq!(bench.begin(known, 2), TransactionAnswer::Added, "adding partitions does not extend the timeout");
     assert_eq!(bench.state(), State::Ongoing);
     bench.advance(1_000);
     assert_eq!(bench.state(), State::PrepareAbort);
-    assert_eq!(bench.orders[0].producer, of(known.id, 1), "what is delayed is refused");
+    assert_eq!(bench.orders[0].producer, of(known.id, 1), "the epoch is bumped to fence delayed requests");
     bench.mark(ErrorCode::None);
-    // A client of version 2 lives on: its abort is taken for a repeated one, and tells it the new epoch.
+    // A version 2 client can continue: its abort is treated as a retry and returns the new epoch.
     assert_eq!(bench.end(known, false, 2), TransactionAnswer::Producer(of(known.id, 1)));
     assert_eq!(bench.end(known, true, 2), TransactionAnswer::Refused(ErrorCode::InvalidTxnState));
     assert_eq!(bench.end(known, true, 1), TransactionAnswer::Refused(ErrorCode::ProducerFenced));
@@ -89,7 +89,7 @@ fn a_wall_clock_that_jumps_ends_no_transaction() {
 }
 
 #[test]
-fn a_leader_waits_for_the_end_of_the_transaction_before() {
+fn adding_a_partition_waits_for_the_previous_transaction_to_complete() {
     let mut bench = Bench::new();
     let known = open(&mut bench, 2);
     let TransactionAnswer::Producer(next) = bench.end(known, true, 2) else { panic!("no producer") };
@@ -102,7 +102,7 @@ fn a_leader_waits_for_the_end_of_the_transaction_before() {
 }
 
 #[test]
-fn nothing_counts_before_it_is_committed() {
+fn a_transition_takes_effect_only_when_committed() {
     let mut bench = Bench::new();
     let known = open(&mut bench, 1);
     bench.holds = true;
@@ -113,7 +113,7 @@ fn nothing_counts_before_it_is_committed() {
     bench.refuse(AppendError::NotEnoughReplicas);
     let refused = TransactionAnswer::Refused(ErrorCode::CoordinatorNotAvailable);
     assert_eq!(bench.answer(call), Some(refused));
-    assert_eq!(bench.state(), State::Ongoing, "the old state counts");
+    assert_eq!(bench.state(), State::Ongoing, "the previous state remains");
     let call = bench.send(ID, end(true));
     bench.commit();
     assert!(matches!(bench.answer(call), Some(TransactionAnswer::Producer(_))));
@@ -121,7 +121,7 @@ fn nothing_counts_before_it_is_committed() {
 }
 
 #[test]
-fn an_unused_id_is_forgotten() {
+fn an_unused_transactional_id_expires() {
     let mut bench = Bench::new();
     let config = TransactionConfig {
         id_expiration_ms: 10_000,
@@ -132,7 +132,7 @@ fn an_unused_id_is_forgotten() {
     bench.coordinator.activate(1, 0, bench.wall_ms());
     let known = open(&mut bench, 1);
     bench.advance(15_000);
-    assert_eq!(bench.state(), State::Ongoing, "one with a transaction stays");
+    assert_eq!(bench.state(), State::Ongoing, "an id with an open transaction does not expire");
     bench.end(known, true, 1);
     bench.mark(ErrorCode::None);
     bench.advance(9_000);

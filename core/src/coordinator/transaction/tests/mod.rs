@@ -1,5 +1,5 @@
-//! The transaction coordinator on a log in memory: records are committed at once unless a test holds them,
-//! and markers are written by the test.
+//! Tests of the transaction coordinator with an in-memory partition log. Records are committed immediately
+//! unless a test holds them, and the tests reply to marker requests themselves.
 
 mod golden;
 mod life;
@@ -18,12 +18,12 @@ const ID: &str = "moves";
 const TIMEOUT_MS: i32 = 60_000;
 const SPARE: i64 = 5_000;
 
-/// A coordinator and what it has done.
+/// A coordinator and its recorded outputs.
 pub(super) struct Bench {
     pub(super) coordinator: TransactionCoordinator,
     pub(super) log: Vec<Record>,
     pub(super) orders: Vec<MarkerOrder>,
-    /// Appends are neither committed nor refused.
+    /// Whether appends are held, instead of being committed immediately.
     pub(super) holds: bool,
     held: Vec<(AppendToken, Vec<Record>)>,
     answers: Vec<(CallId, TransactionAnswer)>,
@@ -55,7 +55,7 @@ impl Bench {
         1_700_000_000_000 + self.now_ms as i64
     }
 
-    /// Another coordinator that has read the log leads now.
+    /// Replaces the coordinator with a new one that loads the partition log.
     pub(super) fn fail_over(&mut self, epoch: i32) {
         self.coordinator = fresh(TransactionConfig::default());
         for record in &self.log {
@@ -77,7 +77,7 @@ impl Bench {
             for action in actions {
                 match action {
                     Action::Reply { call, response } => self.answers.push((call, response)),
-                    Action::Share(message) => panic!("only groups have errands: {message:?}"),
+                    Action::Share(message) => panic!("only group coordinators send share requests: {message:?}"),
                     Action::Mark(order) => self.orders.push(order),
                     Action::Append { token, records, .. } => self.held.push((token, records)),
                 }
@@ -88,7 +88,7 @@ impl Bench {
         }
     }
 
-    /// Commits what is held.
+    /// Commits the held appends.
     pub(super) fn commit(&mut self) {
         for (token, records) in std::mem::take(&mut self.held) {
             self.log.extend(records);
@@ -97,7 +97,7 @@ impl Bench {
         self.act();
     }
 
-    /// Refuses what is held.
+    /// Fails the held appends.
     pub(super) fn refuse(&mut self, error: AppendError) {
         for (token, _) in std::mem::take(&mut self.held) {
             self.coordinator.appended(token, Err(error), self.now_ms, self.wall_ms());
@@ -119,14 +119,14 @@ impl Bench {
         Some(self.answers.remove(place).1)
     }
 
-    /// The answer. What waits for the end of a transaction is refused after a while.
+    /// Sends a request and returns its response, advancing the clock until a queued request is rejected.
     pub(super) fn ask(&mut self, question: TransactionQuestion) -> TransactionAnswer {
         let call = self.send(ID, question);
         if let Some(answer) = self.answer(call) {
             return answer;
         }
         self.advance(1_000);
-        self.answer(call).expect("nothing waits for longer")
+        self.answer(call).expect("no request waits longer than this")
     }
 
     pub(super) fn advance(&mut self, ms: u64) {
@@ -148,7 +148,7 @@ impl Bench {
         self.ask(TransactionQuestion::End { producer, commits, version, spare: Some(SPARE + 1) })
     }
 
-    /// Answers every order for a marker.
+    /// Replies to every pending marker request.
     pub(super) fn mark(&mut self, error: ErrorCode) {
         for order in std::mem::take(&mut self.orders) {
             self.coordinator.marker_written(order.token, error, self.now_ms, self.wall_ms());

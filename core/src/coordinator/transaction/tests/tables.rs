@@ -1,8 +1,9 @@
-//! What each request leads to in each state.
+//! Table-driven tests of each request in each transaction state.
 
 use super::*;
 
-/// The bench in a state that a client of this version has brought about, and its producer before the end.
+/// Returns a bench that a client of this version has driven to `state`, and the client's producer id and
+/// epoch before EndTxn.
 fn in_state(state: State, version: i16) -> (Bench, ProducerEpoch) {
     let mut bench = Bench::new();
     let TransactionAnswer::Producer(producer) = bench.init(None) else { panic!("no producer") };
@@ -20,12 +21,12 @@ fn in_state(state: State, version: i16) -> (Bench, ProducerEpoch) {
     (bench, producer)
 }
 
-/// How EndTxn is answered.
+/// The outcome of EndTxn.
 #[derive(Debug, PartialEq)]
 enum Ended {
-    /// It begins to end so.
+    /// The transaction moved to this state.
     Now(State),
-    /// It had ended so.
+    /// The transaction had already ended with this outcome.
     Again,
     Refused(ErrorCode),
 }
@@ -50,7 +51,7 @@ const STATES: [State; 6] = [
 ];
 
 #[test]
-fn end_of_a_client_that_keeps_its_epoch() {
+fn end_txn_without_epoch_bump() {
     use ErrorCode::{ConcurrentTransactions as Soon, InvalidTxnState as Invalid};
     let refused = Ended::Refused;
     let committed = [
@@ -85,9 +86,9 @@ fn end_of_a_client_that_keeps_its_epoch() {
     }
 }
 
-/// By its epoch a repeated request is told from that for the next transaction.
+/// The epoch distinguishes a retry from a request for the next transaction.
 #[test]
-fn end_of_a_client_that_gets_a_new_epoch() {
+fn end_txn_with_epoch_bump() {
     use ErrorCode::{ConcurrentTransactions as Soon, InvalidTxnState as Invalid, ProducerFenced as Fenced};
     let refused = Ended::Refused;
     // Without a partition there is no marker to wait for.
@@ -147,7 +148,7 @@ fn end_of_a_client_that_gets_a_new_epoch() {
 }
 
 #[test]
-fn a_producer_begins_anew() {
+fn init_producer_id_in_each_state() {
     for state in STATES {
         let (mut bench, former) = in_state(state, 2);
         let again = bench.init(None);
@@ -160,7 +161,7 @@ fn a_producer_begins_anew() {
                 assert_eq!(
                     bench.state(),
                     State::PrepareAbort,
-                    "the one before is fenced by the end of its own"
+                    "the previous producer is fenced by aborting its transaction"
                 );
                 let waits = TransactionQuestion::Init { timeout_ms: TIMEOUT_MS, former: None, spare: None };
                 let call = bench.send(ID, waits);
@@ -173,17 +174,17 @@ fn a_producer_begins_anew() {
     }
 }
 
-/// KIP-360: a producer that says what it was goes on, and may repeat its question.
+/// KIP-360: a producer that sends its previous id and epoch can continue, and may retry the request.
 #[test]
-fn a_producer_that_names_its_epoch() {
+fn init_producer_id_with_the_previous_epoch() {
     let mut bench = Bench::new();
     let first = of(SPARE, 0);
     assert_eq!(bench.init(None), TransactionAnswer::Producer(first));
     let second = TransactionAnswer::Producer(of(SPARE, 1));
     assert_eq!(bench.init(Some(first)), second);
-    assert_eq!(bench.init(Some(first)), second, "the answer was lost");
+    assert_eq!(bench.init(Some(first)), second, "retry after a lost response");
     bench.fail_over(2);
-    assert_eq!(bench.init(Some(first)), second, "and the coordinator with it");
+    assert_eq!(bench.init(Some(first)), second, "retry after a failover");
     assert_eq!(bench.init(Some(of(SPARE, 1))), TransactionAnswer::Producer(of(SPARE, 2)));
     let fenced = TransactionAnswer::Refused(ErrorCode::ProducerFenced);
     assert_eq!(bench.init(Some(first)), fenced);
@@ -191,7 +192,7 @@ fn a_producer_that_names_its_epoch() {
 }
 
 #[test]
-fn a_question_without_a_new_producer_id_comes_again_with_one() {
+fn init_without_a_spare_producer_id_must_be_repeated_with_one() {
     let mut bench = Bench::new();
     let init = |spare| TransactionQuestion::Init { timeout_ms: TIMEOUT_MS, former: None, spare };
     assert_eq!(bench.ask(init(None)), TransactionAnswer::NeedsProducerId);
@@ -200,7 +201,7 @@ fn a_question_without_a_new_producer_id_comes_again_with_one() {
     assert_eq!(bench.ask(bad), TransactionAnswer::Refused(ErrorCode::InvalidTransactionTimeout));
 }
 
-/// The last epoch is never given to a client: it fences.
+/// The last epoch is reserved for fencing and is never given to a client.
 #[test]
 fn epochs_run_out() {
     for version in [1, 2] {
@@ -216,11 +217,11 @@ fn epochs_run_out() {
         let next = if version == 2 { of(SPARE + 1, 0) } else { current };
         assert_eq!(answer, TransactionAnswer::Producer(next));
         let marker = &bench.orders[0];
-        assert_eq!(marker.producer.id, SPARE, "the records are of the old one");
+        assert_eq!(marker.producer.id, SPARE, "the marker uses the old producer id, as the records do");
         assert_eq!(marker.producer.epoch, if version == 2 { i16::MAX } else { i16::MAX - 1 });
         bench.mark(ErrorCode::None);
         if version == 2 {
-            assert_eq!(bench.end(current, true, 2), TransactionAnswer::Producer(next), "asked again");
+            assert_eq!(bench.end(current, true, 2), TransactionAnswer::Producer(next), "a retry gets the same response");
         }
         let again = bench.init(None);
         assert_eq!(
@@ -234,11 +235,11 @@ fn epochs_run_out() {
 }
 
 #[test]
-fn partitions_are_added_and_looked_for() {
+fn partitions_are_added_and_verified() {
     let (mut bench, known) = in_state(State::Ongoing, 1);
     let written = bench.log.len();
     assert_eq!(bench.begin(known, 1), TransactionAnswer::Added);
-    assert_eq!(bench.log.len(), written, "they take part already");
+    assert_eq!(bench.log.len(), written, "the partitions are already in the transaction");
     let ask = |partition| TransactionQuestion::Verify {
         producer: known,
         partitions: vec![("t".into(), 0), ("t".into(), partition)],

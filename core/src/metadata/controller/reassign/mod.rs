@@ -1,9 +1,9 @@
-//! Changes of membership: AlterPartitionReassignments, the members of the metadata group (AddRaftVoter,
-//! RemoveRaftVoter), and the brokers that leave (UnregisterBroker).
+//! Membership changes: partition replicas (AlterPartitionReassignments), members of the metadata quorum
+//! (AddRaftVoter, RemoveRaftVoter) and brokers (UnregisterBroker).
 //!
-//! A reassignment is only a target in the metadata log; the partition's leader drives its Raft group there,
-//! one change at a time, and reports when it has arrived (core/docs/safety.md, rule 9). Brokers that hold a
-//! replica already keep its peer id, new ones get one that was never used (rule 8).
+//! A reassignment only records a target in the metadata log. The partition's leader moves its Raft group to
+//! that target one change at a time and reports completion (core/docs/safety.md, rule 9). A broker that
+//! already has a replica keeps its peer id, and a new replica gets an unused one (rule 8).
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ use crate::metadata::tags;
 use uuid::Uuid;
 
 impl Controller {
-    /// AlterPartitionReassignments 0 and 1.
+    /// Plans AlterPartitionReassignments, versions 0 and 1.
     pub fn plan_reassignments(
         &mut self,
         request: &AlterPartitionReassignmentsRequest,
@@ -41,7 +41,8 @@ impl Controller {
         let asked: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         if asked > REQUEST_PARTITIONS_MAX {
             let message = format!(
-                "{asked} partitions in one request; at most {REQUEST_PARTITIONS_MAX} are moved at once."
+                "The request has {asked} partitions; at most {REQUEST_PARTITIONS_MAX} can be reassigned per \
+                 request."
             );
             response.error_code = ResponseError::InvalidRequest.code();
             response.error_message = Some(StrBytes::from_string(message));
@@ -60,7 +61,7 @@ impl Controller {
                         let marks = command.as_ref().map(|placed| marks_of(&state, placed, is_called_off));
                         for command in command.into_iter().chain(marks.into_iter().flatten()) {
                             let applied = state.apply(&command);
-                            assert!(applied.is_ok(), "planned a placement that does not fit: {applied:?}");
+                            assert!(applied.is_ok(), "planned a conflicting replica assignment: {applied:?}");
                             commands.push(command);
                         }
                         None
@@ -76,8 +77,8 @@ impl Controller {
         self.finish_request(commands, response, Vec::new(), context.request)
     }
 
-    /// AddRaftVoter 0. A broker joins the metadata group when it registers; this request brings back one that
-    /// was removed.
+    /// Plans AddRaftVoter, version 0. A broker joins the metadata quorum when it registers, so this request
+    /// only re-adds a broker that was removed from it.
     pub fn plan_voter(
         &mut self,
         request: &AddRaftVoterRequest,
@@ -104,8 +105,8 @@ impl Controller {
         self.finish(Vec::new(), response, Vec::new())
     }
 
-    /// RemoveRaftVoter 0. Beyond what Kafka asks, a broker that clients can reach must have been drained:
-    /// without the metadata log it does not know what becomes of its replicas.
+    /// Plans RemoveRaftVoter, version 0. Unlike in Kafka, a reachable broker must be drained first, because
+    /// without the metadata log it would miss changes to its replicas.
     pub fn plan_voter_removal(
         &mut self,
         request: &RemoveRaftVoterRequest,
@@ -141,12 +142,12 @@ impl Controller {
         }
     }
 
-    /// Gives the directory that the node has registered.
+    /// Validates a new voter and returns the directory that it has registered.
     fn check_voter(&self, node: NodeId, given: Uuid, context: &PlanContext<'_>) -> Result<Uuid, RowError> {
         let Some(broker) = self.speculative.brokers().get(&node) else {
             let message = format!(
-                "Node {node} has not registered: start it with the nodes of this cluster as its peers, and it joins by \
-                 itself."
+                "Node {node} has not registered: start it with the nodes of this cluster as its peers, and \
+                 it joins automatically."
             );
             return Err(RowError::new(ResponseError::InvalidRequest, message));
         };
@@ -160,13 +161,13 @@ impl Controller {
             return Err(RowError::new(ResponseError::DuplicateVoter, message));
         }
         if !given.is_nil() && given != broker.directory {
-            let message = format!("Node {node} has registered another data directory than the one given.");
+            let message = format!("Node {node} has registered a different data directory than the one given.");
             return Err(RowError::new(ResponseError::InvalidVoterKey, message));
         }
         Ok(broker.directory)
     }
 
-    /// Gives the members without the node.
+    /// Validates a voter's removal and returns the remaining members.
     fn check_removal(
         &self,
         node: NodeId,
@@ -205,8 +206,8 @@ impl Controller {
         Err(RowError::new(ResponseError::InvalidRequest, message))
     }
 
-    /// UnregisterBroker 0. Beyond what Kafka asks, a broker that clients can reach must have been drained: if
-    /// it were taken off the list while it leads partitions, no client would find these any more.
+    /// Plans UnregisterBroker, version 0. Unlike in Kafka, a reachable broker must be drained first. If it
+    /// were unregistered while leading partitions, clients could not find those partitions.
     pub fn plan_unregistration(
         &mut self,
         request: &UnregisterBrokerRequest,
@@ -238,14 +239,14 @@ impl Controller {
             return Err(RowError::new(ResponseError::BrokerIdNotRegistered, message));
         }
         if self.speculative.metadata_replicas().target().iter().all(|member| member.node == node) {
-            let message = format!("Broker {node} is the last one");
+            let message = format!("Broker {node} is the last one in the cluster and cannot be unregistered");
             return Err(RowError::new(ResponseError::InvalidRequest, message));
         }
         self.check_drained(node, context)
     }
 }
 
-/// A voter as Kafka writes it.
+/// Formats a voter as Kafka does.
 fn voter_key(node: NodeId, directory: &Uuid) -> String {
     format!("ReplicaKey(id={node}, directoryId={})", super::uuid_base64(directory))
 }
@@ -255,22 +256,24 @@ fn voter_keys(members: &[MetadataReplica]) -> String {
     format!("[{}]", keys.join(", "))
 }
 
-/// How many partitions have a replica on this broker.
+/// Returns the number of partitions that have a replica on this broker.
 #[must_use]
 pub fn replica_count(state: &MetadataState, node: NodeId) -> usize {
     let partitions = state.topics().values().flat_map(|topic| &topic.partitions);
     partitions.filter(|partition| partition.replicas.iter().any(|replica| replica.node == node)).count()
 }
 
-/// The drain mark that `cluster drain` sets, or `cluster add` lifts, by a tagged field of the request.
+/// Returns the command for the drain mark that `cluster drain` sets, or `cluster add` clears, through a
+/// tagged field of the request.
 fn requested_mark(request: &AlterPartitionReassignmentsRequest, state: &MetadataState) -> Option<Command> {
     let (node, draining) = tags::decode_drain_mark(request.unknown_tagged_fields.get(&tags::DRAINING)?)?;
     let is_news = state.brokers().contains_key(&node) && state.draining().contains(&node) != draining;
     is_news.then_some(Command::MarkDraining { node, draining })
 }
 
-/// Marks brokers as being drained off which an internal topic shrinks: it would grow back onto them as soon as
-/// nothing moves. Lifts the marks of brokers that get a replica.
+/// Returns the drain mark changes for a reassignment. A broker is marked as draining if an internal topic's
+/// replication factor is lowered by removing it, because the replica would otherwise be added back once no
+/// reassignment is running. A broker that gains a replica is unmarked.
 fn marks_of(state: &MetadataState, command: &Command, is_called_off: bool) -> Vec<Command> {
     let Command::PlaceReplicas { id, partition, replicas } = command else { return Vec::new() };
     let Some(before) = state.partition(id, *partition).map(Partition::target) else { return Vec::new() };
@@ -289,7 +292,7 @@ fn marks_of(state: &MetadataState, command: &Command, is_called_off: bool) -> Ve
     given.chain(taken).filter(is_news).map(mark).collect()
 }
 
-/// The command for one partition; none when it is where it is wanted.
+/// Returns the command for one partition, or `None` if its target is already the requested one.
 fn plan_partition(
     topic: &ReassignableTopic,
     request: &ReassignablePartition,
@@ -322,7 +325,7 @@ fn plan_partition(
     Ok(Some(Command::PlaceReplicas { id: known.id, partition: index, replicas }))
 }
 
-/// The replicas as they were before the reassignment in progress.
+/// Returns the brokers that held the partition before the current reassignment.
 fn cancelled(partition: &Partition) -> Result<Vec<NodeId>, RowError> {
     if !partition.is_reassigning() {
         let message = "No partition reassignment is in progress.";
@@ -358,14 +361,14 @@ fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(), RowError> 
     Ok(())
 }
 
-/// These brokers with the peer ids that they have, or with new ones. A replica that is to go and is wanted
-/// again keeps its id: it has its log, its term and its vote until the reassignment is complete.
+/// Pairs each broker with its existing peer id or a new one. A replica that is being removed and is requested
+/// again keeps its id, because it retains its log, term and vote until the reassignment completes.
 fn numbered(nodes: &[NodeId], partition: &Partition, next: PeerId) -> Vec<Replica> {
     let mut next = next.0;
     let mut replicas = Vec::with_capacity(nodes.len());
     for node in nodes {
         let here = partition.replicas.iter().filter(|replica| replica.node == *node);
-        // Of two incarnations on one node the newer one has the directory that is there.
+        // If a node has two incarnations, the newer one belongs to its current data directory.
         let known = here.max_by_key(|replica| replica.peer);
         replicas.push(known.copied().unwrap_or_else(|| {
             let fresh = Replica { node: *node, peer: PeerId(next) };

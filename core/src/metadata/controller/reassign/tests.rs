@@ -1,5 +1,5 @@
-//! Tests of reassignments and of nodes that join and leave: a row for each of Kafka 4.3.1's answers, and the
-//! plans.
+//! Tests of reassignments and of nodes that join and leave: each of Kafka 4.3.1's responses, and the
+//! resulting plans.
 
 use kafka_protocol::messages::{BrokerId, TopicName};
 
@@ -15,7 +15,7 @@ fn move_to(topic: &str, index: i32, replicas: Option<&[i32]>) -> AlterPartitionR
     AlterPartitionReassignmentsRequest::default().with_topics(vec![topic])
 }
 
-/// Plans, commits, and gives the only row.
+/// Plans and commits a request, and returns the result for its only partition.
 fn alter(world: &mut World, request: &AlterPartitionReassignmentsRequest) -> (i16, Option<String>) {
     let plan = world.plan(|controller, context| controller.plan_reassignments(request, context));
     let response = world.commit(plan);
@@ -28,7 +28,7 @@ fn nodes(replicas: &[Replica]) -> Vec<i32> {
     replicas.iter().map(|replica| replica.node.0).collect()
 }
 
-/// The replicas of `t-0`: all, those that come, those that go.
+/// Returns the replicas of `t-0`: all, adding, removing.
 fn placed(world: &World) -> (Vec<i32>, Vec<i32>, Vec<i32>) {
     let partition = &world.state.topic("t").unwrap().partitions[0];
     (nodes(&partition.replicas), nodes(&partition.adding), nodes(&partition.removing))
@@ -63,14 +63,14 @@ fn a_reassignment_is_a_target_with_fresh_peer_ids_for_newcomers() {
     assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[4, 2, 5]))), (0, None));
     assert_eq!(placed(&world), (vec![4, 2, 5, 1, 3], vec![4, 5], vec![1, 3]));
     let partition = &world.state.topic("t").unwrap().partitions[0];
-    assert_eq!(partition.replicas[1], before[1], "who stays keeps its id");
+    assert_eq!(partition.replicas[1], before[1], "a replica that stays keeps its peer id");
     assert_eq!(partition.replicas[0].peer, next);
     complete(&mut world);
     assert_eq!(placed(&world), (vec![4, 2, 5], vec![], vec![]));
 }
 
 #[test]
-fn another_order_is_there_at_once_and_the_same_order_is_nothing() {
+fn reordering_replicas_is_immediate_and_the_same_order_changes_nothing() {
     let mut world = world();
     let request = move_to("t", 0, Some(&[1, 2, 3]));
     let plan = world.plan(|controller, context| controller.plan_reassignments(&request, context));
@@ -80,21 +80,21 @@ fn another_order_is_there_at_once_and_the_same_order_is_nothing() {
 }
 
 #[test]
-fn a_cancelled_reassignment_brings_back_the_very_same_peers() {
+fn a_cancelled_reassignment_restores_the_same_peers() {
     let mut world = world();
     let before = world.state.topic("t").unwrap().partitions[0].replicas.clone();
     alter(&mut world, &move_to("t", 0, Some(&[4, 5])));
     assert_eq!(alter(&mut world, &move_to("t", 0, None)), (0, None));
     let partition = &world.state.topic("t").unwrap().partitions[0];
     assert_eq!(partition.target(), before.to_vec());
-    assert_eq!(nodes(&partition.removing), [4, 5], "they may vote by now: the leader takes them out");
+    assert_eq!(nodes(&partition.removing), [4, 5], "they may already be voters, so the leader must remove them");
     complete(&mut world);
     let none = Some("No partition reassignment is in progress.".to_owned());
     assert_eq!(alter(&mut world, &move_to("t", 0, None)), (85, none));
 }
 
 #[test]
-fn every_error_of_a_reassignment_is_kafkas() {
+fn reassignment_errors_match_kafka() {
     let mut world = world();
     let mut row = |topic: &str, index, replicas: &[i32]| {
         let (code, message) = alter(&mut world, &move_to(topic, index, Some(replicas)));
@@ -117,7 +117,7 @@ fn every_error_of_a_reassignment_is_kafkas() {
 }
 
 #[test]
-fn a_request_of_too_many_partitions_is_refused_whole() {
+fn a_request_with_too_many_partitions_is_rejected_entirely() {
     let mut world = world();
     let rows = vec![ReassignablePartition::default(); REQUEST_PARTITIONS_MAX + 1];
     let topic = ReassignableTopic::default().with_name(TopicName(text("t"))).with_partitions(rows);
@@ -135,7 +135,7 @@ fn unregister(world: &mut World, node: i32, request: Option<RequestId>) -> (i16,
 }
 
 #[test]
-fn a_broker_leaves_once_it_holds_nothing_or_is_down() {
+fn a_broker_can_be_unregistered_if_it_is_empty_or_down() {
     let mut world = world();
     assert_eq!(unregister(&mut world, 9, None), (102, "Broker ID 9 is not currently registered".to_owned()));
     let (code, message) = unregister(&mut world, 1, None);
@@ -146,17 +146,17 @@ fn a_broker_leaves_once_it_holds_nothing_or_is_down() {
     assert!(world.state.brokers().get(&NodeId(4)).is_none());
     assert!(
         world.state.metadata_replicas().of_node(NodeId(4)).is_none(),
-        "it leaves the metadata group as well"
+        "the broker also leaves the metadata quorum"
     );
-    assert_eq!(unregister(&mut world, 4, request).0, 0, "a retry is not told that it is gone");
+    assert_eq!(unregister(&mut world, 4, request).0, 0, "a retry succeeds");
     world.builder.broker_reachable(NodeId(1), false);
-    assert_eq!(unregister(&mut world, 1, None).0, 0, "as in Kafka: it is dead");
+    assert_eq!(unregister(&mut world, 1, None).0, 0, "as in Kafka, a dead broker can be unregistered");
 }
 
 #[test]
-fn the_last_broker_stays() {
+fn the_last_broker_cannot_be_unregistered() {
     let mut world = World::with(1, &[]);
-    assert_eq!(unregister(&mut world, 1, None), (42, "Broker 1 is the last one".to_owned()));
+    assert_eq!(unregister(&mut world, 1, None), (42, "Broker 1 is the last one in the cluster and cannot be unregistered".to_owned()));
 }
 
 fn add_voter(world: &mut World, node: i32, directory: Uuid, cluster: Option<&str>) -> (i16, String) {
@@ -177,7 +177,7 @@ fn remove_voter(world: &mut World, node: i32, directory: Uuid) -> (i16, String) 
 }
 
 #[test]
-fn voters_come_and_go() {
+fn voters_are_added_and_removed() {
     let mut world = world();
     let directory = Uuid::nil();
     let told = add_voter(&mut world, 4, directory, None);
@@ -205,10 +205,10 @@ fn voters_come_and_go() {
     assert!(after.peer > before.peer, "a peer id is never used again");
 }
 
-/// A report about the previous placement, which has the same target: Raft has a member by now that only the
-/// present placement will remove.
+/// The report is for the previous assignment, which has the same target. Raft has since gained a member that
+/// only the current assignment removes.
 #[test]
-fn what_was_reached_for_another_placement_does_not_complete_this_one() {
+fn a_report_for_an_earlier_assignment_does_not_complete_the_current_one() {
     let mut world = world();
     assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[1, 2, 4]))), (0, None));
     let reached_for = |world: &World| {
@@ -230,15 +230,15 @@ fn what_was_reached_for_another_placement_does_not_complete_this_one() {
 }
 
 #[test]
-fn the_last_voter_stays() {
+fn the_last_voter_cannot_be_removed() {
     let mut world = World::with(1, &[]);
     assert_eq!(remove_voter(&mut world, 1, Uuid::nil()).0, 127);
 }
 
 #[test]
-fn a_refused_change_fails_as_a_whole() {
+fn a_failed_reassignment_keeps_its_first_top_level_error() {
     let mut response = AlterPartitionReassignmentsResponse::default();
     response.fail(ResponseError::NotController);
     response.fail(ResponseError::RequestTimedOut);
-    assert_eq!(response.error_code, 41, "the first reason stands");
+    assert_eq!(response.error_code, 41, "the first error is kept");
 }

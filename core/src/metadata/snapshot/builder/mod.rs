@@ -1,9 +1,9 @@
-//! The builder of snapshots, on shard 0 of each node.
+//! Builds the metadata snapshots, on shard 0 of each node.
 //!
-//! It collects committed changes and leadership events; `publish` gives a new snapshot at most once a turn,
-//! which costs a few pointers (the maps share structure).
+//! The builder collects committed changes and leadership events. `publish` creates a new snapshot at most
+//! once per shard step and copies only a few pointers, because the maps share structure.
 //!
-//! Invariants: the epoch of a partition's leader never goes down for a topic id; a report of "no leader"
+//! Invariants: for a given topic id, a partition's leader epoch never decreases, and a report of "no leader"
 //! changes nothing.
 
 use std::collections::BTreeSet;
@@ -27,23 +27,22 @@ use crate::metadata::command::{
 use crate::metadata::groups::GroupRules;
 use crate::metadata::state::{Change, MetadataState, Partition, Topic};
 
-/// Fresh nodes that are remembered: more do not come at once.
+/// Maximum number of fresh nodes remembered. No more than this are expected to join at once.
 const GUESTS_MAX: usize = 64;
 
-/// Makes the snapshots. One on each node, on shard 0.
+/// Builds the snapshots. There is one per node, on shard 0.
 #[derive(Debug)]
 pub struct SnapshotBuilder {
     working: Snapshot,
     dirty: bool,
-    /// The config of topics that set nothing of their own; shared by all of them.
+    /// The config shared by all topics that have no overrides.
     plain_config: Arc<TopicConfig>,
-    /// No topic allows larger batches, whatever its configs say: there may be nodes that cannot take them.
+    /// Batch size limit that overrides all topic configs, because some nodes may not accept larger batches.
     message_bytes_max: i32,
 }
 
 impl SnapshotBuilder {
-    /// A builder for a node, before any metadata is known. `fixed` is what the node was started with, by
-    /// Kafka's names.
+    /// Creates a builder with no metadata. `fixed` holds the node's startup configs, by Kafka name.
     #[must_use]
     pub fn new(node: NodeId, shard_count: u16, fixed: ConfigMap) -> Self {
         let layers =
@@ -78,7 +77,7 @@ impl SnapshotBuilder {
         Self { working, dirty: true, plain_config, message_bytes_max }
     }
 
-    /// The picture as it is now, published or not.
+    /// Returns the current view, including unpublished changes.
     #[must_use]
     pub fn current(&self) -> &Snapshot {
         &self.working
@@ -89,8 +88,8 @@ impl SnapshotBuilder {
         std::mem::take(&mut self.dirty).then(|| Arc::new(self.working.clone()))
     }
 
-    /// Takes over a whole state: after a start, or after a snapshot of the metadata group was installed.
-    /// Leaders known for the same topic id in a newer term are kept.
+    /// Replaces the view with a complete state, at startup or after a Raft snapshot of the metadata quorum is
+    /// installed. Known leaders of a newer term are kept if the topic id is the same.
     pub fn reset(&mut self, state: &MetadataState) {
         self.dirty = true;
         self.working.cluster_id = state.cluster_id().cloned();
@@ -109,7 +108,7 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Takes over one committed change; `state` is the state after it.
+    /// Applies one committed change. `state` is the state after the change.
     pub fn apply(&mut self, change: &Change, state: &MetadataState) {
         self.dirty = true;
         if matches!(
@@ -178,8 +177,8 @@ impl SnapshotBuilder {
         }
     }
 
-    /// A partition has a leader in this term. Gives false, and changes nothing, when that is not news:
-    /// unknown topic or partition, an older term, or the same leader.
+    /// Records a partition's leader for a term. Returns false and changes nothing if the topic or partition
+    /// is unknown, or if the term is not newer than the known one.
     pub fn leader_changed(&mut self, topic: &Uuid, number: i32, term: Term, node: NodeId) -> bool {
         let leader = Leader { node, epoch: term.leader_epoch() };
         let news = self.working.partition(topic, number).is_some_and(|view| match view.leader {
@@ -193,8 +192,8 @@ impl SnapshotBuilder {
         news
     }
 
-    /// The leader of this term says which replicas are in sync. Gives false when it is not the newest leader
-    /// known.
+    /// Records the ISR reported by the leader of a term. Returns false if that leader is not the newest known
+    /// one.
     pub fn in_sync_changed(&mut self, topic: &Uuid, number: i32, term: Term, in_sync: &[NodeId]) -> bool {
         let epoch = term.leader_epoch();
         let current = self
@@ -215,13 +214,13 @@ impl SnapshotBuilder {
         self.working.partition(topic, number).is_some()
     }
 
-    /// The metadata group has this leader.
+    /// Records the active controller.
     pub fn controller_changed(&mut self, node: NodeId) {
         self.dirty |= self.working.controller != Some(node);
         self.working.controller = Some(node);
     }
 
-    /// A fresh node asks to be let in; it can be reached there.
+    /// Records the address of a fresh node that is requesting to join.
     pub fn guest_known(&mut self, node: NodeId, raft: Endpoint) {
         let known = self.working.brokers.get(&node).and_then(|broker| broker.raft.as_ref());
         let guests = &self.working.guests;
@@ -239,12 +238,12 @@ impl SnapshotBuilder {
         guests.len() >= GUESTS_MAX && !guests.contains_key(&node) && !brokers.contains_key(&node)
     }
 
-    /// Notes the number of shards of another node.
+    /// Records the shard count of another node.
     pub fn shard_count_known(&mut self, node: NodeId, count: u16) {
         Arc::make_mut(&mut self.working.shard_counts).insert(node, count);
     }
 
-    /// A broker can be reached, or not.
+    /// Records whether a broker is reachable.
     pub fn broker_reachable(&mut self, node: NodeId, reachable: bool) {
         if reachable == self.working.fenced.contains(&node) {
             let fenced = Arc::make_mut(&mut self.working.fenced);
@@ -263,8 +262,8 @@ impl SnapshotBuilder {
         view.partitions.get_mut(usize::try_from(number).ok()?)
     }
 
-    /// Keeps the picture's own pointer while nothing has changed: the links are updated whenever the pointer
-    /// is another one.
+    /// Updates the departures, keeping the existing `Arc` if they are unchanged, because the peer connections
+    /// are updated whenever the pointer changes.
     fn read_departures(&mut self, state: &MetadataState) {
         let departures = Departures {
             leaving: state.leaving().map(|departed| (departed.node, departed.clone())).collect(),
@@ -340,7 +339,7 @@ impl SnapshotBuilder {
     }
 }
 
-/// Whether there are no brokers to speak of but one.
+/// Whether at most one broker is registered.
 fn is_alone(state: &MetadataState) -> bool {
     state.brokers().len() <= 1
 }
@@ -356,7 +355,7 @@ fn resolve(overrides: &ConfigMap, layers: &BrokerLayers, message_bytes_max: i32)
     config
 }
 
-/// A partition as the log has it, but with the leader known from events if that one is newer.
+/// Builds a partition's view from the metadata log, keeping the leader known from events if it is newer.
 fn partition_view(partition: &Partition, known: Option<&PartitionView>) -> PartitionView {
     let recorded = partition.leader.map(|(term, node)| Leader { node, epoch: term.leader_epoch() });
     let by_event = known.filter(|view| {
@@ -378,7 +377,7 @@ fn partition_view(partition: &Partition, known: Option<&PartitionView>) -> Parti
     }
 }
 
-/// Of these nodes, the ones that hold a replica.
+/// Returns those of `nodes` that hold a replica.
 fn listed(nodes: &Arc<[NodeId]>, replicas: &[Replica]) -> Arc<[NodeId]> {
     let holds = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node);
     match nodes.iter().all(holds) {

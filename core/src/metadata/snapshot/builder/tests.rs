@@ -1,5 +1,5 @@
-//! Tests of the snapshot: leaders are fenced by term and never forgotten, publishing is cheap, configs
-//! follow.
+//! Tests of the snapshot: leaders are fenced by term and never erased, publishing is cheap, and config
+//! changes propagate.
 
 use std::collections::BTreeMap;
 
@@ -56,8 +56,7 @@ fn the_leader_is_fenced_by_term_and_never_forgotten() {
     assert!(!world.builder.leader_changed(&id, 1, Term(9), NodeId(3)), "no such partition");
     assert!(!world.builder.leader_changed(&Uuid::from_u128(2), 0, Term(9), NodeId(3)), "no such topic");
     assert_eq!(world.leader("a"), leader(2, 5));
-    // What the log records in an older term does not bring an older leader back, nor does a change of
-    // configs.
+    // Neither a leader recorded for an older term nor a config change restores an older leader.
     let recorded = Command::RecordLeader {
         id,
         partition: 0,
@@ -69,18 +68,18 @@ fn the_leader_is_fenced_by_term_and_never_forgotten() {
     let changes = BTreeMap::from([("retention.ms".to_owned(), Some("7".to_owned()))]);
     world.apply(&Command::ChangeConfigs { scope: ConfigScope::Topic(id), changes });
     assert_eq!(world.leader("a"), leader(2, 5));
-    // Nor does a whole state.
+    // A reset from a complete state does not restore one either.
     let state = world.state.clone();
     world.builder.reset(&state);
     assert_eq!(world.leader("a"), leader(2, 5));
-    // The topic made again is another one and starts anew.
+    // A re-created topic is a different topic and starts without a leader.
     world.apply(&Command::DeleteTopic { id });
     world.apply(&create(2, "a"));
     assert_eq!(world.leader("a"), None);
 }
 
 #[test]
-fn the_in_sync_set_comes_from_the_newest_leader_only() {
+fn the_isr_is_accepted_only_from_the_newest_leader() {
     let mut world = World::new();
     world.apply(&create(1, "a"));
     let id = Uuid::from_u128(1);
@@ -114,7 +113,7 @@ fn broker_configs_reach_every_topic() {
 }
 
 #[test]
-fn a_new_group_waits_for_others_from_the_second_broker_on() {
+fn the_initial_rebalance_delay_applies_only_with_several_brokers() {
     let mut world = World::new();
     let delay_ms = |world: &World| world.builder.current().config.group_initial_rebalance_delay_ms;
     let register = |node: i32| Command::RegisterBroker {
@@ -151,12 +150,13 @@ fn published_snapshots_never_change() {
     assert!(second.topic_by_id(&Uuid::from_u128(2)).is_some());
 }
 
-/// 6,000 topics one by one, each published and kept, then as many leaders: linear, not quadratic.
+/// Adds 6,000 topics and their leaders one by one, publishing and keeping a snapshot after each. The cost
+/// must be linear, not quadratic.
 #[test]
 fn publishing_after_every_topic_stays_cheap() {
     let run = |count: u64| {
         let mut world = World::new();
-        // Its own time, as the machine may be busy with others.
+        // Measure this thread's CPU time, because the machine may be busy.
         let begun_ns = thread_cpu_ns();
         let mut published = None;
         for number in 1..=count {
@@ -169,7 +169,8 @@ fn publishing_after_every_topic_stays_cheap() {
         thread_cpu_ns() - begun_ns
     };
     let elapsed_ns = run(6000);
-    // 0.2 s in a debug build. 12,000 whole copies of a map of Arcs would be 36 million entries: 9 s.
+    // Takes 0.2 s in a debug build. 12,000 full copies of a map of Arcs would be 36 million entries and take
+    // 9 s.
     assert!(elapsed_ns < 3_000_000_000, "{elapsed_ns} ns");
 }
 
