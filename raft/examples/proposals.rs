@@ -1,8 +1,9 @@
-//! What a proposal costs the driver: from `propose` until the entry comes out as committed, with a WAL that
-//! only counts.
+//! Measures the driver's cost per proposal, from `propose` until the entry is returned as committed, with a
+//! WAL stub that only counts.
 //!
-//! `cargo run --release -p chronik-raft --example proposals`. Prints microseconds of one core per proposal
-//! for one group and for a thousand, at several numbers of proposals a turn, and the idle memory of a group.
+//! Run with `cargo run --release -p chronik-raft --example proposals`. Prints the microseconds of one core
+//! per proposal, for one Raft group and for a thousand, at several numbers of proposals per shard step. Also
+//! prints the memory used by an idle group.
 
 #![allow(clippy::print_stdout)]
 
@@ -103,14 +104,15 @@ fn measure(groups: u64, per_turn: usize) {
             .collect();
         let start = Instant::now();
         for (group, data) in proposals {
-            driver.propose(group, Proposal { kind: EntryKind::Batch, data }).expect("a leader with room");
+            driver.propose(group, Proposal { kind: EntryKind::Batch, data }).expect("the leader accepts the proposal");
         }
         committed += turn(&mut driver, &mut sink, &mut out);
         spent += start.elapsed();
     }
     let micros = spent.as_secs_f64() * 1e6 / (rounds * per_turn) as f64;
     println!(
-        "{groups:5} groups, {per_turn:5} proposals a turn: {micros:6.3} us a proposal ({committed} committed)"
+        "{groups:5} groups, {per_turn:5} proposals per step: {micros:6.3} us per proposal ({committed} \
+         committed)"
     );
 }
 
@@ -137,7 +139,7 @@ fn main() {
     println!("3000 idle groups: {} bytes resident each", resident_bytes().saturating_sub(before) / 3000);
 }
 
-/// Resident memory of this process.
+/// Returns the resident memory of this process in bytes.
 fn resident_bytes() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).unwrap_or(0) * 4096

@@ -1,4 +1,4 @@
-//! How an entry of a group's log looks to raft-rs, and back.
+//! Converts log entries to and from their raft-rs representation.
 //!
 //! | `EntryKind`                  | raft entry type | context | data |
 //! |------------------------------|-----------------|---------|------|
@@ -6,9 +6,9 @@
 //! | `Batch`                      | normal          | empty   | the batch, base offset and epoch patched in |
 //! | `LogStart`                   | normal          | `[2]`   | the new log start offset, i64 little-endian |
 //! | `CompactedTo`                | normal          | `[5]`   | an offset, i64 little-endian |
-//! | `ConfChange`, `ConfChangeV2` | by name         | empty   | protobuf (a `ConfChangeV2` may be empty: leave joint) |
+//! | `ConfChange`, `ConfChangeV2` | same name       | empty   | protobuf (an empty `ConfChangeV2` leaves a joint configuration) |
 //!
-//! Payloads are `Bytes` on both sides: no byte of a batch is copied.
+//! Payloads are `Bytes` on both sides, so batches are never copied.
 
 use bytes::Bytes;
 use chronik_wal::batch::removed;
@@ -20,19 +20,20 @@ use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType};
 /// Context of an entry that moves the log start: its `EntryKind` number.
 const CONTEXT_LOG_START: &[u8] = &[EntryKind::LogStart as u8];
 
-/// Context of an entry that says how far all replicas are compacted.
+/// Context of an entry that records the offset up to which all replicas are compacted.
 const CONTEXT_COMPACTED_TO: &[u8] = &[EntryKind::CompactedTo as u8];
 
-/// Bytes of a record batch v2 header; a shorter payload is none.
+/// Size of a record batch v2 header. A shorter payload is not a batch.
 const BATCH_HEADER_BYTES: usize = 61;
 
-/// Bytes of a batch before the length field's count begins: base offset (8) and the length itself (4).
+/// Leading bytes of a batch that its length field does not count: the base offset (8) and the length itself
+/// (4).
 const BATCH_PREFIX_BYTES: usize = 12;
 
-/// Offsets above this are refused from peers, so that sums of offsets never overflow.
+/// Upper limit for offsets received from peers, so that sums of offsets never overflow.
 const OFFSET_MAX: i64 = 1 << 62;
 
-/// An entry as raft-rs has it, with index and term.
+/// Converts a log entry to a raft-rs entry, including its index and term.
 pub(crate) fn to_raft(entry: &LogEntry) -> Entry {
     let mut raft_entry = to_proposal(entry.kind, entry.data.clone());
     raft_entry.index = entry.index.0;
@@ -40,7 +41,7 @@ pub(crate) fn to_raft(entry: &LogEntry) -> Entry {
     raft_entry
 }
 
-/// An entry to propose: raft-rs sets index and term.
+/// Builds an entry to propose. raft-rs sets its index and term.
 pub(crate) fn to_proposal(kind: EntryKind, data: Bytes) -> Entry {
     let mut raft_entry = Entry::default();
     match kind {
@@ -54,7 +55,8 @@ pub(crate) fn to_proposal(kind: EntryKind, data: Bytes) -> Entry {
     raft_entry
 }
 
-/// What a raft entry is; none for a context or a mixture that this version does not know.
+/// Returns the kind of a raft-rs entry, or `None` if this version does not know its combination of type and
+/// context.
 pub(crate) fn kind_of(entry: &Entry) -> Option<EntryKind> {
     match (entry.get_entry_type(), entry.context.as_ref()) {
         (EntryType::EntryNormal, []) if entry.data.is_empty() => Some(EntryKind::Empty),
@@ -67,13 +69,13 @@ pub(crate) fn kind_of(entry: &Entry) -> Option<EntryKind> {
     }
 }
 
-/// A raft entry as the log keeps it; `next_offset` is the offset after the entry before.
+/// Converts a raft-rs entry to a log entry. `next_offset` is the offset that follows the previous entry.
 ///
-/// Where a compacted leader had removed batches of which some are here already, what stands for them begins
-/// after these.
+/// A leader that has compacted its log sends empty batches in place of the removed ones. If such a batch
+/// overlaps offsets that this replica already has, it is trimmed to start at `next_offset`.
 ///
 /// # Panics
-/// When the entry is malformed: entries are checked by [`is_well_formed`] before raft-rs sees them.
+/// If the entry is malformed. [`is_well_formed`] checks entries before raft-rs sees them.
 pub(crate) fn from_raft(entry: Entry, next_offset: KafkaOffset) -> LogEntry {
     let kind = kind_of(&entry).expect("entries are checked before raft sees them");
     let (base_offset, data) = match kind {
@@ -86,24 +88,25 @@ pub(crate) fn from_raft(entry: Entry, next_offset: KafkaOffset) -> LogEntry {
     LogEntry { index: RaftIndex(entry.index), term: Term(entry.term), kind, base_offset, data }
 }
 
-/// Whether this batch stands for removed ones, some of which lie before `next_offset`.
+/// Returns whether this is an empty batch (a replacement for compacted batches) that starts before
+/// `next_offset` and includes it.
 pub(crate) fn reaches_back(batch: &[u8], next_offset: KafkaOffset) -> bool {
     let (base, last_delta) = (batch_base_offset(batch), i64::from(batch_last_delta(batch)));
     base < next_offset && next_offset <= base.plus(last_delta) && batch[57..BATCH_HEADER_BYTES] == [0; 4]
 }
 
-/// The offset after this raft entry, if it is a batch; none for every other kind.
+/// Returns the offset that follows this entry if it is a batch, and `None` for all other kinds.
 pub(crate) fn offset_after(entry: &Entry) -> Option<KafkaOffset> {
     (kind_of(entry) == Some(EntryKind::Batch))
         .then(|| batch_base_offset(&entry.data).plus(i64::from(batch_last_delta(&entry.data)) + 1))
 }
 
-/// Base offset in a batch's header (bytes 0..8).
+/// Returns the base offset in a batch's header (bytes 0..8).
 pub(crate) fn batch_base_offset(batch: &[u8]) -> KafkaOffset {
     KafkaOffset(i64::from_be_bytes(batch[0..8].try_into().expect("a batch has a whole header")))
 }
 
-/// Leader epoch in a batch's header (bytes 12..16).
+/// Returns the leader epoch in a batch's header (bytes 12..16).
 pub(crate) fn batch_leader_epoch(batch: &[u8]) -> i32 {
     i32::from_be_bytes(batch[12..16].try_into().expect("a batch has a whole header"))
 }
@@ -112,8 +115,8 @@ fn batch_last_delta(batch: &[u8]) -> i32 {
     i32::from_be_bytes(batch[23..27].try_into().expect("a batch has a whole header"))
 }
 
-/// Whether this payload has the shape of one record batch v2. Its CRC is not checked here: the peer link's
-/// frame has its own.
+/// Returns whether this payload has the structure of one record batch v2. The CRC is not checked here,
+/// because frames on a peer connection have their own checksum.
 pub(crate) fn is_batch(batch: &[u8]) -> bool {
     if batch.len() < BATCH_HEADER_BYTES {
         return false;
@@ -124,7 +127,7 @@ pub(crate) fn is_batch(batch: &[u8]) -> bool {
     is_whole && batch[16] == 2 && (0..OFFSET_MAX).contains(&base) && batch_last_delta(batch) >= 0
 }
 
-/// Whether this entry, from a peer, can be stored and applied.
+/// Returns whether this entry from a peer can be stored and applied.
 pub(crate) fn is_well_formed(entry: &Entry) -> bool {
     match kind_of(entry) {
         None => false,
@@ -135,7 +138,7 @@ pub(crate) fn is_well_formed(entry: &Entry) -> bool {
     }
 }
 
-/// The configuration change that an entry holds; none when it cannot be read.
+/// Decodes the configuration change in an entry. Returns `None` if it cannot be decoded.
 pub(crate) fn configuration_change(entry: &Entry) -> Option<ConfChangeV2> {
     use raft::eraftpb::EntryType::{EntryConfChange, EntryConfChangeV2};
     match entry.get_entry_type() {
@@ -169,7 +172,7 @@ mod tests {
     use crate::test_support::batch_bytes;
 
     #[test]
-    fn every_kind_survives_the_way_to_raft_and_back() {
+    fn every_entry_kind_round_trips_through_raft_rs() {
         let kinds = [
             (EntryKind::Empty, Bytes::new()),
             (EntryKind::Batch, batch_bytes(7, 3, 2, 10)),
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_for_removed_batches_begins_where_the_log_ends() {
+    fn empty_replacement_batch_is_trimmed_to_start_at_the_log_end() {
         let (base, next) = (KafkaOffset(4), KafkaOffset(9));
         let data = removed::in_place_of(base, next, Term(2).leader_epoch());
         let entry =
@@ -199,11 +202,11 @@ mod tests {
             assert_eq!((taken.base_offset, taken.next_offset()), (has, next));
             chronik_wal::batch::check_crc(&taken.data).unwrap();
         }
-        assert!(!reaches_back(&batch_bytes(4, 5, 2, 10), KafkaOffset(6)), "records are not taken twice");
+        assert!(!reaches_back(&batch_bytes(4, 5, 2, 10), KafkaOffset(6)), "a batch with records must not overlap the log");
     }
 
     #[test]
-    fn what_is_unknown_or_malformed_is_told_apart() {
+    fn rejects_unknown_and_malformed_entries() {
         let mut unknown = Entry::default();
         unknown.context = Bytes::from_static(&[9]);
         assert!(!is_well_formed(&unknown));

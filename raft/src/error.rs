@@ -1,8 +1,8 @@
-//! What can go wrong when a group is loaded, proposed to or sent a message.
+//! Errors from loading a Raft group, proposing an entry and handling a peer's message.
 
 use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex};
 
-/// Why a proposal was not taken. Nothing was appended.
+/// The reason why a proposal was rejected. Nothing was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This shard has no such group.
@@ -11,41 +11,41 @@ pub enum ProposeError {
     /// This replica does not lead, or has not yet applied an entry of its own term.
     #[error("this replica does not lead the group")]
     NotLeader,
-    /// Leadership is being handed over: the proposal waits (core/docs/safety.md, rule 12) and is tried again.
+    /// Leadership is being transferred. The proposal waits and is retried (core/docs/safety.md, rule 12).
     #[error("leadership is being transferred")]
     Transferring,
-    /// The group has as many uncommitted bytes as it may: try again once some are committed.
+    /// The group has reached its limit of uncommitted bytes. Retry once some are committed.
     #[error("too many uncommitted bytes")]
     Full,
-    /// A configuration change is in the log and not yet applied, or the configuration does not allow this
-    /// one.
+    /// An earlier configuration change is in the log and not yet applied, or the current configuration does
+    /// not allow this change.
     #[error("the configuration cannot change now")]
     ConfigurationBusy,
-    /// The change is about a replica that is no member (or, for a promotion, no learner).
-    #[error("peer {0} is no member of the group that could be changed so")]
+    /// The change refers to a replica that is not a member or, for a promotion, not a learner.
+    #[error("peer {0} is not a member of the Raft group, or its role does not allow this change")]
     NotMember(PeerId),
-    /// The replica is a member already.
-    #[error("peer {0} is a member of the group already")]
+    /// The replica is already a member.
+    #[error("peer {0} is already a member of the Raft group")]
     AlreadyMember(PeerId),
-    /// The learner lacks too much, or cannot be reached: as a voter it would be waited for.
+    /// The learner is too far behind or unreachable. As a voter it would delay commits.
     #[error("peer {0} has not caught up with the group")]
     NotCaughtUp(PeerId),
-    /// Without this voter there would be none.
+    /// Removing this voter would leave the group without voters.
     #[error("peer {0} is the group's last voter")]
     LastVoter(PeerId),
 }
 
-/// Why recovered state cannot be loaded. The replica is damaged (core/docs/safety.md, rule 8); nothing was
-/// changed.
+/// The reason why recovered state cannot be loaded. The replica is corrupt (core/docs/safety.md, rule 8).
+/// Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
-    /// The group is there already.
+    /// The group already exists.
     #[error("group {0} is already loaded")]
     Exists(RaftGroupId),
-    /// The replica's own id is zero, which raft reserves.
-    #[error("group {0}: its own peer id is 0; the recovered state is not that of a replica")]
+    /// The replica's own id is zero, which raft-rs reserves.
+    #[error("group {0}: the recovered state is invalid because the replica's own peer id is 0")]
     NoPeer(RaftGroupId),
-    /// The configuration cannot be read or makes no sense.
+    /// The configuration cannot be decoded or is invalid.
     #[error("group {0}: the recovered configuration is unusable: {1}")]
     Configuration(RaftGroupId, &'static str),
     /// Entries are missing between the files and the WAL.
@@ -58,8 +58,8 @@ pub enum LoadError {
         /// The first index present after it.
         found: RaftIndex,
     },
-    /// An entry's offset or term steps back.
-    #[error("group {group}: entry {index} steps back in offset or term (base offset {base_offset})")]
+    /// An entry's offset or term is lower than that of the log before it.
+    #[error("group {group}: the offset or term goes backwards at entry {index} (base offset {base_offset})")]
     StepsBack {
         /// The group.
         group: RaftGroupId,
@@ -68,43 +68,43 @@ pub enum LoadError {
         /// Its base offset.
         base_offset: KafkaOffset,
     },
-    /// The runs of terms do not cover what the files hold.
-    #[error("group {0}: the terms of the entries in the files are not known down to the log start")]
+    /// The term runs do not cover the entries in the partition files.
+    #[error("group {0}: the terms of the entries in the partition files are not known back to the log start")]
     Terms(RaftGroupId),
-    /// raft-rs refused the state.
+    /// raft-rs rejected the state.
     #[error("group {0}: raft refused the recovered state: {1}")]
     Refused(RaftGroupId, String),
 }
 
-/// Why a message from a peer was dropped. Counted; never fatal.
+/// The reason why a message from a peer was dropped. Dropped messages are counted and are never fatal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepError {
     /// This shard has no such group.
     #[error("no such group on this shard")]
     UnknownGroup,
-    /// A kind of message that no peer may send.
-    #[error("this kind of message never comes from a peer")]
+    /// A message type that peers must not send.
+    #[error("peers must not send this message type")]
     Kind,
-    /// The message is not for this replica or its sender is not one.
+    /// The message is not addressed to this replica, or its sender id is invalid.
     #[error("wrong sender or receiver")]
     Address,
-    /// A term or an index is zero where it may not be, or absurdly high.
+    /// A term or index is zero where that is not allowed, or is implausibly high.
     #[error("a term or index is out of range")]
     Range,
-    /// The entries are not contiguous, not readable, or step back in term or offset.
+    /// The entries are not contiguous, cannot be decoded, or go backwards in term or offset.
     #[error("the entries are malformed")]
     Entries,
-    /// The message claims that this replica holds entries which it does not: stepping it would stop the
+    /// The message refers to entries that this replica does not have. Passing it to raft-rs would crash the
     /// process.
     #[error("the message commits or acknowledges past the end of the log")]
     PastEnd,
     /// The snapshot cannot be used.
     #[error("the snapshot is malformed")]
     Snapshot,
-    /// The replica cannot act on it at this moment; the peer's retry will find it ready.
-    #[error("not now")]
+    /// The replica cannot handle the message at the moment. It will be ready when the peer retries.
+    #[error("the replica cannot handle this message yet")]
     NotNow,
-    /// raft-rs had no use for it (a sender that is no member).
+    /// raft-rs rejected the message, because its sender is not a member.
     #[error("refused by raft")]
     Refused,
 }

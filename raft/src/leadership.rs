@@ -1,29 +1,31 @@
-//! The leader of a group, as its own replica knows it. One answer with four cases, never a pair of booleans.
+//! A replica's view of who leads its Raft group. It is one enum with four cases instead of a pair of
+//! booleans.
 
 use chronik_wal::types::{PeerId, Term};
 
-/// What a replica may say and do about the leadership of its group.
+/// The leadership of a Raft group as one replica sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Leadership {
-    /// This replica leads, and has applied an entry of its own term: its state is complete, it may serve.
+    /// This replica leads and has applied an entry of its own term. Its state is complete, so it may serve
+    /// clients.
     Leader {
-        /// Its term, the leader epoch of what it appends.
+        /// The current term, which is the leader epoch of the batches that this replica appends.
         term: Term,
     },
-    /// This replica won the election but has not yet applied an entry of its own term: it answers no client
-    /// yet.
+    /// This replica won the election but has not yet applied an entry of its own term. It does not serve
+    /// clients yet.
     Elected {
         /// The term that it won.
         term: Term,
     },
     /// Another replica leads.
     Follower {
-        /// Which one.
+        /// The leader.
         leader: PeerId,
-        /// In which term.
+        /// The leader's term.
         term: Term,
     },
-    /// No leader is known in this term: an election is due or under way.
+    /// No leader is known in this term. An election is due or in progress.
     Unknown {
         /// The newest term seen.
         term: Term,
@@ -31,7 +33,7 @@ pub enum Leadership {
 }
 
 impl Leadership {
-    /// The term that this answer belongs to; an answer of a higher term supersedes one of a lower.
+    /// Returns the term of this state. A state with a higher term supersedes one with a lower term.
     #[must_use]
     pub fn term(self) -> Term {
         match self {

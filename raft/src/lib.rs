@@ -1,44 +1,46 @@
-//! chronik's multi-raft: all the Raft groups of a shard on raft-rs, one group for each replica of a
-//! partition.
+//! chronik's multi-Raft layer: runs all Raft groups of a shard on raft-rs, one for each partition replica. In
+//! this crate, "group" always means a Raft group, and "log" means its Raft log.
 //!
-//! Knows entries, terms and peers; knows neither Kafka requests nor files, clocks or sockets. A group's log
-//! *is* the partition's log: an entry is a record batch, and what raft stores is what consumers read.
+//! The crate deals with entries, terms and peers. It has no access to Kafka requests, files, clocks or
+//! sockets. A group's Raft log *is* the partition log: an entry is a record batch, and consumers read exactly
+//! what Raft stores.
 //!
 //! Reading order:
-//! 1. [`leadership`]: the one answer to "which replica leads".
-//! 2. [`driver`]: what a shard calls, and the turn in which it does; `driver/ready.rs` is the heart,
-//!    `driver/durable.rs` its other half. `driver/rest.rs`: quiescence, and why nothing gets stuck;
-//!    `driver/elections.rs`: what a broken link sets in motion; `driver/memory.rs`: a follower without room
-//!    for what its leader sends; `driver/pace.rs`: one that is sent no more than it may.
-//! 3. `group/`: one group; `storage/`: what raft-rs reads of it; `term_runs.rs`: the terms of the whole
-//!    log.
-//! 4. `convert.rs`: entries to raft-rs and back; `snapshot.rs`: a snapshot's data.
-//! 5. [`membership`]: the next change of members. `guard/`: the messages that are kept from raft-rs;
-//!    [`frames`]: messages as bytes between nodes.
+//! 1. [`leadership`]: the single representation of which replica leads.
+//! 2. [`driver`]: the API that a shard calls in each shard step. `driver/ready.rs` is the core, and
+//!    `driver/durable.rs` continues its work when a WAL write is durable. `driver/rest.rs` covers quiescence
+//!    and why it cannot stall a group. `driver/elections.rs` covers elections after a peer connection fails.
+//!    `driver/memory.rs` covers followers that lack the memory for their leader's entries. `driver/pace.rs`
+//!    covers throttled replication.
+//! 3. `group/`: the state of one group. `storage/`: the storage interface that raft-rs reads. `term_runs.rs`:
+//!    the terms of the whole log.
+//! 4. `convert.rs`: conversion of entries to and from raft-rs. `snapshot.rs`: the snapshot format.
+//! 5. [`membership`]: planning of membership changes. `guard/`: validation of messages before raft-rs sees
+//!    them. [`frames`]: the wire format of messages between nodes.
 //!
-//! Invariants (in brackets the rules of core/docs/safety.md):
-//! - nothing is proposed but by a leader that has applied an entry of its own term [11]; a proposal keeps its
-//!   index and term [12];
-//! - offsets are dense: a batch is appended at the end of the log, uncommitted tail included, or not at all;
-//! - a promise (vote, acknowledgement) leaves after the turn that holds it is durable; entries are handed out
-//!   once they are on this disk too [10];
-//! - configuration changes count as applied once they are durable [10];
-//! - all committed entries are applied before the first tick after a start [10];
-//! - the same calls with the same seed give the same outputs [15]: no clock, no thread's generator, no order
-//!   of a hash map;
-//! - no message of a peer stops the process.
+//! Invariants (the numbers in brackets are rules in core/docs/safety.md):
+//! - Only a leader that has applied an entry of its own term proposes [11]. A proposal keeps its index and
+//!   term [12].
+//! - Offsets have no gaps: a batch is only ever appended at the end of the log, including uncommitted
+//!   entries.
+//! - A vote or acknowledgement is sent only after the WAL write that backs it is durable. Committed entries
+//!   are returned to the shard only when they are also durable on the local disk [10].
+//! - Configuration changes count as applied once they are durable [10].
+//! - After a restart, all committed entries are applied before the first tick [10].
+//! - The same calls with the same seed give the same outputs [15]. Nothing depends on a clock, a thread-local
+//!   random generator or the iteration order of a hash map.
+//! - No message from a peer can crash the process.
+//! - An idle group neither ticks nor sends messages [16]. A failed peer connection wakes it, and followers
+//!   that lost their leader elect a new one immediately [17]. Both require the shard to notify the driver
+//!   whenever a peer connection fails or is established.
 //!
-//! - a group in which nothing happens neither ticks nor sends [16]; a link that breaks wakes it, and its
-//!   followers elect another leader at once [17]. Both rest on the shard telling the driver of every link
-//!   that breaks or comes up.
-//!
-//! Measured (`examples/proposals.rs`, wall clock on a 2-core machine that was also compiling, 331-byte
-//! batches, from `propose` to committed, range over three runs): 0.20 to 0.61 µs a proposal in one group with
-//! 16 to 1,024 of them a turn, 1.1 to 2.2 µs with one a turn; 1.4 to 3.5 µs spread over 1,000 groups. An idle
-//! group of one keeps about 1.6 KB.
+//! Performance, measured with `examples/proposals.rs` (wall clock on a 2-core machine that was also
+//! compiling, 331-byte batches, from `propose` to committed, range over three runs): one group takes 0.20 to
+//! 0.61 µs per proposal with 16 to 1,024 proposals per shard step, and 1.1 to 2.2 µs with one per step.
+//! Spread over 1,000 groups, a proposal takes 1.4 to 3.5 µs. An idle single-replica group uses about 1.6 KB.
 
-// Messages and entries are protobuf structs with fields of the generator's own: they are made empty and
-// filled in.
+// Messages and entries are protobuf structs with extra generated fields, so they are created with `default()`
+// and then filled in.
 #![allow(clippy::field_reassign_with_default)]
 
 pub mod driver;
@@ -65,12 +67,13 @@ mod tests;
 pub use driver::{Driver, DriverConfig, DriverOutput, GroupInit, MemberChange, NewGroup, Proposal};
 pub use error::{LoadError, ProposeError, StepError};
 pub use leadership::Leadership;
-/// The crate whose messages go between peers, so that users need no dependency of their own on its version.
+/// Re-export of the crate that defines the messages between peers, so that users do not need their own
+/// dependency on the same version.
 pub use raft::eraftpb;
 pub use snapshot::replace_snapshot_data;
 
-/// The voters in an encoded configuration ([`chronik_wal::entry::GroupState::configuration`]); none when it
-/// cannot be read.
+/// Returns the voters of an encoded configuration
+/// ([`chronik_wal::entry::GroupState::configuration`]), or `None` if it cannot be decoded.
 #[must_use]
 pub fn voters(configuration: &[u8]) -> Option<Vec<chronik_wal::types::PeerId>> {
     let configuration =
@@ -78,14 +81,14 @@ pub fn voters(configuration: &[u8]) -> Option<Vec<chronik_wal::types::PeerId>> {
     Some(configuration.voters.into_iter().map(chronik_wal::types::PeerId).collect())
 }
 
-/// The encoded configuration of a group with one voter: what `log repair` writes where a group's own was
-/// lost.
+/// Returns the encoded configuration of a group with one voter. `log repair` writes this if a group's
+/// configuration was lost.
 #[must_use]
 pub fn sole_voter_configuration(peer: chronik_wal::types::PeerId) -> bytes::Bytes {
     configuration_of(&[peer])
 }
 
-/// The encoded configuration of a group with these voters.
+/// Returns the encoded configuration of a group with these voters.
 #[must_use]
 pub fn configuration_of(voters: &[chronik_wal::types::PeerId]) -> bytes::Bytes {
     let mut configuration = raft::eraftpb::ConfState::default();

@@ -1,10 +1,12 @@
-//! raft-rs logs through slog: its errors go to tracing, its warnings at debug, for they name no group, and
-//! what they tell of (a leader without its quorum) comes in hundreds when a link breaks. The rest (several
-//! lines an election) is dropped.
+//! Forwards the slog output of raft-rs to tracing.
+//!
+//! Errors are logged as errors. Warnings are logged at debug level, because they do not name the Raft group
+//! and because a failed peer connection causes hundreds of them (one per leader that lost its quorum).
+//! Everything else, several lines per election, is dropped.
 
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 
-/// A logger for raft-rs that writes to tracing, target `chronik_raft::raft_rs`.
+/// Returns a logger for raft-rs that writes to tracing with the target `chronik_raft::raft_rs`.
 pub(crate) fn raft_logger() -> Logger {
     Logger::root(TracingDrain, slog::o!())
 }

@@ -1,42 +1,43 @@
-//! Plans the next Raft membership change. Pure; the leader of a group asks until the members are those that
-//! the group is to have.
+//! Plans the next Raft membership change. Pure. The leader of a group calls it repeatedly until the group has
+//! the target members.
 //!
 //! ```text
-//! learner ─▶ filled ─▶ voter ─▶ the old replica is removed
+//! learner ─▶ caught up ─▶ voter ─▶ the old replica is removed
 //! ```
-//! One change at a time, additions before removals, so that a group never has fewer disks than it had. A
-//! voter whose disk is gone is removed before its successor comes: were both voters, the loss of one more
-//! node would leave no quorum.
+//! Changes happen one at a time, and additions come before removals, so that a group never has fewer copies
+//! on disk than before. The exception is a voter whose disk is gone, which is removed before its successor is
+//! added. If both were voters, losing one more node would leave no quorum.
 
 use chronik_wal::types::PeerId;
 use raft::eraftpb::ConfState;
 
 use crate::driver::MemberChange;
 
-/// What the leader is to do next.
+/// The leader's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Change one member.
     Change(MemberChange),
-    /// A change is under way, a learner is still being filled, or too few members have everything.
+    /// Wait, because a change is in progress, a learner is still catching up, or too few members are caught
+    /// up.
     Wait,
-    /// The group has the members that it is to have.
+    /// The group has the target members.
     Reached,
 }
 
-/// What the leader of a group knows of its members.
+/// The leader's information about the members of its group.
 pub struct Members<'a, C, F> {
     /// The leader itself.
     pub own: PeerId,
-    /// Members that a newer one on the same node has replaced: their disks are gone.
+    /// Members whose disks are gone, and which a newer member on the same node has replaced.
     pub replaced: &'a [PeerId],
-    /// Whether a member lacks next to nothing.
+    /// Returns whether a member has caught up.
     pub is_caught_up: C,
-    /// Whether a new member may begin to be filled now.
+    /// Returns whether a new member may start catching up now.
     pub may_be_filled: F,
 }
 
-/// The next step from a configuration to the members in `target`.
+/// Returns the next step from `configuration` towards the members in `target`.
 pub fn next_step<C, F>(configuration: &ConfState, target: &[PeerId], members: &Members<'_, C, F>) -> Step
 where
     C: Fn(PeerId) -> bool,
@@ -50,8 +51,8 @@ where
     if let Some(unwanted) = learners.iter().find(|learner| !target.contains(learner)) {
         return Step::Change(MemberChange::Remove(*unwanted));
     }
-    // No voter is removed while too few of the others have everything: the group would be without a quorum
-    // until they come back, if ever.
+    // Do not remove a voter while too few of the others are caught up. The group would have no quorum until
+    // they return, which may be never.
     let leaves_a_quorum = |voter: &PeerId| {
         let stays = |other: &&PeerId| *other != voter;
         let ready = voters.iter().filter(stays).filter(|other| (members.is_caught_up)(**other)).count();
@@ -63,8 +64,8 @@ where
     if let Some(gone) = voters.iter().filter(is_gone).find(|voter| leaves_a_quorum(voter)) {
         return Step::Change(MemberChange::Remove(*gone));
     }
-    // Before others are added: a replica that is filled makes room for the next one, here or in another
-    // group.
+    // Promote before adding more learners. Each promotion lets another replica start catching up, in this
+    // group or another one.
     if let Some(ready) = learners.iter().find(|learner| (members.is_caught_up)(**learner)) {
         return Step::Change(MemberChange::Promote(*ready));
     }
@@ -76,7 +77,8 @@ where
     if !learners.is_empty() || !missing.is_empty() {
         return Step::Wait;
     }
-    // A voter that is behind is removed first and the leader last: it hands over to one of those that stay.
+    // Remove lagging voters first and the leader last. The leader then transfers leadership to a remaining
+    // voter.
     let mut unwanted: Vec<PeerId> = voters.iter().copied().filter(|voter| !target.contains(voter)).collect();
     unwanted.sort_by_key(|voter| (*voter == members.own, (members.is_caught_up)(*voter)));
     match unwanted.iter().find(|voter| leaves_a_quorum(voter)) {
@@ -90,7 +92,7 @@ where
 mod tests {
     use super::*;
 
-    /// Of a leader that can reach every node.
+    /// Returns the next step for a leader that can reach every node.
     fn step(configuration: &ConfState, target: &[PeerId], caught_up: bool, own: u64) -> Step {
         let members =
             Members { own: PeerId(own), replaced: &[], is_caught_up: |_| caught_up, may_be_filled: |_| true };
@@ -115,7 +117,7 @@ mod tests {
                     gone.push(peer.0);
                 }
                 Step::Reached => break,
-                Step::Wait => panic!("nothing is to be waited for"),
+                Step::Wait => panic!("there is nothing to wait for"),
             }
             assert!(voters.len() >= 3, "never fewer than before: {voters:?}");
             steps += 1;
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_gets_no_vote_before_it_has_caught_up_and_goes_when_called_off() {
+    fn learner_is_promoted_only_when_caught_up_and_removed_when_cancelled() {
         let configuration = ConfState::from((vec![1], vec![2]));
         let target = [PeerId(1), PeerId(2)];
         assert_eq!(step(&configuration, &target, false, 1), Step::Wait);
@@ -133,9 +135,10 @@ mod tests {
         assert_eq!(called_off, Step::Change(MemberChange::Remove(PeerId(2))));
     }
 
-    /// Peer 3 is lost: were 2 to go, 1 could decide nothing alone, for ever if the disk of 3 is lost too.
+    /// Peer 3 is unreachable. If 2 were removed, 1 alone could commit nothing, permanently if the disk of 3
+    /// is lost too.
     #[test]
-    fn a_voter_that_is_needed_stays_while_another_is_lost_and_the_lost_one_is_removed_first() {
+    fn keeps_a_voter_needed_for_quorum_and_removes_the_unreachable_one_first() {
         let is_caught_up = |peer| peer != PeerId(3);
         let members = Members { own: PeerId(1), replaced: &[], is_caught_up, may_be_filled: |_| true };
         let three = ConfState::from((vec![1, 2, 3], vec![]));
@@ -148,10 +151,10 @@ mod tests {
         assert_eq!(next_step(&without, &[PeerId(1), PeerId(4)], &members), second);
     }
 
-    /// The disk of 3 was replaced, and 4 is its successor: were both voters, the group would stand still
-    /// without one more.
+    /// The disk of 3 was replaced, and 4 is its successor. If both were voters, losing one more node would
+    /// stall the group.
     #[test]
-    fn a_replica_without_its_disk_is_removed_before_its_successor_comes() {
+    fn replica_that_lost_its_disk_is_removed_before_its_successor_is_added() {
         let [one, two, three, four] = [1, 2, 3, 4].map(PeerId);
         let replaced = [three];
         let step = |voters: &[u64], caught_up: &[u64], may_be_filled: bool| {
@@ -162,19 +165,19 @@ mod tests {
         };
         assert_eq!(step(&[1, 2, 3], &[1, 2], true), Step::Change(MemberChange::Remove(three)));
         assert_eq!(step(&[1, 2], &[1, 2], true), Step::Change(MemberChange::AddLearner(four)));
-        let lags = "what 2 lacks may be on the leader's disk alone";
+        let lags = "the entries that 2 lacks may exist only on the leader's disk";
         assert_eq!(step(&[1, 2, 3], &[1], true), Step::Change(MemberChange::AddLearner(four)), "{lags}");
         assert_eq!(
             step(&[1, 2, 3], &[1, 2, 3], true),
             Step::Change(MemberChange::AddLearner(four)),
-            "it is there"
+            "peer 3 is still caught up"
         );
     }
 
-    /// Where no other may be filled now, those that are filled get their vote nevertheless; else they would
-    /// hold up each other.
+    /// Caught-up learners are promoted even when no other replica may start catching up. Otherwise they would
+    /// block each other.
     #[test]
-    fn a_filled_replica_gets_its_vote_at_once_and_none_is_removed_before_all_are_there() {
+    fn promotes_caught_up_learners_at_once_and_removes_none_until_all_have_joined() {
         let target = [PeerId(2), PeerId(3), PeerId(4)];
         let members = |caught_up: bool, fillable: u64| Members {
             own: PeerId(1),

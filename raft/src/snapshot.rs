@@ -1,14 +1,14 @@
-//! What a group's snapshot holds, and which configurations are usable.
+//! The data format of a Raft snapshot, and validation of configurations.
 //!
-//! A snapshot lies at the log start (core/docs/safety.md, rule 9): the retained log follows by ordinary
-//! appends. So its data is small:
+//! A snapshot is taken at the log start (core/docs/safety.md, rule 9), and the retained log follows in
+//! ordinary appends. The snapshot's data is therefore small:
 //!
 //! | bytes | field |
 //! |-------|-------|
 //! | 0     | version, 1 |
 //! | 1..9  | log start offset, i64 little-endian |
-//! | 9..17 | offset that the entry after the snapshot's index begins at, i64 little-endian |
-//! | 17..25| index of the entry that made the configuration, u64 little-endian |
+//! | 9..17 | base offset of the entry after the snapshot's index, i64 little-endian |
+//! | 17..25| index of the entry that established the configuration, u64 little-endian |
 //! | 25..  | `GroupState::snapshot_data`: producer state or metadata image as of the log start, opaque here |
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -22,11 +22,11 @@ const VERSION: u8 = 1;
 /// Bytes before the opaque part.
 const HEADER_BYTES: usize = 25;
 
-/// Members of one configuration, learners included; Kafka's own replica lists are far shorter. Bounds what a
-/// peer can make us hold.
+/// Maximum number of members in a configuration, including learners. Kafka's replica lists are far shorter.
+/// This limits the memory that a peer can make this node use.
 const MEMBERS_MAX: usize = 64;
 
-/// A snapshot's data, read and checked.
+/// The decoded and validated data of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotContent {
     pub log_start: LogStart,
@@ -34,7 +34,7 @@ pub(crate) struct SnapshotContent {
     pub data: Bytes,
 }
 
-/// The data field of the snapshot of a group in this state.
+/// Encodes the data field of the snapshot for a group in this state.
 pub(crate) fn encode_data(state: &GroupState) -> Bytes {
     let mut data = BytesMut::with_capacity(HEADER_BYTES + state.snapshot_data.len());
     data.put_u8(VERSION);
@@ -45,8 +45,8 @@ pub(crate) fn encode_data(state: &GroupState) -> Bytes {
     data.freeze()
 }
 
-/// Replaces the opaque data in a message that carries a snapshot. `data` gets the snapshot's log start. Other
-/// messages stay as they are.
+/// Replaces the opaque data in a message that carries a snapshot. The callback `data` receives the snapshot's
+/// log start. Other messages are left unchanged.
 pub fn replace_snapshot_data(message: &mut Message, data: impl FnOnce(LogStart) -> Bytes) {
     let Some(content) = message.has_snapshot().then(|| read(message.get_snapshot())).flatten() else {
         return;
@@ -55,7 +55,7 @@ pub fn replace_snapshot_data(message: &mut Message, data: impl FnOnce(LogStart) 
     snapshot.data = [&snapshot.data[..HEADER_BYTES], &data(content.log_start)].concat().into();
 }
 
-/// Reads a snapshot from a peer; none when it is malformed.
+/// Decodes a snapshot from a peer. Returns `None` if it is malformed.
 pub(crate) fn read(snapshot: &Snapshot) -> Option<SnapshotContent> {
     let meta = snapshot.get_metadata();
     let data = &snapshot.data;
@@ -77,8 +77,8 @@ pub(crate) fn read(snapshot: &Snapshot) -> Option<SnapshotContent> {
     Some(SnapshotContent { log_start, configuration_index, data: data.slice(HEADER_BYTES..) })
 }
 
-/// What is wrong with a configuration; none when raft-rs can restore it. (raft-rs stops the process at one
-/// that it cannot.)
+/// Returns why a configuration is invalid, or `None` if raft-rs can restore it. raft-rs crashes the process
+/// on a configuration that it cannot restore.
 pub(crate) fn configuration_fault(state: &ConfState) -> Option<&'static str> {
     let (voters, outgoing) = (state.get_voters(), state.get_voters_outgoing());
     let (learners, learners_next) = (state.get_learners(), state.get_learners_next());
@@ -99,10 +99,10 @@ pub(crate) fn configuration_fault(state: &ConfState) -> Option<&'static str> {
         return Some("a learner is also a voter");
     }
     if learners_next.iter().any(|id| voters.contains(id) || !outgoing.contains(id)) {
-        return Some("a learner to be is no outgoing voter");
+        return Some("a member of learners_next is not an outgoing-only voter");
     }
     if outgoing.is_empty() && state.auto_leave {
-        return Some("it is to leave a joint state that it is not in");
+        return Some("auto_leave is set, but the configuration is not joint");
     }
     None
 }
@@ -170,8 +170,7 @@ mod tests {
         assert_eq!(read(&no_index), None);
     }
 
-    /// Each configuration that passes is one that raft-rs restores without stopping the process, and the
-    /// other way round.
+    /// A configuration passes validation exactly if raft-rs can restore it without crashing.
     #[test]
     fn usable_configurations_are_those_that_raft_restores() {
         let joint = |voters: &[u64], outgoing: &[u64], learners: &[u64], next: &[u64], auto: bool| {

@@ -1,28 +1,31 @@
-//! The terms of a whole log as runs, so that raft's `term(index)` never needs a file.
+//! The terms of a whole Raft log, stored as runs of entries with the same term, so that raft-rs's
+//! `term(index)` never has to read a file.
 //!
-//! A run is made by each election that appended something: a few dozen in a partition's life, 16 bytes each.
+//! Each election whose leader appended an entry starts a run. A partition has a few dozen in its lifetime, at
+//! 16 bytes each.
 
 use chronik_wal::types::{RaftIndex, Term};
 
-/// Terms by index, from the log start (inclusive, so that the entry just before the first has a term) on.
+/// Terms by index, from the log start on. The log start index is included, so that the entry just before the
+/// first one has a term.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TermRuns {
-    /// First index of each run and its term; both strictly rising.
+    /// First index and term of each run. Both are strictly increasing.
     runs: Vec<(RaftIndex, Term)>,
 }
 
 impl TermRuns {
-    /// Runs that begin at the log start: `(log_start.index, log_start.term)`.
+    /// Creates runs that begin at the log start: `(log_start.index, log_start.term)`.
     #[must_use]
     pub fn starting_at(index: RaftIndex, term: Term) -> Self {
         Self { runs: vec![(index, term)] }
     }
 
-    /// Notes the term of an entry; entries come in order of index. An index already known is a truncation to
-    /// before it.
+    /// Records the term of an entry. Entries must arrive in index order. An index that is already known first
+    /// truncates the log from that index on.
     ///
     /// # Panics
-    /// When the term steps back: no log does that.
+    /// If the term decreases, which never happens in a valid log.
     pub fn push(&mut self, index: RaftIndex, term: Term) {
         self.truncate_from(index);
         let last = self.runs.last().map_or(Term(0), |(_, last)| *last);
@@ -32,14 +35,14 @@ impl TermRuns {
         }
     }
 
-    /// Forgets the runs that begin at or above `index`.
+    /// Removes the runs that begin at or above `index`.
     pub fn truncate_from(&mut self, index: RaftIndex) {
         while self.runs.last().is_some_and(|(first, _)| *first >= index) {
             self.runs.pop();
         }
     }
 
-    /// Lets the runs begin at `index`: what lies before is compacted.
+    /// Drops the compacted part before `index`, so that the runs begin there.
     pub fn compact_to(&mut self, index: RaftIndex) {
         let covering = self.runs.partition_point(|(first, _)| *first <= index);
         self.runs.drain(..covering.saturating_sub(1));
@@ -48,14 +51,14 @@ impl TermRuns {
         }
     }
 
-    /// The term of the entry at this index; none below the first run.
+    /// Returns the term of the entry at this index, or `None` below the first run.
     #[must_use]
     pub fn term(&self, index: RaftIndex) -> Option<Term> {
         let covering = self.runs.partition_point(|(first, _)| *first <= index);
         covering.checked_sub(1).map(|run| self.runs[run].1)
     }
 
-    /// The runs, oldest first.
+    /// Returns the runs, oldest first.
     #[cfg(test)]
     pub fn runs(&self) -> &[(RaftIndex, Term)] {
         &self.runs
@@ -75,13 +78,13 @@ mod tests {
     }
 
     #[test]
-    fn answers_every_index_from_the_start() {
+    fn returns_the_term_of_every_index_from_the_start() {
         let terms: Vec<_> = (9..=16).map(|index| runs().term(RaftIndex(index)).map(|term| term.0)).collect();
         assert_eq!(terms, [None, Some(2), Some(2), Some(2), Some(4), Some(4), Some(7), Some(7)]);
     }
 
     #[test]
-    fn truncates_when_an_index_comes_again() {
+    fn truncates_when_an_index_is_pushed_again() {
         let mut runs = runs();
         runs.push(RaftIndex(14), Term(9));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! For the tests of this crate: one replica of a group of three, whose peers are the test.
+//! Test fixture: one replica of a three-member Raft group. The test plays its peers.
 
 use bytes::Bytes;
 use chronik_wal::entry::{GroupState, LogStart};
@@ -10,7 +10,7 @@ use crate::error::StepError;
 use crate::leadership::Leadership;
 use crate::test_support::{TestSink, batch_bytes};
 
-/// Its group.
+/// The replica's group.
 pub(crate) const GROUP: RaftGroupId = RaftGroupId(1);
 
 /// Peer 1 of three.
@@ -25,12 +25,13 @@ impl Replica {
         Self::with_voters(PeerId(1), vec![PeerId(1), PeerId(2), PeerId(3)])
     }
 
-    /// Peer 4, which is to join peers 1 to 3.
+    /// Creates peer 4, which is about to join peers 1 to 3.
     pub(crate) fn joiner() -> Self {
         Self::with_voters(PeerId(4), vec![PeerId(1), PeerId(2), PeerId(3)])
     }
 
-    /// Peer 4, which is to join peer 2, the only member since this entry.
+    /// Creates peer 4, which is about to join peer 2. Peer 2 has been the only member since the entry at
+    /// `index`.
     pub(crate) fn joiner_of_one(index: RaftIndex) -> Self {
         Self::made(PeerId(4), vec![PeerId(2)], index)
     }
@@ -51,17 +52,17 @@ impl Replica {
         replica
     }
 
-    /// The only member of its group, and its leader in term 1.
+    /// Creates a replica that is the only member of its group and its leader in term 1.
     pub(crate) fn sole_voter() -> Self {
         Self::with_voters(PeerId(1), vec![PeerId(1)])
     }
 
-    /// Serves all groups; what they ask for is in `out`.
+    /// Runs the ready loop until no work is left. The output is in `out`.
     pub(crate) fn run(&mut self) {
         while self.driver.run_ready(&mut self.sink, &mut self.out) {}
     }
 
-    /// A whole turn, written and durable.
+    /// Runs a whole shard step and makes its WAL write durable.
     pub(crate) fn turn(&mut self) {
         self.run();
         self.sink.submit();
@@ -76,7 +77,7 @@ impl Replica {
         self.driver.step(PeerId(message.from), GROUP, message)
     }
 
-    /// Makes it a follower of peer 2 in term 3 with two batches, offsets 0 and 1, of which the first is
+    /// Creates a follower of peer 2 in term 3. It has two batches, at offsets 0 and 1, and the first is
     /// committed.
     pub(crate) fn follower() -> Self {
         let mut replica = Self::new();
@@ -88,7 +89,7 @@ impl Replica {
         replica
     }
 
-    /// Makes it the leader of term 1.
+    /// Creates the leader of term 1.
     pub(crate) fn leader() -> Self {
         let mut replica = Self::new();
         assert!(replica.driver.campaign(GROUP));

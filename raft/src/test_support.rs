@@ -1,4 +1,4 @@
-//! For the tests of this crate: batches, and a WAL in memory with turns and crashes.
+//! Test fixtures: record batches, and an in-memory WAL that simulates writes and crashes.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, TurnNumber};
 
 use crate::driver::GroupInit;
 
-/// A record batch v2 in outline: right header fields for raft, zeros else.
+/// Builds a minimal record batch v2. The header fields that this crate reads are valid, and the rest is zero.
 pub(crate) fn batch_bytes(base: i64, epoch: i32, records: i32, payload_bytes: usize) -> Bytes {
     let mut data = vec![0u8; 61 + payload_bytes];
     data[0..8].copy_from_slice(&base.to_be_bytes());
@@ -27,7 +27,7 @@ enum Record {
     Removed(RaftGroupId),
 }
 
-/// What recovery finds of one group.
+/// The durable state of one group, as recovery would find it.
 #[derive(Clone, Debug, Default)]
 struct DurableGroup {
     state: GroupState,
@@ -35,7 +35,8 @@ struct DurableGroup {
     commit: RaftIndex,
 }
 
-/// A shard's WAL in memory: a turn that fills, one that is being written, and what is durable.
+/// An in-memory WAL of a shard. It holds the write that is being filled, the write in flight, and the durable
+/// state.
 #[derive(Debug, Default)]
 pub(crate) struct TestSink {
     durable: BTreeMap<RaftGroupId, DurableGroup>,
@@ -45,8 +46,8 @@ pub(crate) struct TestSink {
 }
 
 impl TestSink {
-    /// Begins to write what has been put, if nothing is being written. Returns the turn, if there was
-    /// anything.
+    /// Starts a WAL write with the buffered records, unless a write is in flight. Returns its number, or
+    /// `None` if no write was started.
     pub(crate) fn submit(&mut self) -> Option<TurnNumber> {
         if self.in_flight.is_some() || self.filling.is_empty() {
             return None;
@@ -56,7 +57,7 @@ impl TestSink {
         Some(TurnNumber(self.turns_submitted))
     }
 
-    /// The disk has the turn.
+    /// Makes the write in flight durable.
     pub(crate) fn complete(&mut self) -> Option<TurnNumber> {
         let (turn, records) = self.in_flight.take()?;
         for record in records {
@@ -69,14 +70,15 @@ impl TestSink {
         self.in_flight.is_some()
     }
 
-    /// The process dies. The turn being written is on the disk whole or not at all.
+    /// Simulates a process crash. The write in flight reaches the disk either completely or not at all.
     pub(crate) fn crash(&mut self, is_turn_kept: bool) {
         if is_turn_kept {
             self.complete();
         }
         self.in_flight = None;
         self.filling.clear();
-        // Numbers go on: nothing of the new process is mistaken for something of the old one.
+        // Write numbers keep increasing, so that writes of the new process are not mistaken for those of the
+        // old one.
         self.turns_submitted += 1;
     }
 
@@ -100,7 +102,7 @@ impl TestSink {
         }
     }
 
-    /// What a restart finds, with these entries in the partition's files.
+    /// Returns the state that a restart recovers if the partition files hold the entries in `files`.
     pub(crate) fn recover(&self, group: RaftGroupId, files: &[LogEntry]) -> Option<GroupInit> {
         let durable = self.durable.get(&group)?;
         let log_start = durable.state.log_start;
@@ -126,7 +128,7 @@ impl TestSink {
         self.durable.keys().copied().collect()
     }
 
-    /// The last durable index of a group.
+    /// Returns the last durable index of a group.
     pub(crate) fn last_index(&self, group: RaftGroupId) -> RaftIndex {
         let Some(durable) = self.durable.get(&group) else { return RaftIndex(0) };
         durable.entries.last().map_or(durable.state.log_start.index, |entry| entry.index)
@@ -151,7 +153,7 @@ impl LogSink for TestSink {
     }
 }
 
-/// A log start at `offset`, from the entries of a log that begins after `old`.
+/// Computes the log start at `offset` from the entries of a log that begins after `old`.
 pub(crate) fn log_start_at(
     old: LogStart,
     entries: &[LogEntry],

@@ -1,7 +1,8 @@
-//! A leader's knowledge of its voters' write caches (core/docs/safety.md, rule 33). Part of the [`Driver`].
+//! Tracks, on a leader, which entries its voters hold in their write caches (core/docs/safety.md, rule 33).
+//! Part of the [`Driver`].
 //!
-//! Invariant: a report of cached entries is no promise to Raft. It never moves a follower's `matched` or the commit
-//! index; it only lets the leader send further appends.
+//! Invariant: a report of cached entries is not a Raft acknowledgement. It never advances a follower's
+//! `matched` index or the commit index. It only lets the leader send further appends.
 
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
@@ -12,8 +13,8 @@ use crate::group::Group;
 use crate::leadership::Leadership;
 
 impl Driver {
-    /// A follower reports that its log up to the entry `(index, term)` outlives its process. Ignored unless this
-    /// replica leads in that term.
+    /// Records a follower's report that its log up to the entry `(index, term)` would survive a crash of its
+    /// process. Ignored unless this replica leads in that term.
     pub fn note_cached(&mut self, from: PeerId, group: RaftGroupId, index: RaftIndex, term: Term) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -24,7 +25,8 @@ impl Driver {
         }
         let may_send = !group.is_paced(from) && !group.sated.contains(&from);
         let Some(progress) = group.node.raft.mut_prs().get_mut(from.0) else { return };
-        // Synced responses alone would free the window of appends too slowly.
+        // Free the in-flight window here, because acknowledgements of synced entries alone would free it too
+        // slowly.
         let is_replicating = progress.state == ProgressState::Replicate;
         let was_full = is_replicating && progress.ins.full();
         if is_replicating {
@@ -45,8 +47,9 @@ impl Driver {
         }
     }
 
-    /// The index up to which every voter holds the log on disk or in its write cache, this replica holding it up
-    /// to `own`. None where this replica does not lead, or while a voter could go by other members after a restart.
+    /// Returns the index up to which every voter holds the log on disk or in its write cache. `own` is that
+    /// index for this replica. Returns `None` if this replica does not lead, or while a voter could restart
+    /// with a different membership.
     #[must_use]
     pub fn held_by_all(&self, group: RaftGroupId, own: RaftIndex) -> Option<RaftIndex> {
         let group = self.group(group)?;
@@ -69,14 +72,14 @@ impl Driver {
             held.sort_unstable();
             return held[(held.len() - 1) / 2];
         }
-        // `None` is the least of all.
+        // `None` sorts before every index, so one `None` makes the result `None`.
         held.min()?
     }
 }
 
 impl Group {
-    /// After an election or a membership change: notes the next index. Its entry reaches each voter together with
-    /// the commit index of all membership changes so far, and is stored with it.
+    /// Records the next log index after an election or a membership change. Each voter receives and stores
+    /// that entry together with a commit index that covers all membership changes so far.
     pub(super) fn note_members_settled(&mut self) {
         if self.members_settled_at.is_none() && matches!(self.leadership(), Leadership::Leader { .. }) {
             self.members_settled_at = Some(self.last_index().next());

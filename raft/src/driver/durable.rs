@@ -1,12 +1,12 @@
-//! What happens when a turn of the WAL is on disk.
+//! Handles the completion of a WAL write.
 
 use chronik_wal::types::{PeerId, RaftGroupId, TurnNumber};
 
 use super::{Driver, Outgoing};
 
 impl Driver {
-    /// Notes that every turn up to `turn` is durable. Messages that waited for it come out of the next
-    /// [`Driver::run_ready`], and so do the entries that this commits.
+    /// Records that every WAL write up to `turn` is durable. The next [`Driver::run_ready`] returns the
+    /// messages that waited for these writes and the entries that are committed as a result.
     pub fn on_durable(&mut self, turn: TurnNumber) {
         while let Some((awaited, group)) = self.awaited.front().copied() {
             if awaited > turn {
@@ -20,13 +20,13 @@ impl Driver {
     }
 
     fn group_durable(&mut self, slot: usize, id: RaftGroupId, turn: TurnNumber) {
-        let group = self.slots[slot].as_mut().expect("a slot that is known by id is taken");
+        let group = self.slots[slot].as_mut().expect("a referenced slot holds a group");
         group.flush_proposals();
         while let Some(front) = group.unpersisted.front() {
             if front.turn > turn {
                 break;
             }
-            let done = group.unpersisted.pop_front().expect("there is a front");
+            let done = group.unpersisted.pop_front().expect("the queue is not empty");
             group.durable_term = group.durable_term.max(done.term);
             group.node.on_persist_ready(done.number);
             self.unheld.extend(done.held.into_iter().map(|mut message| {

@@ -1,21 +1,22 @@
-//! Links to peers that break and come back, and the elections that follow at once.
+//! Handles peer connections that fail and recover, and the fast elections that follow.
 //!
-//! A follower whose leader's node is lost lets go of that leader (so that it grants votes, which raft-rs
-//! otherwise refuses within an election timeout of the leader's last word) and stands for election after a
-//! delay by its rank. All of this is a pre-vote first: it never deposes a leader that lives and is heard by a
-//! majority. Elections are queued by due time and a bounded number begins a tick, so that thousands of groups
-//! do not starve the shard.
+//! When a follower loses the connection to its leader's node, it forgets that leader. This lets it grant
+//! votes, which raft-rs otherwise refuses for an election timeout after the leader's last message. The
+//! follower then starts an election after a delay that depends on its rank. Every such election begins with a
+//! pre-vote, so it never deposes a live leader that a majority can reach. Elections are queued by due time,
+//! and only a limited number start per tick, so that thousands of groups do not starve the shard.
 //!
-//! | known | delay of the first try |
-//! |-------|------------------------|
+//! | situation | delay of the first attempt |
+//! |-----------|----------------------------|
 //! | the leader's process is gone (`refused`) | rank × 100 ms |
-//! | the link is closed or silent | 30 ms + rank × 100 ms; a message of the leader puts it off again |
+//! | the connection is closed or silent | 30 ms + rank × 100 ms; a message from the leader postpones the election |
 //!
-//! These times are for an election timeout of 300 ms, and grow with it.
+//! These delays apply to an election timeout of 300 ms, and scale up with longer timeouts.
 //!
-//! How many stand at a time is bounded (`gate.rs`). Tries repeat after 15, 30, 60, … ms, since the others may
-//! learn of the loss a little later and refuse until then. A replica that has an election ahead begins it at
-//! once when it sees a candidate whose log is behind; a candidate that is up to date puts the election off.
+//! `gate.rs` limits the number of concurrent elections. Attempts are repeated after 15, 30, 60, … ms, because
+//! the other replicas may learn of the loss slightly later and refuse their vote until then. A replica with a
+//! scheduled election starts it immediately if it sees a candidate whose log is behind its own, and postpones
+//! it if the candidate is up to date.
 
 use chronik_wal::types::{PeerId, RaftGroupId};
 use raft::StateRole;
@@ -25,27 +26,27 @@ use super::Driver;
 use super::gate::{Cause, PLACE_MS};
 use crate::group::peers::{Election, Lost};
 
-/// Elections that one tick begins; about a millisecond of work. The rest begins with the next call, after
-/// messages were handled.
+/// Maximum number of elections that one tick starts, about a millisecond of work. The rest start in the next
+/// call, after messages have been handled.
 const ELECTIONS_PER_TICK_MAX: usize = 256;
 
-/// Between the first tries of two replicas that are left: an election takes a few round trips and three turns
-/// of the disk.
+/// Delay between the first attempts of two remaining replicas. An election takes a few round trips and three
+/// WAL writes.
 const RANK_DELAY_MS: u64 = 100;
 
-/// How long a leader may take to be heard again when only its link is known to be down.
+/// Time to wait for a message from the leader when only its connection is known to be down.
 const DOUBT_MS: u64 = 30;
 
-/// Noise on every delay, so that groups and replicas do not go in step.
+/// Random jitter added to delays, so that groups and replicas do not act in lockstep.
 const NOISE_MS: u64 = 8;
 
-/// The first try is repeated after this, the next after twice this, and so on.
+/// Delay before the first retry. It doubles with each further retry.
 const RETRY_MS: u64 = 15;
 
-/// Tries before it is left to raft's own timer.
+/// Maximum number of attempts, after which the regular Raft election timer takes over.
 const TRIES_MAX: u32 = 6;
 
-/// The parts of a message that matter after raft has taken it.
+/// The fields of a message that are still needed after raft-rs has consumed it.
 pub(super) struct Seen {
     from: PeerId,
     kind: MessageType,
@@ -59,17 +60,19 @@ impl Seen {
         Self { from: PeerId(message.from), kind, index: message.index, log_term: message.log_term }
     }
 
-    /// Whether it answers an election.
+    /// Returns whether the message is a vote or pre-vote response.
     pub(super) fn is_vote(&self) -> bool {
         matches!(self.kind, MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse)
     }
 }
 
 impl Driver {
-    /// Notes that the link to a peer's node is down. Where the peer led, this replica stands for election,
-    /// the sooner the lower its `rank` among those that are left; `refused` says that the peer's process is
-    /// known to be gone. May be told again when more is known. Where this replica leads, the peer no longer
-    /// counts for its quorum until it is heard from.
+    /// Records that the connection to a peer's node is down.
+    ///
+    /// If the peer was the leader, this replica starts an election. The lower its `rank` among the remaining
+    /// replicas, the sooner it does so. `refused` means that the peer's process is known to be gone. The call
+    /// may be repeated when more is known. If this replica leads, the peer does not count towards its quorum
+    /// until the peer responds again.
     pub fn peer_lost(&mut self, group: RaftGroupId, peer: PeerId, rank: usize, refused: bool) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -91,15 +94,15 @@ impl Driver {
         }
     }
 
-    /// Notes that the link to a peer's node is up again.
+    /// Records that the connection to a peer's node is up again.
     pub fn peer_found(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
         self.gate.link_up();
-        // A scheduled election stays scheduled: the peer that came back may be a new process, which leads
-        // nothing.
+        // Keep any scheduled election, because the returning peer may be a new process that leads nothing.
         let group = self.at(slot);
         group.lost.retain(|lost| lost.peer != peer);
-        // The peer may be a new process, which knows no leader, or lack entries: as the leader, tell it.
+        // The peer may lack entries, or may be a new process that knows no leader. Wake the leader so that it
+        // contacts the peer.
         if group.node.raft.state == StateRole::Leader {
             self.wake(slot);
         }
@@ -120,7 +123,8 @@ impl Driver {
     }
 
     fn noise_ms(&mut self, slot: usize, rank: u64) -> u64 {
-        // The first in line goes at once; groups differ anyway.
+        // The replica of rank 0 starts immediately. It needs no jitter, because groups differ in timing
+        // anyway.
         if rank == 0 { 0 } else { self.at(slot).noise(NOISE_MS) }
     }
 
@@ -136,8 +140,9 @@ impl Driver {
         }
     }
 
-    /// Whether the group may stand now ([`super::gate`]). If not, it does so when its turn comes. A group
-    /// without a quorum in reach is always admitted: nothing is sent.
+    /// Returns whether the group may start an election now ([`super::gate`]). If not, the group is queued and
+    /// starts when it is admitted. A group that cannot reach a quorum is always admitted, because it sends
+    /// nothing.
     pub(super) fn is_admitted(&mut self, slot: usize, cause: Cause) -> bool {
         if !self.at(slot).has_quorum_in_reach() || self.gate.admit(slot, cause, self.now_ms) {
             return true;
@@ -146,13 +151,13 @@ impl Driver {
         false
     }
 
-    /// The groups that have waited for a place stand for election.
+    /// Starts the elections of queued groups for which the gate has a free permit.
     fn admit_elections(&mut self) {
         self.gate.expire(self.now_ms);
         while let Some(slot) = self.gate.next(self.now_ms) {
             let is_resting = !self.awake.contains(&slot);
             let group = self.at(slot);
-            // A leader may have been heard since.
+            // The group may have received a message from a leader since it was queued.
             if is_resting || !group.is_electable() || !group.is_timer_held() {
                 self.gate.ended(slot);
                 continue;
@@ -162,7 +167,7 @@ impl Driver {
         }
     }
 
-    /// Begins the elections that are due, a bounded number of them.
+    /// Starts a limited number of the elections that are due.
     pub(super) fn hold_elections(&mut self) {
         self.admit_elections();
         for _ in 0..ELECTIONS_PER_TICK_MAX {
@@ -178,7 +183,7 @@ impl Driver {
         let Some(election) = self.at(slot).election else { return };
         self.cancel_election(slot);
         let group = self.at(slot);
-        // A leader that was heard after its link broke, and then no more.
+        // Forget a leader that sent messages after its connection failed but has been silent since.
         let silent =
             group.lost.iter().find(|lost| lost.peer.0 == group.node.raft.leader_id).map(|lost| lost.peer);
         if let Some(silent) = silent {
@@ -196,7 +201,7 @@ impl Driver {
         self.schedule_retry(slot, election.tries);
     }
 
-    /// After a first try that was asked for.
+    /// Schedules retries after an explicitly requested election.
     pub(super) fn try_again(&mut self, slot: usize) {
         if !self.at(slot).is_sole_voter() {
             self.schedule_retry(slot, 0);
@@ -204,7 +209,7 @@ impl Driver {
     }
 
     fn schedule_retry(&mut self, slot: usize, tries: u32) {
-        // When answers are late, a second try within the same place gains nothing.
+        // When responses are slow, a second attempt within the lifetime of one gate permit gains nothing.
         let retry_ms =
             if self.gate.is_narrow() { PLACE_MS.max(RETRY_MS << tries) } else { RETRY_MS << tries };
         let due_ms = self.now_ms + self.config.scaled(retry_ms) + self.at(slot).noise(NOISE_MS);
@@ -213,7 +218,8 @@ impl Driver {
         }
     }
 
-    /// Follows up on a message that raft has taken, where links are down or an election is due.
+    /// Updates the election state after raft-rs has handled a message. Does nothing unless a peer is
+    /// unreachable or an election is scheduled.
     pub(super) fn after_step(&mut self, slot: usize, seen: &Seen) {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
         let group = self.at(slot);
@@ -238,7 +244,8 @@ impl Driver {
         }
     }
 
-    /// Late messages of a leader that is gone do not renew its leadership.
+    /// Handles a late message from a leader whose process is gone. Such a message must not renew its
+    /// leadership.
     fn saw_leftover(&mut self, slot: usize, lost: Lost) {
         let has_election = self.at(slot).election.is_some();
         self.at(slot).let_go(lost.peer);
@@ -267,7 +274,8 @@ impl Driver {
         let group = self.at(slot);
         let Some(election) = group.election else { return };
         let due_ms = earliest_ms + group.noise(NOISE_MS);
-        // Each word of a leader puts it off; moving it by less is not worth the work.
+        // Every message from the leader postpones the election. Skip changes that are too small to be worth
+        // rescheduling.
         if due_ms > election.due_ms + NOISE_MS {
             self.schedule(slot, Election { due_ms, ..election });
         }

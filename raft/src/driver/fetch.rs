@@ -1,5 +1,5 @@
-//! Entries that raft wants for a follower that lags and that only files have; and the eviction that brings
-//! this about.
+//! Reads entries from the partition files for lagging followers, and evicts entries from the tails, which is
+//! what makes such reads necessary.
 
 use bytes::Bytes;
 use chronik_wal::entry::{LogEntry, LogStart};
@@ -7,12 +7,13 @@ use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::Driver;
 
-/// Releases that one call looks at for eviction; a shard calls once a turn or more often.
+/// Maximum number of queued evictions that one call processes. A shard calls at least once per step.
 const EVICTIONS_PER_CALL_MAX: usize = 256;
 
 impl Driver {
-    /// Gives the entries of an [`super::EntryFetch`]: contiguous from its `low`, at least one. An empty list
-    /// says that they could not be read; raft asks again when the follower is next heard from.
+    /// Supplies the entries for an [`super::EntryFetch`]. They must be contiguous and start at its `low`. An
+    /// empty list means that they could not be read. raft-rs then requests them again at the follower's next
+    /// response.
     pub fn on_entries_fetched(&mut self, group: RaftGroupId, low: RaftIndex, entries: Vec<LogEntry>) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -26,11 +27,11 @@ impl Driver {
         self.mark_dirty(slot);
     }
 
-    /// Notes that the group's entries up to `up_to` are in the partition's files (written; the WAL still
-    /// holds them until they are synced), so that the tail may drop them when the budget asks for it.
+    /// Records that the group's entries up to `up_to` are written to the partition files, so that the tail
+    /// may evict them when it exceeds its budget. The WAL retains the entries until the files are synced.
     ///
     /// # Panics
-    /// When entries above the applied ones are said to be in files: only committed entries ever get there.
+    /// If `up_to` is above the applied index. Only committed entries are ever written to the files.
     pub fn release(&mut self, group: RaftGroupId, up_to: RaftIndex) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -45,14 +46,16 @@ impl Driver {
         self.evict();
     }
 
-    /// Moves the log start: the group's log begins after `log_start.index`, its first readable offset is
-    /// `log_start.offset`. `snapshot_data` is the state as of there. Called when a `LogStart` entry was
-    /// applied and the index is known ([`Driver::position_before`], or the segment index). It takes effect,
-    /// durably, with a [`super::DriverOutput::compacted`].
+    /// Advances the log start. The group's log then begins after `log_start.index`, and its first readable
+    /// offset is `log_start.offset`. `snapshot_data` is the state at that point.
+    ///
+    /// Call this once a `LogStart` entry has been applied and its index is known (from
+    /// [`Driver::position_before`] or the segment index). When the change takes effect and is written to the
+    /// WAL, it is reported in [`super::DriverOutput::compacted`].
     ///
     /// # Panics
-    /// When the log start moves back, lies above what is applied, or names an entry that the log does not
-    /// have.
+    /// If the log start moves backwards, is above the applied index, or refers to an entry that is not in the
+    /// log.
     pub fn compact_to(&mut self, group: RaftGroupId, log_start: LogStart, snapshot_data: Bytes) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -62,15 +65,15 @@ impl Driver {
             "a log start never moves back"
         );
         assert!(log_start.index <= group.applied, "only applied entries are compacted");
-        assert!(log_start.base_offset <= log_start.offset, "what is kept begins at or before the log start");
+        assert!(log_start.base_offset <= log_start.offset, "the first retained entry begins at or before the log start offset");
         let term = group.storage().term_runs.term(log_start.index);
         assert_eq!(term, Some(log_start.term), "the log start names an entry of the log");
         group.compaction = Some((log_start, snapshot_data));
         self.mark_dirty(slot);
     }
 
-    /// Drops the released entries up to `up_to` from memory at once: readers are to find what the files have
-    /// now.
+    /// Evicts the released entries up to `up_to` from memory immediately, so that readers see the current
+    /// contents of the files.
     pub fn evict_to(&mut self, group: RaftGroupId, up_to: RaftIndex) {
         let Some(slot) = self.slot_of(group) else { return };
         let tail = &mut self.at(slot).storage_mut().tail;
@@ -78,7 +81,7 @@ impl Driver {
         self.count_tail(slot);
     }
 
-    /// Drops released entries, the longest released first, until the tails fit their budget.
+    /// Evicts released entries, in the order of their release, until the tails fit their budget.
     pub(super) fn evict(&mut self) {
         for _ in 0..EVICTIONS_PER_CALL_MAX {
             if self.tail_bytes <= self.config.tail_budget_bytes {
@@ -96,8 +99,8 @@ impl Driver {
         }
     }
 
-    /// Tells raft-rs how far a group has applied, and queues the entries again whose eviction had to wait for that.
-    /// An idle group would otherwise keep them, and produce would wait for their memory.
+    /// Reports a group's applied index to raft-rs, and requeues the entries whose eviction was waiting for
+    /// that. An idle group would otherwise keep them, and Produce requests would wait for their memory.
     pub(super) fn advance_applied(&mut self, slot: usize) {
         let group = self.at(slot);
         group.advance_applied();

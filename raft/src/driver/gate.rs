@@ -1,64 +1,67 @@
-//! How many elections of a shard may be under way at once. Pure.
+//! Limits the number of concurrent elections on a shard. Pure.
 //!
-//! Raft's timers know nothing of load. Where so many groups look for a leader that a vote is answered later
-//! than an election timeout, each timer that fires asks for more votes, which makes every answer later still:
-//! the shard is busy for good with elections of which none succeeds. So a group stands only when it is
-//! admitted: a window of them at a time, the others wait in line.
+//! Raft's timers ignore load. If so many groups need a leader that vote responses take longer than an
+//! election timeout, every timer that fires sends more vote requests, which delays the responses further. The
+//! shard then stays busy indefinitely with elections that never succeed. To prevent this, a group needs a
+//! permit (a `Place`) to start an election. The number of permits is the window, and the other groups wait in
+//! a queue.
 //!
-//! - A place is held until the election has ended, or for [`PLACE_MS`]: answers that come later still count
-//!   for raft.
-//! - The window begins small, grows by one with each election that succeeds (so it doubles with each round of
-//!   them), and is halved when an election has heard nothing at all by the time its place is taken from it;
-//!   once for those that stood together.
-//! - Groups of which it is known that a leader was lost, and new ones, go before those whose timer has fired.
+//! - A permit is held until the election ends, or for at most [`PLACE_MS`]. raft-rs still counts responses
+//!   that arrive later.
+//! - The window starts small and grows by one with each successful election, so it doubles with each round.
+//!   It is halved when a permit expires before its election has received any response, but only once for
+//!   elections that ran concurrently.
+//! - New groups and groups known to have lost their leader are admitted before groups whose election timer
+//!   fired.
 //!
-//! Invariants: a slot is in line at most once; every slot in line is admitted sooner or later, whether or not
-//! elections are answered.
+//! Invariants: a group's slot is in the queue at most once. Every queued slot is eventually admitted, whether
+//! or not elections receive responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Elections at a time where all goes well: about a millisecond of work.
+/// Maximum window: about a millisecond of work.
 const WINDOW_MAX: usize = 256;
-/// The window at the beginning, and the least after a link has come up.
+/// Initial window, and the minimum window right after a peer connection is established.
 const WINDOW_FIRST: usize = 64;
-/// The window never gets smaller than this.
+/// Minimum window.
 const WINDOW_MIN: usize = 8;
-/// How long an election keeps its place: a few times what it takes on a machine that is not starved, a
-/// fraction of raft's own timeout.
+/// Lifetime of a permit. It is a few times the duration of an election on a machine that is not overloaded,
+/// and a fraction of the Raft election timeout.
 pub(super) const PLACE_MS: u64 = 100;
 
-/// Why a group is to stand.
+/// The reason why a group needs an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
-    /// Its leader's node was lost, or it is new.
+    /// The group's leader became unreachable, or the group is new.
     Known,
-    /// Its timer has fired.
+    /// The group's election timer fired.
     Timer,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Place {
     until_ms: u64,
-    /// Elections begun before this one.
+    /// Number of elections started before this one.
     number: u64,
     is_answered: bool,
 }
 
-/// The groups that stand for election and the groups that wait, by slot.
+/// The groups that hold an election permit and the groups that wait for one, identified by slot.
 #[derive(Debug)]
 pub(super) struct Gate {
     window: usize,
-    /// [`PLACE_MS`], for the shard's election timeout.
+    /// [`PLACE_MS`], scaled to the shard's election timeout.
     place_ms: u64,
     standing: BTreeMap<usize, Place>,
-    /// The same by the end of their places.
+    /// The entries of `standing`, ordered by the expiry of their permits.
     ends: BTreeSet<(u64, usize)>,
     line: BTreeMap<(Cause, u64), usize>,
-    /// The same by slot.
+    /// The entries of `line`, indexed by slot.
     in_line: BTreeMap<usize, (Cause, u64)>,
     queued: u64,
     begun: u64,
-    /// Elections begun when the window was last halved: those before say nothing about what it is now.
+    /// Value of `begun` when the window was last halved. Elections that started earlier do not reflect the
+    /// current window.
     halved_at: u64,
 }
 
@@ -79,22 +82,23 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// A gate in which an election keeps its place for `place_ms`.
+    /// Creates a gate whose permits last `place_ms`.
     pub(super) fn new(place_ms: u64) -> Self {
         Self { place_ms, ..Self::default() }
     }
 
-    /// Whether elections go unanswered, so that nothing should be asked twice.
+    /// Returns whether the window has shrunk because elections get no responses. Early retries are then
+    /// pointless.
     pub fn is_narrow(&self) -> bool {
         self.window < WINDOW_FIRST
     }
 
-    /// Whether the group waits for a place.
+    /// Returns whether the group is waiting for a permit.
     pub fn is_in_line(&self, slot: usize) -> bool {
         self.in_line.contains_key(&slot)
     }
 
-    /// Asks for a place. False: the group is in line now, and comes out of [`Self::next`].
+    /// Requests a permit. If this returns false, the group is queued and is later returned by [`Self::next`].
     pub fn admit(&mut self, slot: usize, cause: Cause, now_ms: u64) -> bool {
         if self.standing.contains_key(&slot) {
             return true;
@@ -127,7 +131,7 @@ impl Gate {
         self.ends.insert((place.until_ms, slot));
     }
 
-    /// The next in line for which there is a place, which it has now.
+    /// Grants a free permit to the next queued group and returns that group's slot.
     pub fn next(&mut self, now_ms: u64) -> Option<usize> {
         if self.standing.len() >= self.window {
             return None;
@@ -138,7 +142,7 @@ impl Gate {
         Some(slot)
     }
 
-    /// Takes places from those that have held them for long enough.
+    /// Revokes the permits that have expired.
     pub fn expire(&mut self, now_ms: u64) {
         while let Some((until_ms, slot)) = self.ends.first().copied() {
             if until_ms > now_ms {
@@ -153,38 +157,39 @@ impl Gate {
         }
     }
 
-    /// A peer has answered an election of this group.
+    /// Records that a peer has responded to this group's election.
     pub fn answered(&mut self, slot: usize) {
         if let Some(place) = self.standing.get_mut(&slot) {
             place.is_answered = true;
         }
     }
 
-    /// This replica leads.
+    /// Records that this replica has won the election.
     pub fn won(&mut self, slot: usize) {
         self.window = (self.window + 1).min(WINDOW_MAX);
         self.forget(slot);
     }
 
-    /// The group does not stand any more.
+    /// Releases the group's permit.
     pub fn ended(&mut self, slot: usize) {
         if let Some(place) = self.standing.remove(&slot) {
             self.ends.remove(&(place.until_ms, slot));
         }
     }
 
-    /// The group looks for no leader any more.
+    /// Releases the group's permit and removes it from the queue, because it no longer needs an election.
     pub fn forget(&mut self, slot: usize) {
         self.ended(slot);
         self.leave_line(slot);
     }
 
-    /// A link has come up: earlier elections without an answer count no more.
+    /// Restores at least the initial window after a peer connection is established, because earlier
+    /// unanswered elections are no longer relevant.
     pub fn link_up(&mut self) {
         self.window = self.window.max(WINDOW_FIRST);
     }
 
-    /// When there may be something to do.
+    /// Returns the next time at which a queued group may be admitted.
     pub fn due_ms(&self) -> Option<u64> {
         (!self.in_line.is_empty()).then(|| self.ends.first().map_or(0, |(until_ms, _)| *until_ms))
     }
@@ -194,7 +199,7 @@ impl Gate {
 mod tests {
     use super::*;
 
-    /// Admits as many of these as there are places for.
+    /// Requests permits for these slots and returns how many were granted.
     fn admit(gate: &mut Gate, slots: std::ops::Range<usize>, now_ms: u64) -> usize {
         slots.filter(|slot| gate.admit(*slot, Cause::Timer, now_ms)).count()
     }
@@ -207,7 +212,7 @@ mod tests {
     fn the_window_doubles_with_each_round_that_succeeds() {
         let mut gate = Gate::default();
         assert_eq!(admit(&mut gate, 0..1_000, 0), WINDOW_FIRST);
-        assert_eq!(next(&mut gate, 1), [], "no places");
+        assert_eq!(next(&mut gate, 1), [], "no free permits");
         let mut standing: Vec<usize> = (0..WINDOW_FIRST).collect();
         for expected in [128, 256, 256] {
             standing.iter().for_each(|slot| gate.won(*slot));
@@ -218,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_messages_narrow_the_window_and_none_waits_for_good() {
+    fn unanswered_elections_shrink_the_window_but_all_groups_are_admitted() {
         let mut gate = Gate::default();
         let mut admitted = admit(&mut gate, 0..1_000, 0);
         let mut now_ms = 0;
@@ -238,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_answered_late_does_not_narrow_it() {
+    fn answered_elections_do_not_shrink_the_window_on_expiry() {
         let mut gate = Gate::default();
         assert_eq!(admit(&mut gate, 0..100, 0), WINDOW_FIRST);
         (0..WINDOW_FIRST).for_each(|slot| gate.answered(slot));
@@ -248,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_stood_together_halve_it_once() {
+    fn concurrent_unanswered_elections_halve_the_window_once() {
         let mut gate = Gate::default();
         (0..10).for_each(|slot| assert!(gate.admit(slot, Cause::Timer, slot as u64)));
         (PLACE_MS..PLACE_MS + 10).for_each(|now_ms| gate.expire(now_ms));
@@ -256,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn known_losses_go_first_and_no_group_is_in_line_twice() {
+    fn known_leader_losses_go_first_and_no_group_is_queued_twice() {
         let mut gate = Gate::default();
         admit(&mut gate, 0..WINDOW_FIRST, 0);
         for _ in 0..2 {
@@ -269,6 +274,6 @@ mod tests {
         (0..3).for_each(|slot| gate.forget(slot));
         assert_eq!(next(&mut gate, 1), [102, 100]);
         assert_eq!(gate.due_ms(), None);
-        assert!(gate.admit(102, Cause::Timer, 1), "it stands");
+        assert!(gate.admit(102, Cause::Timer, 1), "the group already holds a permit");
     }
 }

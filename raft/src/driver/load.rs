@@ -1,4 +1,4 @@
-//! Groups come (from recovery, or new) and go.
+//! Adds recovered and new Raft groups to the driver, and removes groups.
 
 use bytes::Bytes;
 use chronik_wal::entry::{FlushPoint, GroupState, HardState, LogEntry, LogSink};
@@ -17,47 +17,45 @@ use crate::snapshot;
 use crate::storage::{GroupStorage, encode_configuration};
 use crate::term_runs::TermRuns;
 
-/// A group as recovery found it.
+/// The recovered state of a group.
 #[derive(Clone, Debug, Default)]
 pub struct GroupInit {
     /// The group.
     pub group: RaftGroupId,
-    /// Its newest state. `hard.commit` may be raised to the newest commit index that a frame of its entries
-    /// carries.
+    /// The group's latest state. `hard.commit` may be raised to the highest commit index in the WAL frames of
+    /// its entries.
     pub state: GroupState,
-    /// Entries of the WAL, contiguous by index. Those at or below `flushed` or the log start are ignored.
+    /// Entries from the WAL, contiguous by index. Those at or below `flushed` or the log start are ignored.
     pub entries: Vec<LogEntry>,
-    /// How far the partition's files reach; all of that is committed and applied. Zero when there are no
-    /// files.
+    /// End of the partition files. Everything in them is committed and applied. Zero if there are no files.
     pub flushed: FlushPoint,
-    /// First index and term of each run of entries in the files, oldest first, from the log start on.
+    /// First index and term of each term run in the files, oldest first, from the log start on.
     pub file_term_runs: Vec<(RaftIndex, Term)>,
 }
 
-/// A group that did not exist before.
+/// Parameters of a new group.
 #[derive(Clone, Debug)]
 pub struct NewGroup {
     /// The group.
     pub group: RaftGroupId,
     /// This replica.
     pub peer: PeerId,
-    /// The first configuration: the placement in the entry that made the group (core/docs/safety.md, rule 9).
-    /// Not empty.
+    /// The initial voters: the replica assignment in the metadata entry that created the group
+    /// (core/docs/safety.md, rule 9). Must not be empty.
     pub voters: Vec<PeerId>,
-    /// The entry with which these became the voters, if they were not from the beginning: for a replica that
-    /// joins later. Configuration changes up to there are not applied again.
+    /// For a replica that joins later: the index of the entry that established `voters`, if they are not the
+    /// original voters. Configuration changes up to this index are not applied again.
     pub configuration_index: RaftIndex,
     /// State before the first entry.
     pub snapshot_data: Bytes,
 }
 
 impl Driver {
-    /// Loads a group at the start. Its committed entries come out of the first [`Driver::run_ready`] calls,
-    /// before it ticks or stands for election; a sole voter then elects itself at once.
+    /// Loads a recovered group at startup. The first calls to [`Driver::run_ready`] return its committed
+    /// entries, before the group ticks or starts an election. A sole voter then elects itself immediately.
     ///
     /// # Errors
-    /// When the state does not hold together. The caller marks the replica damaged (core/docs/safety.md, rule
-    /// 8).
+    /// If the state is inconsistent. The caller marks the replica as corrupt (core/docs/safety.md, rule 8).
     pub fn add_group(&mut self, init: GroupInit) -> Result<(), LoadError> {
         let id = init.group;
         if self.contains(id) {
@@ -68,7 +66,7 @@ impl Driver {
         }
         let mut configuration = ConfState::default();
         if configuration.merge_from_bytes(&init.state.configuration).is_err() {
-            return Err(LoadError::Configuration(id, "it cannot be read"));
+            return Err(LoadError::Configuration(id, "it cannot be decoded"));
         }
         if let Some(fault) = snapshot::configuration_fault(&configuration) {
             return Err(LoadError::Configuration(id, fault));
@@ -81,11 +79,11 @@ impl Driver {
         self.insert(id, storage, start.index, init.flushed.index)
     }
 
-    /// Makes a new group. Its first state goes to the WAL; nothing of it leaves this node before that is
-    /// durable.
+    /// Creates a new group and writes its initial state to the WAL. The group sends nothing before that state
+    /// is durable.
     ///
     /// # Errors
-    /// When it exists or the voters are no configuration.
+    /// If the group already exists or the voters are not a valid configuration.
     pub fn create_group(&mut self, new: NewGroup, wal: &mut dyn LogSink) -> Result<(), LoadError> {
         if self.contains(new.group) {
             return Err(LoadError::Exists(new.group));
@@ -112,11 +110,11 @@ impl Driver {
         self.insert(new.group, storage, RaftIndex(0), RaftIndex(0))
     }
 
-    /// Forgets a group, here and in the WAL. Returns whether there was one.
+    /// Removes a group and records the removal in the WAL. Returns whether the group existed.
     pub fn remove_group(&mut self, group: RaftGroupId, wal: &mut dyn LogSink) -> bool {
         let Some(slot) = self.by_id.remove(&group) else { return false };
         self.cancel_election(slot);
-        let removed = self.slots[slot].take().expect("a slot that is known by id is taken");
+        let removed = self.slots[slot].take().expect("a referenced slot holds a group");
         self.count_change(removed.counted, Counted::default());
         self.taken_bytes -= removed.taken_bytes;
         self.short.remove(&slot);
@@ -166,9 +164,10 @@ impl Driver {
             max_inflight_msgs: self.config.inflight_messages_max,
             check_quorum: !is_planted(Bug::QuorumUnchecked),
             pre_vote: true,
-            // raft-rs 0.7.0 merges entries into an empty append message that lies elsewhere in the log (its
-            // `is_continuous_ents` takes no entries for continuous), and the follower's index arithmetic then
-            // underflows. Proposals of a turn are one step and hence one message here anyway.
+            // With batching, raft-rs 0.7.0 merges entries into an empty append message for a different log
+            // position, because its `is_continuous_ents` treats an empty entry list as continuous. The
+            // follower's index arithmetic then underflows. Batching is not needed here, because the proposals
+            // of a shard step are already passed to raft-rs together and sent in one message.
             batch_append: false,
             max_uncommitted_size: self.config.uncommitted_bytes_max,
             max_committed_size_per_ready: self.config.committed_bytes_per_ready_max,
@@ -177,8 +176,8 @@ impl Driver {
     }
 }
 
-/// Where the tail begins: after the files, or after the log start when that is further (files emptied,
-/// snapshot installed).
+/// Returns where the tail begins: after the files, or after the log start if that is later (the files were
+/// emptied or a snapshot was installed).
 fn start_of(init: &GroupInit) -> LogPosition {
     let (flushed, log_start) = (init.flushed, init.state.log_start);
     if flushed.index > log_start.index {
@@ -233,8 +232,8 @@ fn append_recovered(
     Ok(())
 }
 
-/// core/docs/safety.md, rule 10: the commit index is at least what is applied, never past the end; the term
-/// at least the last entry's.
+/// Repairs the hard state as rule 10 of core/docs/safety.md requires. The commit index is at least the
+/// applied index and at most the last index. The term is at least that of the last entry.
 fn restore_hard_state(id: RaftGroupId, start: LogPosition, storage: &mut GroupStorage) {
     let (last, last_term) = (storage.tail.last_index(), storage.tail.last_term());
     let configuration_index = storage.state.configuration_index;
@@ -243,7 +242,7 @@ fn restore_hard_state(id: RaftGroupId, start: LogPosition, storage: &mut GroupSt
         let commit = hard.commit;
         tracing::error!(group = %id, %commit, %last, "the log ends before its commit index: committed entries are missing");
     }
-    // A configuration that came with a snapshot may be made by an entry that has not arrived yet.
+    // A configuration from a snapshot may stem from an entry that has not arrived yet.
     let commit = hard.commit.max(start.index).max(configuration_index);
     // A vote belongs to the term it was cast in.
     let vote = if last_term > hard.term { PeerId(0) } else { hard.vote };

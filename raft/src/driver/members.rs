@@ -1,14 +1,14 @@
-//! Members come and go, one at a time: the leader drives a group towards its placement (core/docs/safety.md,
-//! rule 9).
+//! Membership changes, one member at a time. The leader moves a group towards its replica assignment
+//! (core/docs/safety.md, rule 9).
 //!
 //! ```text
-//! AddLearner ──▶ it is fed, by snapshot or log ──▶ caught up ──▶ Promote ──▶ Remove the old replica
+//! AddLearner ──▶ replicate by snapshot or log ──▶ caught up ──▶ Promote ──▶ Remove the old replica
 //! ```
 //!
-//! A joiner creates its group with the voters that it was told and the entry that made them voters; the
-//! joiner is not among them. It takes appends and snapshots from any leader, and stands for no election
-//! before the log or a snapshot has made it a voter. A replica that was removed and does not know it asks for
-//! pre-votes; a replica that hears from a leader does not grant them.
+//! A joining replica creates its group from the voters that it was given, which do not include itself, and
+//! the index of the entry that established them. It accepts appends and snapshots from any leader, and starts
+//! no election until the log or a snapshot has made it a voter. A removed replica that is unaware of its
+//! removal requests pre-votes, but replicas that are in contact with a leader do not grant them.
 
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 use raft::ProgressState;
@@ -18,43 +18,44 @@ use super::Driver;
 use crate::error::ProposeError;
 use crate::group::Group;
 
-/// A learner that lacks no more entries than this has caught up: on a busy partition that many are on their
-/// way. Once it votes, commits may wait for it.
+/// Maximum number of entries that a caught-up learner may lag by. On a busy partition that many are in
+/// flight. The lag is limited because commits may wait for the replica once it votes.
 const CATCH_UP_ENTRIES_MAX: u64 = 1024;
 
-/// And no more bytes than these: some milliseconds.
+/// Maximum number of bytes that a caught-up learner may lag by. This corresponds to a few milliseconds.
 const CATCH_UP_BYTES_MAX: usize = 4 << 20;
 
-/// A learner whose catching up is held back must lack less than one append: once it votes, commits may wait
-/// for it, and the next append must bring all the rest.
+/// Maximum lag in bytes for a throttled learner, less than one append. Commits may wait for the replica once
+/// it votes, so the next append must deliver everything that it lacks.
 const HELD_BACK_BYTES_MAX: usize = 512 << 10;
 
 /// A change of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// It is fed from now on, and does not vote.
+    /// Adds a learner, which receives entries but does not vote.
     AddLearner(PeerId),
-    /// A learner that has caught up becomes a voter.
+    /// Promotes a caught-up learner to a voter.
     Promote(PeerId),
-    /// It belongs to the group no more, voter or learner.
+    /// Removes a voter or learner from the group.
     Remove(PeerId),
 }
 
-/// How far a member of a group has come, as its leader knows.
+/// Replication progress of a member, as known to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberProgress {
     /// The member.
     pub peer: PeerId,
-    /// Whether it votes (in either half of a joint configuration); else it is a learner.
+    /// Whether the member is a voter (in either half of a joint configuration) and not a learner.
     pub is_voter: bool,
-    /// The last entry that it is known to hold durably.
+    /// The last entry that the member is known to hold durably.
     pub matched: RaftIndex,
-    /// Whether it was heard from since the last quorum check, or rests with the group.
+    /// Whether the member has responded since the last quorum check, or is reachable while the group is
+    /// quiescent.
     pub is_recently_active: bool,
 }
 
 impl Driver {
-    /// The members as their leader sees them, by peer id; empty where this replica does not lead.
+    /// Returns the progress of all members, sorted by peer id. Empty if this replica does not lead.
     #[must_use]
     pub fn progress(&self, group: RaftGroupId) -> Vec<MemberProgress> {
         let Some(group) = self.group(group) else { return Vec::new() };
@@ -77,7 +78,7 @@ impl Driver {
         members
     }
 
-    /// Whether the replicas of which this holds are a quorum of the applied configuration.
+    /// Returns whether the replicas for which `holds` is true form a quorum of the applied configuration.
     #[must_use]
     pub fn is_quorum(&self, group: RaftGroupId, holds: impl Fn(PeerId) -> bool) -> bool {
         let Some(group) = self.group(group) else { return false };
@@ -85,30 +86,31 @@ impl Driver {
         has_voters && group.is_quorum(|id| holds(PeerId(id)))
     }
 
-    /// Whether a change of members is in the log of this replica and not applied; not where it does not lead.
+    /// Returns whether this replica's log has a membership change that is not applied yet. False if this
+    /// replica does not lead.
     #[must_use]
     pub fn is_changing_members(&self, group: RaftGroupId) -> bool {
         let leading = self.group(group).filter(|group| group.node.raft.state == raft::StateRole::Leader);
         leading.is_some_and(|group| group.node.raft.has_pending_conf())
     }
 
-    /// Whether a member can be reached and lacks so little that it may be promoted; not where this replica
-    /// does not lead.
+    /// Returns whether a member is reachable and close enough to the end of the log to be promoted. False if
+    /// this replica does not lead.
     #[must_use]
     pub fn is_caught_up(&self, group: RaftGroupId, peer: PeerId) -> bool {
         let leading = self.group(group).filter(|group| group.node.raft.state == raft::StateRole::Leader);
         leading.is_some_and(|group| group.is_caught_up(peer))
     }
 
-    /// Changes one member of a group that this replica leads. One change at a time: the next is taken once
-    /// this one is applied and durable here ([`ProposeError::ConfigurationBusy`] until then, also while a
-    /// joint configuration is being left).
+    /// Changes one member of a group that this replica leads. The next change is accepted only once this one
+    /// is applied and locally durable. Until then, and while a joint configuration is being left, the result
+    /// is [`ProposeError::ConfigurationBusy`].
     ///
-    /// A leader that is to remove itself hands over first: it answers [`ProposeError::Transferring`], and the
-    /// next leader is asked.
+    /// A leader that is asked to remove itself first transfers leadership and returns
+    /// [`ProposeError::Transferring`]. The change must then be requested from the new leader.
     ///
     /// # Errors
-    /// Nothing is appended; see [`ProposeError`].
+    /// See [`ProposeError`]. Nothing is appended.
     pub fn change_member(
         &mut self,
         group: RaftGroupId,
@@ -117,7 +119,7 @@ impl Driver {
         let slot = self.slot_of(group).ok_or(ProposeError::UnknownGroup(group))?;
         self.at(slot).check_proposable(0)?;
         if !self.at(slot).storage().configuration.get_voters_outgoing().is_empty() {
-            // raft-rs leaves it by itself, unless the leader changed in between.
+            // raft-rs leaves a joint configuration automatically, unless the leader has changed in between.
             let _ = self.propose_configuration(group, &ConfChangeV2::default());
             return Err(ProposeError::ConfigurationBusy);
         }
@@ -136,7 +138,7 @@ impl Driver {
         self.propose_configuration(group, &change)
     }
 
-    /// Hands leadership to the voter that has most of the log, of those that can be reached.
+    /// Transfers leadership to the reachable voter that has replicated the most of the log.
     fn hand_over(&mut self, slot: usize) -> ProposeError {
         let group = self.at(slot);
         let id = group.id;
@@ -149,7 +151,7 @@ impl Driver {
 }
 
 impl Group {
-    /// Whether the configuration allows this change; it is not joint.
+    /// Checks whether the configuration allows this change. The configuration must not be joint.
     fn check_change(&self, change: MemberChange) -> Result<(), ProposeError> {
         let configuration = &self.storage().configuration;
         let is_voter = |peer: PeerId| configuration.get_voters().contains(&peer.0);
@@ -177,7 +179,8 @@ impl Group {
             return true;
         }
         let Some(progress) = self.node.raft.prs().get(peer.0) else { return false };
-        // A node that is back may have another disk: its entries count again once it has acknowledged them.
+        // A node that reconnects may have a different disk. Its entries count again only after it has
+        // acknowledged them.
         let is_there = !self.is_lost(peer) && !self.unheard.contains(&peer);
         let is_fed = progress.matched > 0 && progress.state != ProgressState::Snapshot && is_there;
         if !is_fed || progress.matched + CATCH_UP_ENTRIES_MAX < self.last_index().0 {

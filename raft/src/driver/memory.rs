@@ -1,21 +1,21 @@
-//! What the groups hold in memory, and how much of an append a follower takes while its shard is short of it
+//! Memory accounting for Raft groups, and backpressure from a follower whose shard is low on memory
 //! (core/docs/safety.md, rule 7).
 //!
 //! ```text
-//!   leader                                          follower, short of memory
-//!     ── append, entries 8..20 ──────────────────▶  takes 8..11, as if no more had been sent
-//!     ◀── accepted to 11, short ──────────────────
-//!   probes this follower, and is silent but
-//!   for heartbeats
-//!     ◀── answer to a heartbeat, short ───────────  raft-rs does not see it: it would send at once
-//!     ◀── answer to a heartbeat ──────────────────  there is room again
+//!   leader                                          follower, low on memory
+//!     ── append, entries 8..20 ──────────────────▶  accepts 8..11, as if no more had been sent
+//!     ◀── accepted up to 11, SHORT ───────────────
+//!   puts this follower in the probe state and
+//!   sends it only heartbeats
+//!     ◀── heartbeat response, SHORT ──────────────  hidden from raft-rs, which would send entries
+//!     ◀── heartbeat response ─────────────────────  memory is available again
 //!     ── append, entries 12.. ────────────────────▶
 //! ```
 //!
-//! To take fewer entries than came is always right: a leader might have sent no more. What an append says of
-//! commits, and a conflict that it finds, count in any case. The word "short" rides in a field that raft-rs
-//! leaves alone in these messages; it is repeated with each answer, so that nothing has to be remembered
-//! about it and nothing gets stuck when one is lost.
+//! Accepting only a prefix of an append is always safe, because the leader could have sent just that prefix.
+//! The append's commit index, and any conflict that it reveals, still take effect. The `SHORT` flag uses a
+//! field that raft-rs ignores in these messages. The flag is repeated in every response, so the protocol
+//! needs no state for it and a lost message cannot stall replication.
 
 use bytes::Bytes;
 use chronik_wal::tail::ENTRY_OVERHEAD_BYTES;
@@ -28,29 +28,29 @@ use super::pace::says_short;
 use crate::error::StepError;
 use crate::group::Group;
 
-/// `commit_term` of an answer that says "short".
+/// Value of `commit_term` by which a response signals that the follower cannot accept more entries.
 pub(crate) const SHORT: u64 = 1;
 
-/// What a shard's memory has left for entries of other leaders.
+/// The memory that a shard has left for entries from remote leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// So many bytes, by [`chronik_wal::tail::Tail::bytes`].
+    /// Free bytes, as counted by [`chronik_wal::tail::Tail::bytes`].
     pub bytes: u64,
-    /// Even if it is less than that, one entry may pass.
+    /// Whether one entry may be accepted even if it exceeds `bytes`.
     pub takes_one: bool,
 }
 
-/// What an entry of an append takes in memory, as [`chronik_wal::tail::Tail::bytes`] counts it.
+/// Returns the memory that an entry of an append uses, as counted by [`chronik_wal::tail::Tail::bytes`].
 #[must_use]
 pub fn entry_bytes(entry: &Entry) -> usize {
     entry.data.len() + ENTRY_OVERHEAD_BYTES
 }
 
 impl Driver {
-    /// As [`Driver::step`], but of an append's entries only as many are taken as there is room for.
+    /// Like [`Driver::step`], but accepts only as many entries of an append as fit into `room`.
     ///
     /// # Errors
-    /// As [`Driver::step`].
+    /// As for [`Driver::step`].
     pub fn step_within(
         &mut self,
         from: PeerId,
@@ -71,11 +71,12 @@ impl Driver {
         result
     }
 
-    /// Leaves out the entries for which there is no room. Gives the bytes of the new ones that stay.
+    /// Drops the entries that do not fit into `room`. Returns the size of the new entries that remain.
     fn cut_to_fit(&mut self, slot: usize, message: &mut Message, room: Room) -> usize {
         let group = self.at(slot);
         let log = &group.node.raft.raft_log;
-        // Entries that the log has already take no room, and the leader must learn that they are here.
+        // Entries that are already in the log need no memory, and the leader must get an acknowledgement for
+        // them.
         let is_known = |index, term| index <= log.last_index() && log.match_term(index, term);
         let mut kept = message.entries.iter().take_while(|entry| is_known(entry.index, entry.term)).count();
         let mut bytes = 0;
@@ -97,44 +98,45 @@ impl Driver {
         bytes
     }
 
-    /// Whether a leader was told that there is no room for its entries, and not yet that there is again.
+    /// Returns whether any group is signalling to its leader that it has no memory for more entries.
     #[must_use]
     pub fn is_short(&self) -> bool {
         !self.short.is_empty()
     }
 
-    /// There is room again: leaders send on when they next hear from their followers here.
+    /// Signals that memory is available again. Leaders resume sending at the next response from their
+    /// followers on this shard.
     pub fn room_again(&mut self) {
         for slot in std::mem::take(&mut self.short) {
             self.at(slot).is_short = false;
         }
     }
 
-    /// Memory of the tails of groups that this node leads; part of [`Driver::tail_bytes`].
+    /// Returns the memory of the tails of groups that this node leads. It is part of [`Driver::tail_bytes`].
     #[must_use]
     pub fn led_bytes(&self) -> usize {
         self.led_bytes
     }
 
-    /// Bytes of the entries that this node has proposed as a leader and that are not committed.
+    /// Returns the bytes of uncommitted entries that this node has proposed as a leader.
     #[must_use]
     pub fn uncommitted_bytes(&self) -> usize {
         self.uncommitted_bytes
     }
 
-    /// Bytes of entries taken from leaders that no tail counts yet.
+    /// Returns the bytes of entries that were accepted from leaders but are not in a tail yet.
     #[must_use]
     pub fn taken_bytes(&self) -> usize {
         self.taken_bytes
     }
 
-    /// Whether something waits for a turn of the WAL.
+    /// Returns whether any group is waiting for a WAL write.
     #[must_use]
     pub fn awaits_turn(&self) -> bool {
         !self.awaited.is_empty() || self.taken_bytes > 0
     }
 
-    /// Counts a group's tail anew: after all that changes it, or the group's role.
+    /// Updates the memory totals for a group. Must be called after every change to the group's tail or role.
     pub(super) fn count_tail(&mut self, slot: usize) {
         let group = self.at(slot);
         let old = group.counted;
@@ -152,7 +154,7 @@ impl Driver {
     }
 }
 
-/// What a group's tail was last counted as.
+/// A group's contribution to the memory totals when it was last counted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counted {
     pub bytes: usize,
@@ -166,14 +168,14 @@ impl Counted {
     }
 }
 
-/// Cuts an append to its first `kept` entries.
+/// Truncates an append to its first `kept` entries.
 fn cut(message: &mut Message, kept: usize) {
     let bytes_of = |message: &Message| message.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
     let whole = bytes_of(message);
     message.entries.truncate(kept);
     if bytes_of(message) * 2 < whole {
-        // The payloads of an append lie in one buffer: little of it would keep the whole in memory,
-        // uncounted.
+        // The payloads of an append share one buffer. Copy a small remainder, which would otherwise keep the
+        // whole buffer in memory without being counted.
         for entry in message.entries.iter_mut() {
             entry.data = Bytes::copy_from_slice(&entry.data);
         }
@@ -181,7 +183,7 @@ fn cut(message: &mut Message, kept: usize) {
 }
 
 impl Group {
-    /// Writes into an answer to the leader that this follower has no room for entries.
+    /// Sets the `SHORT` flag in a response to the leader if this follower cannot accept more entries.
     pub(crate) fn mark_short(&self, message: &mut Message) {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
         let has_room = !self.is_short && !self.is_held;
@@ -190,8 +192,8 @@ impl Group {
         }
     }
 
-    /// Whether this is the answer of a member that must not be sent entries in return: it has no room, or is
-    /// paced.
+    /// Returns whether this is a response from a member that must not be sent entries in return, because it
+    /// is out of memory or paced.
     pub(crate) fn hears_sated(&self, message: &Message) -> bool {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
         let raft = &self.node.raft;
@@ -202,12 +204,13 @@ impl Group {
             && raft.prs().get(message.from).is_some()
     }
 
-    /// Takes the answer of a member that must not be sent entries in return. A member without room gets none
-    /// until one of its answers says otherwise; a paced member gets none before it is fed.
+    /// Handles a response from a member that must not be sent entries in return. A member that is out of
+    /// memory gets none until it responds without the `SHORT` flag. A paced member gets none until `feed` is
+    /// called.
     pub(crate) fn step_sated(&mut self, message: Message) -> raft::Result<()> {
         let (from, kind, is_short) = (message.from, message.get_msg_type(), says_short(&message));
         if kind == MessageType::MsgAppendResponse {
-            // What raft-rs would send now is not sent, hence not read from files either.
+            // The appends that raft-rs generates here are discarded, so do not read their entries from files.
             self.storage_mut().is_mute = true;
             let result = self.step(message);
             self.storage_mut().is_mute = false;
@@ -219,12 +222,11 @@ impl Group {
             };
             self.node.raft.msgs.retain(|message| !is_in_vain(message));
         } else if let Some(progress) = self.node.raft.mut_prs().get_mut(from) {
-            // All that raft-rs takes from the answer to a heartbeat, except that it sends nothing to the
-            // member.
+            // Update the progress as raft-rs does for a heartbeat response, but send nothing to the member.
             progress.recent_active = true;
             progress.update_committed(message.commit);
         }
-        // A paced member is paused already, except while the entries of its next append are being read.
+        // A paced member is already paused, except while the entries for its next append are being read.
         if is_short || kind == MessageType::MsgAppendResponse {
             self.pause(PeerId(from));
         }

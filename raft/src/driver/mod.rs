@@ -1,31 +1,34 @@
 //! All Raft groups of a shard, and the ready loop that serves them.
 //!
-//! Owned by the shard's pump; one a shard. Pure: time, the WAL and the network are arguments and results. A
-//! turn of the shard:
+//! There is one driver per shard, owned by the shard's pump. The driver is pure: time, the WAL and the
+//! network appear only as arguments and results. In identifiers, a `turn` (`TurnNumber`) is one WAL write.
+//! One shard step looks like this:
 //!
 //! ```text
 //!   step(..)  propose(..)  tick(now)  on_durable(turn)  on_entries_fetched(..)     in any order
 //!        └────────┴─────────────┴────────────┴──────────────┘
 //!                                │ marks groups dirty
-//!                 run_ready(wal, out)  until it says that nothing waits
+//!                 run_ready(wal, out)  until it reports that no work is left
 //!                                │
-//!      out.messages  → peers, at once            (a leader's messages do not wait for its own disk)
-//!      out.committed → apply, before the driver is called again: handed out is applied
+//!      out.messages  → send to peers immediately (a leader's messages do not wait for its own disk)
+//!      out.committed → apply before the next call to the driver, which counts them as applied
 //!      out.leadership, fetches, installed, compacted
 //!      wal.submit    → one write, one fdatasync; when it returns: on_durable(turn)
 //! ```
 //!
 //! Invariants:
-//! - committed entries come out once each, in order of index, and only when they are durable here as well;
-//! - a vote or an acknowledgement leaves only when the turn that holds what it promises is durable;
-//! - a group is looked at only when something happened to it: idle groups cost nothing, groups of one never
+//! - Committed entries are returned exactly once, in index order, and only when they are also durable
+//!   locally.
+//! - A vote or acknowledgement is sent only after the WAL write that backs it is durable.
+//! - A group is visited only after an event for it. Idle groups cost nothing, and single-replica groups never
 //!   tick.
 //!
-//! **Hard states.** The term and the vote are written when they change. A commit index alone is not: each
-//! entry's frame carries the commit index known at its time, and one that is lost costs a restart nothing but
-//! to be told again (a group of one finds it by committing anew). Where it matters it is written: a
-//! configuration change in the log takes the hard state with it, because a replica that has forgotten that
-//! the change before was committed could vote by a configuration two changes old.
+//! **Hard state.** The term and the vote are written whenever they change. A change of only the commit index
+//! is not written. Each entry's WAL frame carries the commit index known at that time, and a replica that
+//! loses the latest value in a restart learns it again from its leader (a single-replica group by committing
+//! again). The exception is a configuration change, which is written together with the hard state. Otherwise
+//! a replica could forget that the previous change was committed, and vote under a configuration that is two
+//! changes old.
 
 mod cached;
 mod durable;
@@ -59,30 +62,31 @@ pub use propose::Proposal;
 use crate::group::Group;
 use crate::leadership::Leadership;
 
-/// How a shard's groups behave. The same on every node.
+/// Settings for the Raft groups of a shard. Apart from the seed, they are the same on every node.
 #[derive(Clone, Debug)]
 pub struct DriverConfig {
-    /// Election timeouts are drawn from this. Different on each shard of each node.
+    /// Seed for the randomized election timeouts. Different on each shard of each node.
     pub seed: u64,
-    /// Milliseconds between two ticks of raft's clock.
+    /// Milliseconds between two Raft ticks.
     pub tick_ms: u64,
-    /// Ticks without a leader's word after which a follower stands for election; the timeout is drawn from
-    /// [this, twice this).
+    /// Base election timeout, in ticks without a message from the leader. The actual timeout is random, at
+    /// least this value and less than twice this value.
     pub election_ticks: usize,
-    /// Ticks in which a leader finds nothing to do before it offers its followers to rest.
+    /// Number of idle ticks after which a leader offers its followers to become quiescent.
     pub rest_ticks: usize,
     /// Ticks between two heartbeats of a leader.
     pub heartbeat_ticks: usize,
-    /// Payload bytes of one append message, but for a single larger entry.
+    /// Maximum payload bytes of one append message. A single larger entry may exceed this.
     pub size_per_message_bytes_max: u64,
-    /// Append messages on their way to one follower.
+    /// Maximum number of append messages in flight to one follower.
     pub inflight_messages_max: usize,
-    /// Payload bytes of a group that are proposed and not yet committed; beyond,
+    /// Maximum payload bytes per group that are proposed but not yet committed. Further proposals fail with
     /// [`crate::error::ProposeError::Full`].
     pub uncommitted_bytes_max: u64,
-    /// Payload bytes of committed entries that one visit to a group hands out.
+    /// Maximum payload bytes of committed entries that one visit to a group returns.
     pub committed_bytes_per_ready_max: u64,
-    /// Tails may keep this much of what is also in files, over all groups: the cache that fetch reads.
+    /// Memory budget of all tails together. Within it, tails keep entries that are already in the partition
+    /// files, as a cache for Fetch requests.
     pub tail_budget_bytes: usize,
 }
 
@@ -104,62 +108,63 @@ impl Default for DriverConfig {
 }
 
 impl DriverConfig {
-    /// Lengthens a wait that was chosen for the default election timeout.
+    /// Scales up a delay that was chosen for the default election timeout, in proportion to the configured
+    /// timeout.
     fn scaled(&self, ms: u64) -> u64 {
         let timeout_ms = |config: &Self| config.tick_ms * config.election_ticks as u64;
         ms.max(ms * timeout_ms(self) / timeout_ms(&Self::default()))
     }
 }
 
-/// All groups of a shard.
+/// All Raft groups of a shard.
 pub struct Driver {
     config: DriverConfig,
     logger: slog::Logger,
     slots: Vec<Option<Group>>,
     free_slots: Vec<usize>,
-    /// Looked up, never walked: its order is random.
+    /// Slot of each group. Used only for lookups and never iterated, because its order is random.
     by_id: HashMap<RaftGroupId, usize>,
-    /// Groups to visit, each at most once, in the order in which something happened to them.
+    /// Groups to visit, in the order of their events. Each group appears at most once.
     dirty: VecDeque<usize>,
     /// Groups that tick.
     awake: BTreeSet<usize>,
-    /// Of these, the groups that did not tick when the clock was last looked at: the time before that does
-    /// not count for them.
+    /// Awake groups that were not awake at the last call to `tick`. The time that passed before they woke
+    /// does not count for them.
     fresh: BTreeSet<usize>,
-    /// Groups whose quorum has answered as was asked.
+    /// Groups whose quorum has confirmed their leadership after `ask_quorum`.
     contacts: Vec<RaftGroupId>,
-    /// Turns that groups wait for, oldest first.
+    /// WAL writes that groups are waiting for, oldest first.
     awaited: VecDeque<(TurnNumber, RaftGroupId)>,
-    /// Messages whose turn is durable.
+    /// Held messages that can be sent, because their WAL write is durable.
     unheld: Vec<Outgoing>,
-    /// What may be evicted, oldest first.
+    /// Groups and the index up to which their entries may be evicted, oldest first.
     evictable: VecDeque<(RaftGroupId, RaftIndex)>,
     tail_bytes: usize,
-    /// Of these, the ones of groups that this node leads.
+    /// The part of `tail_bytes` that belongs to groups led by this node.
     led_bytes: usize,
-    /// Bytes that the leaders here have proposed and not committed.
+    /// Bytes that the leaders on this shard have proposed but not yet committed.
     uncommitted_bytes: usize,
-    /// Bytes of entries from leaders that have not been visited yet.
+    /// Bytes of entries received from leaders, for groups that have not been visited since.
     taken_bytes: usize,
-    /// Groups whose leaders were told that there is no room for their entries.
+    /// Groups that have signalled to their leader that they have no memory for more entries.
     short: BTreeSet<usize>,
     last_tick_ms: Option<u64>,
-    /// The newest time that is known.
+    /// The latest known time.
     now_ms: u64,
-    /// After a pause, the inbox may hold answers from before it: until this time (ms) only answers to a
-    /// question count as contact.
+    /// After a pause, the inbox may hold responses from before the pause. Until this time (ms), only
+    /// responses to `ask_quorum` count as contact with the quorum.
     trust_from_ms: u64,
-    /// Groups that are to stand for election: when, and their slots.
+    /// Scheduled elections, as due time and group slot.
     elections: BTreeSet<(u64, usize)>,
-    /// How many of them may be under way.
+    /// Limits the number of concurrent elections.
     gate: gate::Gate,
-    /// Groups that one call of [`Driver::run_ready`] visits.
+    /// Maximum number of groups that one call to [`Driver::run_ready`] visits.
     visits_max: usize,
     counters: DriverCounters,
 }
 
 impl Driver {
-    /// A driver without groups.
+    /// Creates a driver without groups.
     #[must_use]
     pub fn new(config: DriverConfig) -> Self {
         let gate = gate::Gate::new(config.scaled(gate::PLACE_MS));
@@ -191,105 +196,109 @@ impl Driver {
         }
     }
 
-    /// Count of groups.
+    /// Returns the number of groups.
     #[must_use]
     pub fn group_count(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether this shard has the group.
+    /// Returns whether this shard has the group.
     #[must_use]
     pub fn contains(&self, group: RaftGroupId) -> bool {
         self.by_id.contains_key(&group)
     }
 
-    /// What this replica may say about the group's leader; none for an unknown group.
+    /// Returns this replica's view of the group's leadership, or `None` for an unknown group.
     #[must_use]
     pub fn leadership(&self, group: RaftGroupId) -> Option<Leadership> {
         self.group(group).map(Group::leadership)
     }
 
-    /// The offset that the next batch gets: the end of the log, uncommitted entries and proposals of this
-    /// turn included.
+    /// Returns the offset that the next batch will get. This is the end of the log, including uncommitted
+    /// entries and proposals of the current shard step.
     #[must_use]
     pub fn log_end_offset(&self, group: RaftGroupId) -> Option<KafkaOffset> {
         self.group(group).map(Group::log_end_offset)
     }
 
-    /// The last index of the log, proposals of this turn included.
+    /// Returns the last index of the log, including proposals of the current shard step.
     #[must_use]
     pub fn last_index(&self, group: RaftGroupId) -> Option<RaftIndex> {
         self.group(group).map(Group::last_index)
     }
 
-    /// The commit index.
+    /// Returns the commit index.
     #[must_use]
     pub fn commit(&self, group: RaftGroupId) -> Option<RaftIndex> {
         self.group(group).map(Group::commit)
     }
 
-    /// The last entry that is durable on this disk.
+    /// Returns the index of the last entry that is durable on the local disk.
     #[must_use]
     pub fn persisted(&self, group: RaftGroupId) -> Option<RaftIndex> {
         self.group(group).map(|group| RaftIndex(group.node.raft.raft_log.persisted))
     }
 
-    /// The last entry handed out as committed, hence applied.
+    /// Returns the index of the last entry that was handed to the shard as committed, and therefore counts as
+    /// applied.
     #[must_use]
     pub fn applied(&self, group: RaftGroupId) -> Option<RaftIndex> {
         self.group(group).map(|group| group.applied)
     }
 
-    /// The newest entries. Proposals of this turn come in with [`Driver::run_ready`].
+    /// Returns the tail, which holds the newest entries. Proposals of the current shard step are added by
+    /// [`Driver::run_ready`].
     #[must_use]
     pub fn tail(&self, group: RaftGroupId) -> Option<&Tail> {
         self.group(group).map(|group| &group.storage().tail)
     }
 
-    /// The term of any entry of the log that is not compacted, in files or not.
+    /// Returns the term of any entry that has not been compacted, whether it is in memory or only in files.
     #[must_use]
     pub fn term(&self, group: RaftGroupId, index: RaftIndex) -> Option<Term> {
         self.group(group).and_then(|group| group.storage().term_runs.term(index))
     }
 
-    /// What is durable, or in the filling turn, beside the entries.
+    /// Returns the group's persistent state apart from its entries. It is either durable or part of the next
+    /// WAL write.
     #[must_use]
     pub fn state(&self, group: RaftGroupId) -> Option<&GroupState> {
         self.group(group).map(|group| &group.storage().state)
     }
 
-    /// Where the log begins, or will in a moment ([`Driver::compact_to`]).
+    /// Returns the log start, including a pending move by [`Driver::compact_to`].
     #[must_use]
     pub fn log_start(&self, group: RaftGroupId) -> Option<LogStart> {
         self.group(group).map(Group::log_start)
     }
 
-    /// The applied configuration.
+    /// Returns the applied configuration.
     #[must_use]
     pub fn configuration(&self, group: RaftGroupId) -> Option<&ConfState> {
         self.group(group).map(|group| &group.storage().configuration)
     }
 
-    /// The last entry that ends at or below `offset`, from the tail: what a log start at `offset` compacts
-    /// to. None when the tail does not reach down that far: the partition's segment index knows.
+    /// Returns the position of the last entry in the tail that ends at or below `offset`. A log start at
+    /// `offset` compacts up to that entry. Returns `None` if the tail does not reach back that far, in which
+    /// case the partition's segment index has the position.
     #[must_use]
     pub fn position_before(&self, group: RaftGroupId, offset: KafkaOffset) -> Option<LogPosition> {
         self.group(group).and_then(|group| group.storage().tail.position_before(offset))
     }
 
-    /// What happened so far, for metrics.
+    /// Returns the counters for metrics.
     #[must_use]
     pub fn counters(&self) -> &DriverCounters {
         &self.counters
     }
 
-    /// Memory of all tails, by [`Tail::bytes`].
+    /// Returns the memory of all tails, as counted by [`Tail::bytes`].
     #[must_use]
     pub fn tail_bytes(&self) -> usize {
         self.tail_bytes
     }
 
-    /// Whether [`Driver::run_ready`] has anything to do.
+    /// Returns whether [`Driver::run_ready`] has anything to do.
     #[must_use]
     pub fn has_work(&self) -> bool {
         !self.dirty.is_empty() || !self.unheld.is_empty() || !self.contacts.is_empty()
@@ -303,20 +312,21 @@ impl Driver {
         self.by_id.get(&group).copied()
     }
 
-    /// The group in this slot.
+    /// Returns the group in this slot.
     fn at(&mut self, slot: usize) -> &mut Group {
-        self.slots[slot].as_mut().expect("a slot that is known by id or in a list is taken")
+        self.slots[slot].as_mut().expect("a referenced slot holds a group")
     }
 
     fn mark_dirty(&mut self, slot: usize) {
-        let group = self.slots[slot].as_mut().expect("a slot that is known by id or in a list is taken");
+        let group = self.slots[slot].as_mut().expect("a referenced slot holds a group");
         if !group.is_dirty {
             group.is_dirty = true;
             self.dirty.push_back(slot);
         }
     }
 
-    /// Lets the group tick, unless it rests; one without another member does so for good.
+    /// Updates whether the group ticks. A quiescent group does not, and a group with no other member never
+    /// does.
     fn update_awake(&mut self, slot: usize) {
         let group = self.at(slot);
         if group.is_only_member() || group.is_resting() {

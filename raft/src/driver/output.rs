@@ -1,4 +1,4 @@
-//! What the driver asks of its shard, and what it counts.
+//! The driver's output for its shard, and the driver's counters.
 
 use bytes::Bytes;
 use chronik_wal::entry::{LogEntry, LogStart};
@@ -18,68 +18,71 @@ pub struct Outgoing {
     pub message: Message,
 }
 
-/// Entries of a group that are committed and durable here: to be applied now.
+/// Entries of a group that are committed and locally durable. The shard must apply them now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
     /// The group.
     pub group: RaftGroupId,
-    /// In order of index, without a gap to the ones handed out before. Every kind, configuration changes
-    /// included (those are for information: the driver has applied them).
+    /// The entries in index order, continuing without a gap from those returned before. All kinds are
+    /// included. Configuration changes are informational, because the driver has already applied them.
     pub entries: Vec<LogEntry>,
 }
 
-/// Entries that raft wants to send to a follower and that are only in the partition's files.
+/// A request to read entries for a follower from the partition files, because they are no longer in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryFetch {
     /// The group.
     pub group: RaftGroupId,
-    /// First index wanted. Names the fetch in [`crate::driver::Driver::on_entries_fetched`].
+    /// First index to read. Identifies the request in [`crate::driver::Driver::on_entries_fetched`].
     pub low: RaftIndex,
-    /// One above the last index wanted. Fewer may be given, but at least one.
+    /// End of the range to read (exclusive). The shard may supply fewer entries, but at least one.
     pub high: RaftIndex,
-    /// Payload bytes wanted at most, but for a single larger entry.
+    /// Maximum payload bytes to read. A single larger entry may exceed this.
     pub bytes_max: u64,
 }
 
-/// A snapshot took the place of the whole log of a group.
+/// Notification that a snapshot has replaced the whole log of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Installed {
     /// The group.
     pub group: RaftGroupId,
-    /// The log is empty and goes on from here.
+    /// The new log start. The log is empty and continues from here.
     pub log_start: LogStart,
-    /// The state as of there (`GroupState::snapshot_data`).
+    /// The state at the new log start (`GroupState::snapshot_data`).
     pub data: Bytes,
-    /// The partition's files are obsolete at once but may be deleted only when this turn is durable.
+    /// The WAL write that records the snapshot. The partition files are obsolete immediately, but may be
+    /// deleted only when this write is durable.
     pub turn: TurnNumber,
 }
 
-/// A log start has moved.
+/// Notification that the log start of a group has advanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compacted {
     /// The group.
     pub group: RaftGroupId,
-    /// Where the log begins now.
+    /// The new log start.
     pub log_start: LogStart,
-    /// Files below it may be deleted when this turn is durable.
+    /// The WAL write that records the change. Files below the log start may be deleted when this write is
+    /// durable.
     pub turn: TurnNumber,
 }
 
-/// The output of [`crate::driver::Driver::run_ready`]. Reused from turn to turn; the shard drains it after
+/// The output of [`crate::driver::Driver::run_ready`], reused across shard steps. The shard drains it after
 /// each call: first `installed`, then `committed`, then `leadership`.
 #[derive(Debug, Default)]
 pub struct DriverOutput {
     /// Messages to send now, in order for each receiver.
     pub messages: Vec<Outgoing>,
-    /// Heartbeats and their answers, apart so that one frame a node can carry those of all groups.
+    /// Heartbeats and heartbeat responses. They are separate so that one frame per node can carry those of
+    /// all groups.
     pub heartbeats: Vec<Outgoing>,
     /// Snapshots that were installed.
     pub installed: Vec<Installed>,
     /// Entries to apply.
     pub committed: Vec<Committed>,
-    /// Changes of leadership; the last of a group holds.
+    /// Leadership changes. If a group has several, the last one is current.
     pub leadership: Vec<(RaftGroupId, Leadership)>,
-    /// Groups whose quorum has answered ([`crate::driver::Driver::ask_quorum`]).
+    /// Groups whose quorum has confirmed their leadership ([`crate::driver::Driver::ask_quorum`]).
     pub contacts: Vec<RaftGroupId>,
     /// Entries to read from files.
     pub fetches: Vec<EntryFetch>,
@@ -88,7 +91,7 @@ pub struct DriverOutput {
 }
 
 impl DriverOutput {
-    /// Forgets everything and keeps the memory.
+    /// Clears all lists and keeps their allocations.
     pub fn clear(&mut self) {
         self.messages.clear();
         self.heartbeats.clear();
@@ -101,44 +104,45 @@ impl DriverOutput {
     }
 }
 
-/// What happened on a shard's groups since the start.
+/// Event counters for the Raft groups of a shard, since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DriverCounters {
     /// Visits to groups by the ready loop.
     pub visits: u64,
-    /// Readies handled.
+    /// raft-rs `Ready` values handled.
     pub readies: u64,
     /// Ticks given to groups.
     pub group_ticks: u64,
-    /// Times that a group went to rest.
+    /// Times that a group became quiescent.
     pub rests: u64,
-    /// Times that a group was woken.
+    /// Times that a quiescent group was woken.
     pub wakes: u64,
-    /// Elections begun because the leader's node was lost.
+    /// Elections started because the leader's node became unreachable.
     pub elections_begun: u64,
-    /// Messages stepped.
+    /// Peer messages handled.
     pub messages_stepped: u64,
-    /// Proposals taken.
+    /// Proposals accepted.
     pub proposals: u64,
-    /// Proposals refused because of too many uncommitted bytes.
+    /// Proposals rejected because of too many uncommitted bytes.
     pub proposals_full: u64,
-    /// Entries given to the WAL.
+    /// Entries written to the WAL.
     pub entries_written: u64,
-    /// Group states given to the WAL.
+    /// Group states written to the WAL.
     pub states_written: u64,
-    /// Entries handed out as committed.
+    /// Entries returned to the shard as committed.
     pub entries_committed: u64,
-    /// Changes of leadership told.
+    /// Leadership changes reported to the shard.
     pub leadership_changes: u64,
-    /// Messages dropped: unknown group.
+    /// Messages dropped because the group is unknown.
     pub dropped_unknown_group: u64,
-    /// Messages dropped: a kind that no peer may send, `MsgPropose` among them.
+    /// Messages dropped because peers must not send their type, such as `MsgPropose`.
     pub dropped_kind: u64,
-    /// Messages dropped: they would have stopped the process or bent the log (see the guard's table).
+    /// Messages dropped because they would have crashed the process or corrupted the Raft log (see the table
+    /// in `guard/mod.rs`).
     pub dropped_malformed: u64,
-    /// Messages dropped: not now, or refused by raft.
+    /// Messages dropped because the replica could not handle them yet, or because raft-rs rejected them.
     pub dropped_refused: u64,
-    /// Appends of which entries were left out, to be sent again: there was no room for them.
+    /// Appends that were truncated for lack of memory. The leader sends the dropped entries again.
     pub appends_cut: u64,
     /// The highest term seen on any group.
     pub term_max: Term,

@@ -1,12 +1,13 @@
-//! Members that are sent entries only when the shard says so, one append at a time.
+//! Throttled replication: a paced member is sent entries only when the shard allows it, one append at a time.
 //!
-//! When a member answers, raft-rs sends it all entries that it lacks. A paced member is treated as one
-//! without room (`memory.rs`): it gets heartbeats and nothing else, until [`Driver::feed`] has it sent one
-//! append; when that is answered it is hungry again. An append without an answer counts as lost after some
-//! answers to heartbeats, not after some time: no clock here. Pacing ends with the leadership.
+//! Normally, when a member responds, raft-rs sends it all entries that it lacks. A paced member is instead
+//! treated like one that is out of memory (`memory.rs`). It gets only heartbeats until [`Driver::feed`] sends
+//! it one append. Once it has responded to that append, it is ready (`Hungry`) for the next one. This module
+//! has no clock, so an unanswered append counts as lost after a number of heartbeat responses. Pacing ends
+//! when this replica stops leading.
 //!
-//! The other side: a follower that is to take no more for now ([`Driver::hold_leader`]) says so in its
-//! answers, with the same word.
+//! A follower can also throttle its leader ([`Driver::hold_leader`]). It sets the same `SHORT` flag in its
+//! responses as a follower that is out of memory.
 
 use chronik_wal::types::{PeerId, RaftGroupId};
 use raft::eraftpb::{Message, MessageType};
@@ -17,7 +18,7 @@ use super::memory::SHORT;
 use super::output::Outgoing;
 use crate::group::Group;
 
-/// Answers to heartbeats after which an append without an answer is lost: about a second.
+/// Number of heartbeat responses after which an unanswered append counts as lost. This takes about a second.
 const LOST_AFTER_ANSWERS: u8 = 16;
 
 /// A member that is paced.
@@ -29,17 +30,17 @@ pub(crate) struct Paced {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Appetite {
-    /// It may be sent more.
+    /// The member is ready for another append.
     Hungry,
-    /// An append is on its way, and so many heartbeats were answered since.
+    /// An append is in flight. The value counts the heartbeat responses received since it was sent.
     Fed(u8),
-    /// It has no room.
+    /// The member has signalled that it cannot accept more entries.
     Short,
 }
 
 impl Driver {
-    /// Has a member sent entries only by [`Driver::feed`], or like any other again. Nothing where this
-    /// replica does not lead.
+    /// Turns pacing on or off for a member. A paced member is sent entries only by [`Driver::feed`]. Does
+    /// nothing if this replica does not lead.
     pub fn set_paced(&mut self, group: RaftGroupId, peer: PeerId, is_paced: bool) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -58,7 +59,7 @@ impl Driver {
         self.mark_dirty(slot);
     }
 
-    /// Whether a paced member lacks entries and has answered the last ones.
+    /// Returns whether a paced member lacks entries and has responded to the previous append.
     #[must_use]
     pub fn is_hungry(&self, group: RaftGroupId, peer: PeerId) -> bool {
         let Some(group) = self.group(group) else { return false };
@@ -72,7 +73,7 @@ impl Driver {
         group.paced.iter().any(is_hungry) && !group.is_lost(peer) && lacks_entries(peer.0)
     }
 
-    /// Sends a paced member one append with what it lacks next, as soon as that is read.
+    /// Sends a paced member one append with the next entries that it lacks, as soon as they have been read.
     pub fn feed(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -84,8 +85,8 @@ impl Driver {
         self.mark_dirty(slot);
     }
 
-    /// To be called when the members have changed: a voter that said it had no room is sent the next append
-    /// nevertheless, since commits may wait for it.
+    /// Sends the next append to every voter that has signalled that it is out of memory, because commits may
+    /// be waiting for it. Call this after a membership change.
     pub fn hurry_voters(&mut self, group: RaftGroupId) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -100,7 +101,8 @@ impl Driver {
         }
     }
 
-    /// Tells the leader of a group to send no entries, or that it may send them again; the latter at once.
+    /// Signals the group's leader to stop sending entries, or to resume. The signal to resume is sent
+    /// immediately.
     pub fn hold_leader(&mut self, group: RaftGroupId, is_held: bool) {
         let Some(slot) = self.slot_of(group) else { return };
         if is_held {
@@ -122,7 +124,7 @@ impl Group {
         self.paced.iter().any(|paced| paced.peer == peer)
     }
 
-    /// Takes note of what a paced member has answered.
+    /// Updates a paced member's state from its response.
     pub(super) fn note_appetite(&mut self, peer: PeerId, kind: MessageType, is_short: bool) {
         let Some(paced) = self.paced.iter_mut().find(|paced| paced.peer == peer) else { return };
         paced.appetite = match paced.appetite {
@@ -136,7 +138,7 @@ impl Group {
         };
     }
 
-    /// Sends a member no entries until it is resumed.
+    /// Stops sending entries to a member until it is resumed.
     pub(super) fn pause(&mut self, peer: PeerId) {
         if let Some(progress) = self.node.raft.mut_prs().get_mut(peer.0) {
             if progress.state == ProgressState::Replicate {
@@ -156,7 +158,7 @@ impl Group {
         }
     }
 
-    /// An answer to the leader's last heartbeat once more: it promises nothing but the term.
+    /// Builds an unsolicited heartbeat response for the leader. It acknowledges only the term.
     fn unasked_answer(&self) -> Option<Outgoing> {
         let raft = &self.node.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID;
@@ -171,7 +173,7 @@ impl Group {
     }
 }
 
-/// Whether an answer says that there is no room.
+/// Returns whether a response has the `SHORT` flag, which means that its sender cannot accept more entries.
 pub(super) fn says_short(message: &Message) -> bool {
     message.commit_term == SHORT
 }

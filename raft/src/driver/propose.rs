@@ -1,4 +1,5 @@
-//! What a leader is asked: append this, change the configuration, hand over. And: stand for election.
+//! Requests from the shard: append an entry, change the configuration, transfer leadership, or start an
+//! election.
 
 use bytes::Bytes;
 use chronik_wal::entry::EntryKind;
@@ -13,23 +14,24 @@ use crate::error::ProposeError;
 /// An entry to append.
 #[derive(Clone, Debug)]
 pub struct Proposal {
-    /// `Batch`, `LogStart`, or `Empty` (a barrier). Configuration changes have a call of their own.
+    /// `Batch`, `LogStart`, `CompactedTo`, or `Empty` (a barrier). Configuration changes have their own
+    /// method.
     pub kind: EntryKind,
-    /// The payload. A batch has been checked and carries [`Driver::log_end_offset`] and the leader's term as
-    /// epoch.
+    /// The payload. A batch must already be validated, with [`Driver::log_end_offset`] as its base offset and
+    /// the leader's term as its leader epoch.
     pub data: Bytes,
 }
 
 impl Driver {
-    /// Appends an entry to the log of a group that this replica leads. The index and term given stay the
-    /// entry's own: the proposal succeeded when that very pair comes out as committed, and failed when
-    /// another entry has that index.
+    /// Appends an entry to the log of a group that this replica leads, and returns the entry's index and
+    /// term. These never change. The proposal has succeeded when an entry with exactly this index and term is
+    /// committed, and has failed when a different entry is committed at that index.
     ///
     /// # Errors
-    /// Nothing is appended; see [`ProposeError`].
+    /// See [`ProposeError`]. Nothing is appended.
     ///
     /// # Panics
-    /// When a batch does not carry the offset and epoch that it must have: it would be stored so for ever.
+    /// If a batch has the wrong base offset or leader epoch, because it would be stored that way permanently.
     pub fn propose(
         &mut self,
         group: RaftGroupId,
@@ -60,21 +62,23 @@ impl Driver {
         result
     }
 
-    /// Whether [`Driver::propose`] would take a proposal of so many bytes now, and in which term.
+    /// Checks whether [`Driver::propose`] would accept a proposal of `bytes` bytes now. Returns the current
+    /// term.
     ///
     /// # Errors
-    /// As [`Driver::propose`].
+    /// As for [`Driver::propose`].
     pub fn may_propose(&self, group: RaftGroupId, bytes: usize) -> Result<Term, ProposeError> {
         self.group(group).ok_or(ProposeError::UnknownGroup(group))?.check_proposable(bytes)
     }
 
-    /// Appends a configuration change. One at a time: the next is taken once this one is applied and durable
-    /// here.
+    /// Appends a configuration change. The next change is accepted only once this one is applied and locally
+    /// durable.
     ///
-    /// A change of more than one member goes through a joint configuration, which raft leaves by itself.
+    /// A change of more than one member goes through a joint configuration, which raft-rs leaves
+    /// automatically.
     ///
     /// # Errors
-    /// Nothing is appended; see [`ProposeError`].
+    /// See [`ProposeError`]. Nothing is appended.
     pub fn propose_configuration(
         &mut self,
         group: RaftGroupId,
@@ -89,7 +93,7 @@ impl Driver {
         if group.node.raft.has_pending_conf() || is_joint != wants_to_leave {
             return Err(ProposeError::ConfigurationBusy);
         }
-        let data = change.write_to_bytes().expect("a change without required fields is written");
+        let data = change.write_to_bytes().expect("encoding cannot fail without required fields");
         let result = group.propose(EntryKind::ConfChangeV2, Bytes::from(data));
         group.flush_proposals();
         self.wake(slot);
@@ -97,16 +101,17 @@ impl Driver {
         result
     }
 
-    /// Whether the leader sends an empty append for each new commit index, as it does by default. Otherwise
-    /// followers learn it with the next append or heartbeat; a membership change is always announced.
+    /// Sets whether the leader sends an empty append for each new commit index, which is the default.
+    /// Otherwise followers learn the commit index from the next append or heartbeat. The commit of a
+    /// membership change is always announced.
     pub fn set_announces_commits(&mut self, group: RaftGroupId, announces: bool) {
         if let Some(slot) = self.slot_of(group) {
             self.at(slot).node.skip_bcast_commit(!announces);
         }
     }
 
-    /// Asks the leader, which this replica is, to hand over to `to`. It takes no proposals until that has
-    /// happened, or an election timeout has passed. Returns whether the transfer is under way.
+    /// Starts transferring leadership from this replica to `to`. The leader accepts no proposals until the
+    /// transfer completes or an election timeout has passed. Returns whether the transfer has started.
     pub fn transfer_leader(&mut self, group: RaftGroupId, to: PeerId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };
         let group = self.at(slot);
@@ -123,9 +128,10 @@ impl Driver {
         is_under_way
     }
 
-    /// Stands for election now, with a pre-vote first: the placement's first replica of a new group, or when
-    /// the leader's node is known to be down. Tried again soon, a few times: the others may not have a new
-    /// group yet. Returns whether an election began.
+    /// Starts an election now, beginning with a pre-vote. Used by the first replica in the assignment of a
+    /// new group, and when the leader's node is known to be down. The election is retried a few times at
+    /// short intervals, because the other replicas may not have created a new group yet. Returns whether an
+    /// election started.
     pub fn campaign(&mut self, group: RaftGroupId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };
         self.wake(slot);

@@ -1,4 +1,4 @@
-//! The ready loop: what raft-rs has decided becomes writes, messages and committed entries.
+//! The ready loop: converts the output of raft-rs into WAL records, messages and committed entries.
 
 use chronik_wal::entry::{EntryKind, HardState, LogEntry, LogSink};
 use chronik_wal::planted::{Bug, is_planted};
@@ -13,22 +13,23 @@ use crate::group::{Group, Unpersisted};
 use crate::leadership::Leadership;
 use crate::snapshot;
 
-/// Visits of one call: some milliseconds at most, so that the shard comes back to its connections.
+/// Maximum number of group visits per call. They take at most a few milliseconds, so that the shard can
+/// return to its connections.
 pub(super) const VISITS_PER_CALL_MAX: usize = 1024;
 
-/// However slow the machine is, each call makes some progress.
+/// Minimum for the visit limit, so that each call makes progress even on a slow machine.
 const VISITS_PER_CALL_MIN: usize = 32;
 
-/// Payload bytes written and handed out in one call; about what one WAL turn takes.
+/// Maximum payload bytes written or returned as committed per call. This is about the size of one WAL write.
 const BYTES_PER_CALL_MAX: usize = 16 << 20;
 
 impl Driver {
-    /// Serves the groups to which something has happened: writes go to `wal`, the rest to `out`, which the
-    /// caller drains before it calls the driver again. Entries handed out as committed count as applied from
-    /// then on.
+    /// Serves the groups that have pending events. Records to persist go to `wal`, and all other output goes
+    /// to `out`. The caller must drain `out` before it calls the driver again. Entries returned as committed
+    /// count as applied from then on.
     ///
-    /// Bounded work; returns whether more waits, in which case the caller calls again after it has drained
-    /// `out`.
+    /// The work per call is bounded. Returns whether more work remains, in which case the caller drains `out`
+    /// and calls again.
     pub fn run_ready(&mut self, wal: &mut dyn LogSink, out: &mut DriverOutput) -> bool {
         for outgoing in self.unheld.drain(..) {
             send(out, outgoing);
@@ -46,20 +47,20 @@ impl Driver {
         !self.dirty.is_empty()
     }
 
-    /// How many groups a call of [`Self::run_ready`] may visit, within bounds. For the edge, which knows how
-    /// long its turns take: on a starved machine a thousand visits take longer than the peers wait for a
-    /// heartbeat.
+    /// Sets how many groups one call to [`Self::run_ready`] may visit, clamped to fixed bounds. The runtime
+    /// calls this, because it measures the duration of shard steps. On an overloaded machine, a thousand
+    /// visits take longer than peers wait for a heartbeat.
     pub fn set_visits_max(&mut self, visits_max: usize) {
         self.visits_max = visits_max.clamp(VISITS_PER_CALL_MIN, VISITS_PER_CALL_MAX);
     }
 
-    /// How many groups a call of [`Self::run_ready`] may visit.
+    /// Returns how many groups one call to [`Self::run_ready`] may visit.
     #[must_use]
     pub fn visits_max(&self) -> usize {
         self.visits_max
     }
 
-    /// Serves one group. Returns the payload bytes that were moved.
+    /// Serves one group. Returns the payload bytes that were written or returned as committed.
     fn visit(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
         self.counters.visits += 1;
         let group = self.at(slot);
@@ -101,8 +102,7 @@ impl Driver {
             write_log(group, &mut ready, wal, &mut writes);
             let committed = ready.take_committed_entries();
             let persisted = route_messages(group, &mut ready, wal, out, &writes);
-            // ORDER: the storage has the entries and the snapshot before raft-rs drops its own copies of
-            // them.
+            // ORDER: the storage must have the entries and the snapshot before raft-rs drops its own copies.
             group.node.advance_append_async(ready);
             if let Some(number) = persisted {
                 group.node.on_persist_ready(number);
@@ -119,18 +119,19 @@ impl Driver {
         ready_bytes + self.hand_out(slot, committed, wal, out)
     }
 
-    /// Notes that a group waits for a turn; once is enough.
+    /// Records that a group is waiting for a WAL write. Skips a repeat of the previous record.
     fn await_turn(&mut self, awaited: (TurnNumber, RaftGroupId)) {
         if self.awaited.back() != Some(&awaited) {
             assert!(
                 self.awaited.back().is_none_or(|(turn, _)| *turn <= awaited.0),
-                "turns are filled in order"
+                "WAL writes are filled in order"
             );
             self.awaited.push_back(awaited);
         }
     }
 
-    /// Hands out committed entries, which thereby are applied; applies configuration changes among them.
+    /// Returns committed entries to the shard, after which they count as applied. Applies any configuration
+    /// changes among them.
     fn hand_out(
         &mut self,
         slot: usize,
@@ -147,7 +148,7 @@ impl Driver {
         let mut bytes = 0;
         for raft_entry in committed {
             let index = RaftIndex(raft_entry.index);
-            assert_eq!(index, group.applied.next(), "committed entries come once each, in order");
+            assert_eq!(index, group.applied.next(), "committed entries are returned once each, in order");
             let entry =
                 group.storage().tail.entry(index).expect("entries above the applied ones are in the tail");
             assert_eq!(entry.term, Term(raft_entry.term), "the tail holds what raft has committed");
@@ -176,7 +177,7 @@ impl Driver {
         bytes
     }
 
-    /// Moves the log start, if that was asked for and raft-rs has applied that far.
+    /// Advances the log start, if that was requested and the applied index of raft-rs has reached it.
     fn compact(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) {
         let group = self.at(slot);
         let reach = group.raft_applied();
@@ -217,7 +218,7 @@ impl Driver {
     }
 }
 
-/// What one Ready has brought to the WAL.
+/// Summary of the WAL records that one `Ready` produced.
 struct Writes {
     bytes: usize,
     entries: u64,
@@ -225,7 +226,7 @@ struct Writes {
     needs_disk: bool,
 }
 
-/// A snapshot takes the place of the log.
+/// Installs a snapshot, which replaces the log.
 fn install(
     group: &mut Group,
     ready: &Ready,
@@ -243,8 +244,9 @@ fn install(
     group.compaction = None;
     group.configuration_hold = None;
     note_hard_state(group, ready);
-    // ORDER: old entries above the snapshot's index would otherwise be taken for the log's continuation by
-    // recovery. Both records are in one turn, which is all or nothing.
+    // ORDER: the old log must be removed before the new state is written, or recovery would treat old entries
+    // above the snapshot's index as the continuation of the log. Both records are in one WAL write, which is
+    // atomic.
     wal.put_replaced(group.id, &group.storage().state);
     let turn = wal.filling_turn();
     group.installing = Some(turn);
@@ -252,7 +254,7 @@ fn install(
     out.installed.push(Installed { group: group.id, log_start, data: content.data, turn });
 }
 
-/// Takes over raft's hard state. Returns whether term or vote changed.
+/// Copies the hard state from raft-rs. Returns whether the term or the vote changed.
 fn note_hard_state(group: &mut Group, ready: &Ready) -> bool {
     let Some(hard) = ready.hs() else { return false };
     let new = HardState { term: Term(hard.term), vote: PeerId(hard.vote), commit: RaftIndex(hard.commit) };
@@ -277,29 +279,29 @@ fn write_log(group: &mut Group, ready: &mut Ready, wal: &mut dyn LogSink, writes
     }
     let is_new_term_or_vote = note_hard_state(group, ready);
     if (is_new_term_or_vote && !is_planted(Bug::HardStateDropped)) || changes_configuration {
-        // ORDER: after the entries that this state commits.
+        // ORDER: the state must be written after the entries that its commit index covers.
         wal.put_state(group.id, &group.storage().state);
         writes.states += 1;
     }
 }
 
-/// The offset after the entry before `index`, which is in the tail by now.
+/// Returns the offset that follows the entry before `index`. That entry is already in the tail.
 fn end_before(group: &Group, index: u64) -> KafkaOffset {
     let before = RaftIndex(index - 1);
     group.storage().tail.next_offset_after(before).expect("raft appends within or right after the tail")
 }
 
-/// Sends the messages that may leave now, and holds those that promise something that is not durable yet.
-/// Returns the Ready's number when there is nothing to wait for. A Ready that writes nothing waits with the
-/// one before it, if that is still unwritten.
+/// Sends the messages that may be sent now, and holds those that depend on state that is not durable yet.
+/// Returns the number of the `Ready` if it has nothing to wait for. A `Ready` that writes nothing waits with
+/// the previous one, if that is not durable yet.
 ///
-/// A leader's messages do not wait for its disk, but for one case: a sole voter makes itself leader without a
-/// round of votes, so that its term may not be durable yet. If it told learners of entries of such a term and
-/// then forgot the term in a crash, it could use that term again for other entries.
+/// A leader's messages do not wait for its disk, with one exception. A sole voter becomes leader without a
+/// round of votes, so its term may not be durable yet. If it sent entries of that term to learners and then
+/// lost the term in a crash, it could reuse the term for different entries.
 ///
-/// Answers to heartbeats wait for nothing but their term either: they promise nothing of the log. Otherwise a
-/// disk that stands still for an election timeout would cost a leader its quorum, and the groups would hold
-/// elections although no replica can commit.
+/// Heartbeat responses also wait only for their term to be durable, because they do not acknowledge any
+/// entries. Otherwise a follower's disk that stalls for an election timeout would cost the leader its quorum,
+/// and the groups would hold elections although no replica can commit.
 fn route_messages(
     group: &mut Group,
     ready: &mut Ready,
@@ -328,7 +330,7 @@ fn route_messages(
         last.held.extend(held);
         return None;
     }
-    assert!(group.durable_term == term || held.is_empty(), "nothing is promised before its term is durable");
+    assert!(group.durable_term == term || held.is_empty(), "no vote or acknowledgement is sent before its term is durable");
     send_all(group, out, held);
     Some(number)
 }
@@ -342,8 +344,9 @@ fn send_all(group: &Group, out: &mut DriverOutput, mut messages: Vec<Message>) {
     }
 }
 
-/// Ticks that are made up for at once bring a heartbeat each. The last one says as much as all of them, and
-/// costs a follower that is starved too only one message.
+/// Keeps only the last heartbeat for each peer. Catching up on missed ticks produces several heartbeats at
+/// once. The last one carries all their information, and a follower that is also overloaded then handles only
+/// one message.
 fn keep_last_heartbeats(messages: &mut Vec<Message>) {
     let is_heartbeat = |message: &Message| message.get_msg_type() == MessageType::MsgHeartbeat;
     let mut at = messages.len();
@@ -368,14 +371,15 @@ fn send(out: &mut DriverOutput, outgoing: Outgoing) {
     }
 }
 
-/// Applies a committed configuration change to raft-rs and to the state. Returns whether it did.
+/// Applies a committed configuration change to raft-rs and to the group's state. Returns whether a change was
+/// applied.
 fn apply_configuration(group: &mut Group, entry: &Entry) -> bool {
     let index = RaftIndex(entry.index);
     if convert::kind_of(entry).is_none_or(|kind| !is_configuration_kind(kind)) {
         return false;
     }
-    // A configuration that came with a snapshot, or that is durable since before the start, holds these
-    // already (rule 9).
+    // A configuration from a snapshot, or one that was durable before startup, already includes these changes
+    // (rule 9).
     if index <= group.storage().state.configuration_index {
         return false;
     }
@@ -383,16 +387,16 @@ fn apply_configuration(group: &mut Group, entry: &Entry) -> bool {
     let configuration = match group.node.apply_conf_change(&change) {
         Ok(configuration) => configuration,
         Err(error) => {
-            // Every replica comes to the same verdict, since all have the same configuration here.
-            tracing::warn!(group = %group.id, %index, %error, "a committed configuration change is void");
+            // Every replica rejects the change, because all have the same configuration at this index.
+            tracing::warn!(group = %group.id, %index, %error, "ignoring a committed Raft configuration change that cannot be applied");
             return false;
         }
     };
     group.storage_mut().set_configuration(configuration, index);
     group.members_settled_at = None;
     group.cached.clear();
-    // raft-rs leaves a leader in office that is no voter any more, and stops the process when it next commits
-    // something.
+    // raft-rs lets a leader that is no longer a voter keep leading, and then crashes the process at the next
+    // commit. Step down first.
     if group.node.raft.state == StateRole::Leader && !group.node.raft.promotable() {
         let term = group.node.raft.term;
         group.node.raft.become_follower(term, raft::INVALID_ID);

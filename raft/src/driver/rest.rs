@@ -1,41 +1,45 @@
-//! Quiescence: a group in which nothing happens neither ticks nor sends (core/docs/safety.md, rule 16).
+//! Quiescence: an idle Raft group neither ticks nor sends messages (core/docs/safety.md, rule 16).
+//! Identifiers call this state `rest`.
 //!
 //! ```text
-//!   leader                                             follower
-//!   all followers match, all is applied,
-//!   for a few ticks
-//!     ── heartbeat, may rest, round r, commit c ──▶    log ends at c, all durable and applied: rests
-//!     ◀── answer, rests, round r ───────────────
-//!   all members that can be reached rest, and they
-//!   are a quorum: rests
+//!   leader                                                follower
+//!   all followers match and everything is
+//!   applied, for a few ticks
+//!     ── heartbeat: offer to quiesce, round r, commit c ──▶  if its log ends at c and is durable
+//!     ◀── response: quiescent, round r ─────────────────────  and applied, it becomes quiescent
+//!   once all reachable members are quiescent and
+//!   form a quorum, the leader becomes quiescent
 //! ```
 //!
-//! The marks ride in fields of heartbeats that raft-rs does not read (`reject`, and `index` for the round).
-//! From then on the liveness of the links between the nodes stands for the group's: a link that breaks wakes
-//! it ([`Driver::peer_lost`]), and so do a proposal, a transfer, an election asked for, a link that comes
-//! back, and any message but those listed below.
+//! The offer and its acceptance use heartbeat fields that raft-rs does not read: `reject`, and `index` for
+//! the round. While a group is quiescent, the liveness of the peer connections replaces its heartbeats. The
+//! group wakes when a peer connection fails ([`Driver::peer_lost`]) or recovers, on a proposal, a leadership
+//! transfer or a requested election, and on any message except those listed below.
 //!
-//! Why nothing gets stuck:
-//! - *A mark is lost*: the leader goes on offering with each heartbeat until all have answered.
-//! - *A mark arrives late, after an append*: it names a commit index that is not the end of that log, or is
-//!   followed by the append, which wakes. A follower may rest while its leader does not: the leader's next
-//!   message that is no offer wakes it.
-//! - *An answer arrives late*: each offer has a round, and answers to another one do not count. Within a
-//!   round the leader has sent nothing that wakes.
-//! - *A follower's log differs* (a tail of an old term, commits or configuration not applied): it does not
-//!   rest, does not say so, and the leader goes on.
-//! - *A resting leader is deposed*: only a quorum can do that, and each member of it has lost its link to the
-//!   old leader first. The new leader then sends to the old one, and goes on until the old one has answered.
-//!   Until then it can do no harm: what it proposes is not committed, and answers that need its quorum's
-//!   contact wait for that ([`Driver::has_quorum_contact`]), which rest does not stand for.
-//! - *A node restarts*: its links break and come back; both wake the leader, which then sends heartbeats. If
-//!   the restarted follower is faster it asks for pre-votes: followers that rest under a known leader neither
-//!   grant them nor wake, but the leader wakes.
-//! - *A leader steps down before all have answered its offer* (its process stood still for less than its
-//!   links bear): it soon asks for votes itself, and that wakes the followers that rest under it.
-//! - *A member cannot be reached*: the others may rest without it if they are a quorum; its link coming back
-//!   wakes the leader.
-//! - *A replica that is no member any more* wakes no group.
+//! Quiescence cannot stall a group in any of these cases:
+//! - *An offer or acceptance is lost.* The leader repeats the offer with each heartbeat until all members
+//!   have accepted.
+//! - *An offer arrives late, around an append.* Either its commit index is not the end of the follower's log,
+//!   or the append follows it and wakes the follower. A follower may be quiescent while its leader is not.
+//!   The leader's next message that is not an offer wakes it.
+//! - *An acceptance arrives late.* Each offer has a round number, and acceptances of other rounds are
+//!   ignored. Within one round the leader sends nothing that wakes a follower.
+//! - *A follower's log differs* (it has entries of an old term, or unapplied commits or configuration
+//!   changes). The follower does not accept the offer, and the leader stays awake.
+//! - *A quiescent leader is deposed.* Only a quorum can do that, and each of its members must first have lost
+//!   its connection to the old leader. The new leader keeps sending to the old one until it responds. Until
+//!   then the old leader is harmless. Its proposals cannot commit, and responses that require recent contact
+//!   with a quorum wait for that contact ([`Driver::has_quorum_contact`]). Quiescence does not count as
+//!   contact.
+//! - *A node restarts.* Its peer connections fail and recover. Both events wake the leader, which then sends
+//!   heartbeats. If the restarted follower requests pre-votes first, the leader wakes. Followers that are
+//!   quiescent under a known leader neither grant the pre-votes nor wake.
+//! - *A leader steps down before all members have accepted its offer*, because its process was paused, but
+//!   too briefly for its peer connections to time out. It soon requests votes itself, which wakes the
+//!   followers that are quiescent under it.
+//! - *A member is unreachable.* The others may become quiescent without it if they form a quorum. The leader
+//!   wakes when the connection recovers.
+//! - *A replica is no longer a member.* Its messages do not wake the group.
 
 use bytes::Bytes;
 use chronik_wal::types::{PeerId, RaftGroupId};
@@ -47,16 +51,16 @@ use crate::group::Group;
 use crate::group::peers::{Asking, Heard};
 use crate::group::rest::Rest;
 
-/// What raft knew before a message, and what of the message matters to a group at rest.
+/// The Raft role before a message was handled, and the fields of the message that matter for quiescence.
 pub(super) struct Before {
     role: (u64, StateRole, u64),
     from: PeerId,
     kind: MessageType,
     term: u64,
     commit: u64,
-    /// The round, if the message offers rest or says that its sender rests.
+    /// The round number, if the message offers or accepts quiescence.
     mark: Option<u64>,
-    /// The question that it answers.
+    /// The message context, which identifies the `ask_quorum` request that the message responds to.
     context: Bytes,
 }
 
@@ -80,22 +84,24 @@ fn role(group: &Group) -> (u64, StateRole, u64) {
 }
 
 impl Driver {
-    /// Whether the group costs nothing now: it rests, or has no other member.
+    /// Returns whether the group is quiescent or has no other member. Such a group costs no CPU time.
     #[must_use]
     pub fn is_resting(&self, group: RaftGroupId) -> bool {
         self.slot_of(group).is_some_and(|slot| !self.awake.contains(&slot))
     }
 
-    /// How many groups cost nothing now.
+    /// Returns the number of groups that are quiescent or have no other member.
     #[must_use]
     pub fn resting_count(&self) -> usize {
         self.by_id.len() - self.awake.len()
     }
 
-    /// Whether this replica leads and a quorum has answered it within the last election timeout: an answer
-    /// that must not be stale needs this (core/docs/safety.md, rule 22). `now_ms` is the clock of
-    /// [`Driver::tick`]. A leader at rest has no such contact; a leader that was busy or suspended for long
-    /// has none for a moment. In these cases call [`Driver::ask_quorum`].
+    /// Returns whether this replica leads and a quorum has responded to it within the last election timeout.
+    /// Responses that must not be stale require this (core/docs/safety.md, rule 22). `now_ms` is on the clock
+    /// of [`Driver::tick`].
+    ///
+    /// A quiescent leader has no such contact, and a leader that was busy or suspended for a long time
+    /// briefly has none. In these cases call [`Driver::ask_quorum`].
     #[must_use]
     pub fn has_quorum_contact(&self, group: RaftGroupId, now_ms: u64) -> bool {
         let Some(group) = self.group(group) else { return false };
@@ -104,12 +110,13 @@ impl Driver {
             && group.has_heard_quorum(now_ms.saturating_sub(election_timeout_ms))
     }
 
-    /// Sends heartbeats now; when a quorum has answered these the group comes out in
-    /// [`super::DriverOutput::contacts`]. Nothing comes of it where this replica does not lead, or not for
-    /// long: the change of leadership is told instead.
+    /// Sends heartbeats immediately to confirm this replica's leadership. When a quorum has responded to
+    /// them, the group is reported in [`super::DriverOutput::contacts`]. If this replica does not lead, or
+    /// loses leadership first, the group is not reported there, and the shard gets the leadership change
+    /// instead.
     ///
-    /// Returns whether this is a new question: false when an earlier one has not been answered yet, whose
-    /// answers may be older than this call.
+    /// Returns whether a new confirmation was started. Returns false if an earlier one is still pending,
+    /// whose responses may be older than this call.
     pub fn ask_quorum(&mut self, group: RaftGroupId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };
         self.wake(slot);
@@ -135,7 +142,7 @@ impl Driver {
         self.contacts.push(id);
     }
 
-    /// Lets a resting group tick again, and takes back an offer to rest.
+    /// Makes a quiescent group tick again, and withdraws any offer to quiesce.
     pub(super) fn wake(&mut self, slot: usize) {
         let group = self.at(slot);
         let was_resting = group.is_resting();
@@ -143,14 +150,14 @@ impl Driver {
         if !was_resting {
             return;
         }
-        // Until now the link has stood for the leader's word, or for the quorum's: an election timeout counts
-        // from here.
+        // While the group was quiescent, the peer connection replaced messages from the leader or the quorum.
+        // Restart the election timer from now.
         group.node.raft.election_elapsed = 0;
         self.counters.wakes += 1;
         self.update_awake(slot);
     }
 
-    /// Follows up on a message that raft has taken.
+    /// Updates the quiescence state after raft-rs has handled a message.
     pub(super) fn rest_after_step(&mut self, slot: usize, before: &Before) {
         let now_ms = self.now_ms;
         let is_trusted = now_ms >= self.trust_from_ms;

@@ -1,4 +1,4 @@
-//! What comes from peers.
+//! Handles messages from peers and delivery reports about messages to peers.
 
 use chronik_wal::types::{PeerId, RaftGroupId, Term};
 use raft::SnapshotStatus;
@@ -11,11 +11,12 @@ use crate::error::StepError;
 use crate::guard;
 
 impl Driver {
-    /// Takes a message from a peer. What could stop the process or bend the log is dropped and counted.
+    /// Handles a message from a peer. A message that could crash the process or corrupt the Raft log is
+    /// dropped and counted.
     ///
     /// # Errors
-    /// Why it was dropped. Nothing to do about it but perhaps a line at debug level: raft lives with lost
-    /// messages.
+    /// The reason why the message was dropped. The caller needs to do nothing, except perhaps log it at debug
+    /// level, because Raft tolerates lost messages.
     pub fn step(&mut self, from: PeerId, group: RaftGroupId, message: Message) -> Result<(), StepError> {
         let result = self.step_checked(from, group, message);
         match result {
@@ -31,7 +32,7 @@ impl Driver {
     fn step_checked(&mut self, from: PeerId, group: RaftGroupId, message: Message) -> Result<(), StepError> {
         let slot = self.slot_of(group).ok_or(StepError::UnknownGroup)?;
         let group = self.at(slot);
-        // Proposals first: the guard compares with the end of raft's own log.
+        // Flush proposals first, because the guard checks against the end of the log in raft-rs.
         group.flush_proposals();
         guard::check(group, from, &message)?;
         let seen = Seen::of(&message);
@@ -55,13 +56,14 @@ impl Driver {
         result
     }
 
-    /// Notes that the link to a peer is down, or that messages to it were dropped: raft probes before it
-    /// sends more.
+    /// Reports that the connection to a peer is down or that messages to it were dropped. raft-rs then probes
+    /// the peer before it sends more entries.
     pub fn report_unreachable(&mut self, group: RaftGroupId, peer: PeerId) {
         self.report(group, |group| group.node.report_unreachable(peer.0));
     }
 
-    /// Notes how the sending of a snapshot ended. Without this the follower is never sent anything again.
+    /// Reports whether a snapshot was sent. Without this report, raft-rs never sends the follower any more
+    /// entries.
     pub fn report_snapshot(&mut self, group: RaftGroupId, peer: PeerId, is_sent: bool) {
         let status = if is_sent { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.report(group, |group| group.node.report_snapshot(peer.0, status));

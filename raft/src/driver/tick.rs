@@ -1,17 +1,18 @@
-//! Raft's clock. Only groups that are awake tick: neither those without another member nor those at rest.
-//! Elections of groups whose leader was lost begin here as well.
+//! The Raft clock. Only awake groups tick, which excludes quiescent groups and groups with no other member.
+//! Elections of groups that lost their leader also start here.
 //!
-//! **Ticks that were missed** are made up for, but what they lead to depends on how long it was:
-//! - *less than the longest election timeout* (two base timeouts): the shard was busy. What it should have
-//!   heard meanwhile may be in its inbox or on its way: neither does a follower stand for election nor a
-//!   leader count its quorum on the strength of made-up ticks alone; the next real tick does, after the inbox
-//!   was looked at. Answers that need the quorum are held back meanwhile ([`Driver::has_quorum_contact`]);
-//! - *more*: the process or the machine was suspended and another leader is likely: leaders step down before
-//!   they serve (rule 22).
+//! **Missed ticks** are replayed. Their effect depends on the length of the gap:
+//! - *Shorter than the longest election timeout* (twice the base timeout): the shard was busy, and the
+//!   messages that it missed may be in its inbox or in transit. Replayed ticks alone therefore neither make a
+//!   follower start an election nor make a leader check its quorum. The next regular tick may do so, after
+//!   the inbox has been processed. Responses that require contact with the quorum are delayed in the meantime
+//!   ([`Driver::has_quorum_contact`]).
+//! - *Longer*: the process or the machine was suspended, and another replica has probably become leader.
+//!   Leaders step down before they serve any request (rule 22).
 //!
-//! A group that was woken since the clock was last looked at gets none of the time that passed before. A
-//! leader that rested through a pause cannot tell it from idleness: it has no contact with its quorum, and so
-//! gives no answer that needs it.
+//! A group that was woken since the last clock update gets no ticks for the time before it woke. A leader
+//! that was quiescent during a pause cannot distinguish the pause from idleness. It has no contact with its
+//! quorum, so it sends no response that requires such contact.
 
 use raft::StateRole;
 
@@ -19,18 +20,18 @@ use super::Driver;
 use super::gate::Cause;
 use crate::group::rest::Rest;
 
-/// Missed ticks that are made up for: a leader steps down after two election timeouts without its quorum.
-/// More would change nothing but the work.
+/// Maximum number of election timeouts that are replayed. A leader steps down after two election timeouts
+/// without its quorum, so replaying more would only add work.
 const CATCH_UP_ELECTION_TIMEOUTS: u64 = 3;
 
-/// A pause of so many election timeouts is none of a busy shard: every follower has given its leader up by
-/// then.
+/// Minimum gap, in election timeouts, that counts as a suspension and not as a busy shard. By then every
+/// follower has timed out on its leader.
 const PAUSE_ELECTION_TIMEOUTS: u64 = 2;
 
 impl Driver {
-    /// Advances the clock to `now_ms` (CLOCK_BOOTTIME, which runs on while the machine sleeps). Ticks that
-    /// were missed are made up for at once, before anything is served, so that a leader which has slept steps
-    /// down (core/docs/safety.md, rule 22). The first call only sets the clock.
+    /// Advances the clock to `now_ms` (CLOCK_BOOTTIME, which keeps running while the machine sleeps). Missed
+    /// ticks are replayed immediately, before any request is served, so that a leader that was suspended
+    /// steps down (core/docs/safety.md, rule 22). The first call only sets the clock.
     pub fn tick(&mut self, now_ms: u64) {
         let last = *self.last_tick_ms.get_or_insert(now_ms);
         let due = now_ms.saturating_sub(last) / self.config.tick_ms;
@@ -74,8 +75,9 @@ impl Driver {
         }
     }
 
-    /// Whether ticks do no more to a follower or a candidate than let time pass, or its timer fires and it
-    /// has to wait for its election to be admitted.
+    /// Handles the ticks of a follower or candidate without calling raft-rs, where possible. Returns true if
+    /// the ticks only advance its election timer, or if the timer fires but the election has to wait for
+    /// admission.
     fn waits_on(&mut self, slot: usize, rounds: u64) -> bool {
         let group = self.at(slot);
         if group.node.raft.state == StateRole::Leader || !group.may_elect() {
@@ -88,7 +90,8 @@ impl Driver {
         let rounds = usize::try_from(rounds).unwrap_or(usize::MAX);
         let elapsed = group.node.raft.election_elapsed.saturating_add(rounds);
         if elapsed < group.node.raft.randomized_election_timeout() {
-            // As raft's own tick, which costs more: thousands may wait for a leader.
+            // This has the same effect as a raft-rs tick but is cheaper, which matters when thousands of
+            // groups wait for a leader.
             group.node.raft.election_elapsed = elapsed;
             group.rest = Rest::AWAKE;
             self.counters.group_ticks += rounds as u64;
@@ -100,7 +103,7 @@ impl Driver {
         !self.is_admitted(slot, Cause::Timer)
     }
 
-    /// How many of the ticks that are due the group gets.
+    /// Returns how many of the due ticks the group gets.
     fn rounds_of(&mut self, slot: usize, due: u64) -> u64 {
         let timeout = self.config.election_ticks as u64;
         let heartbeats = 2 * self.config.heartbeat_ticks as u64;
@@ -111,13 +114,14 @@ impl Driver {
         } else if due >= PAUSE_ELECTION_TIMEOUTS * timeout {
             CATCH_UP_ELECTION_TIMEOUTS * timeout
         } else {
-            // Time for an answer to a heartbeat that the made-up ticks send.
+            // Leave time for a response to the heartbeat that the replayed ticks send.
             timeout.saturating_sub(elapsed + heartbeats)
         };
         due.min(made_up_max.max(1))
     }
 
-    /// When [`Driver::tick`] is next of use; none while no group ticks or is to stand for election.
+    /// Returns when [`Driver::tick`] should next be called, or `None` while no group ticks or has a pending
+    /// election.
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<u64> {
         let election = self.elections.first().map(|(due_ms, _)| *due_ms);

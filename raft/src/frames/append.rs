@@ -1,4 +1,4 @@
-//! An append as a frame: heads of the entries in one part, their payloads a part each.
+//! The frame of an append: one part with the headers of all entries, then one part per payload.
 
 use bytes::{Bytes, BytesMut};
 use protobuf::ProtobufEnum as _;
@@ -84,7 +84,7 @@ fn entry_of(head: &EntryHead, payloads: &mut Payloads) -> Result<Entry, FrameFau
     Ok(entry)
 }
 
-/// Cuts payloads from parts. One lies within one part.
+/// Splits payloads off the parts of a frame. A payload never spans two parts.
 struct Payloads {
     current: Bytes,
     rest: std::vec::IntoIter<Bytes>,

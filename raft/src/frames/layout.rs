@@ -1,4 +1,5 @@
-//! The fixed-size pieces of a frame, as `frames.rs` lays them out, and the bounds of what a frame holds.
+//! The fixed-size structures of a frame, as described in `frames/mod.rs`, and the limits on a frame's
+//! contents.
 
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -6,7 +7,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 /// The only version so far.
 pub(super) const VERSION: u8 = 1;
 
-/// Bytes of the small area; the same as `net::peer`'s frames have.
+/// Size of the small area in bytes. It equals that of the frames in `net::peer`.
 pub(super) const SMALL_BYTES: usize = 24;
 
 pub(super) const FORM_FIXED: u8 = 1;
@@ -15,27 +16,27 @@ pub(super) const FORM_SNAPSHOT: u8 = 3;
 pub(super) const FORM_HEARTBEATS: u8 = 4;
 pub(super) const FORM_PROTOBUF: u8 = 5;
 
-/// Flag: the message's `reject`. On a heartbeat: the groups may rest (`driver/rest.rs`).
+/// Flag for the message's `reject` field. On a heartbeat it is the offer to quiesce (`driver/rest.rs`).
 pub(super) const FLAG_REJECT: u8 = 1;
 
-/// Flag of a heartbeat's answer: its sender has no room for entries (`driver/memory.rs`). In other forms the
-/// commit term says it.
+/// Flag on a heartbeat response whose sender cannot accept more entries (`driver/memory.rs`). Other forms
+/// carry this in the commit term.
 pub(super) const FLAG_SHORT: u8 = 2;
 
-/// Heartbeats of one frame; 192 KiB.
+/// Maximum number of heartbeats per frame (192 KiB).
 pub const HEARTBEATS_MAX: usize = 4096;
 
-/// Entries of one append: what an entry takes in memory is more than its head on the wire. A longer message
-/// is cut: the follower acknowledges what it got, and raft sends the rest again. A message of 1 MiB holds
-/// fewer unless they are nearly all empty.
+/// Maximum number of entries per append. The limit is needed because an entry takes more memory than its
+/// header on the wire. A longer message is truncated: the follower acknowledges what it received, and raft-rs
+/// sends the rest again. A message of 1 MiB has fewer entries unless nearly all of them are empty.
 pub const ENTRIES_MAX: usize = 65_536;
 
-/// Payload parts of one append; a link's frame takes 16,384 parts. Beyond, the rest goes joined in one last
-/// part, copied: such payloads have a few dozen bytes each.
+/// Maximum number of payload parts per append. A frame on a peer connection holds up to 16,384 parts. Further
+/// payloads are copied into one last part. With this many entries, each payload has only a few dozen bytes.
 pub(super) const PAYLOAD_PARTS_MAX: usize = 16_000;
 
-/// A protobuf part: a configuration of 64 members takes less than 1 KiB. In memory it can take fifty times as
-/// much.
+/// Maximum size of a protobuf part. A configuration of 64 members takes less than 1 KiB. Once decoded, a part
+/// can take fifty times its size in memory.
 pub(super) const PROTOBUF_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
@@ -87,7 +88,7 @@ pub(super) struct Row {
     pub(super) zero: [u8; 2],
 }
 
-/// Context of an entry within its head; ours are of one byte (`convert.rs`).
+/// Maximum size of an entry's context within its header. chronik's contexts are one byte long (`convert.rs`).
 pub(super) const CONTEXT_BYTES_MAX: usize = 2;
 
 const _: () = assert!(size_of::<Small>() == SMALL_BYTES);

@@ -1,25 +1,26 @@
-//! Raft messages as frames between nodes: a small fixed area and slices, so that no record byte is copied.
+//! Encodes Raft messages as frames between nodes. A frame consists of a small fixed-size area and a list of
+//! byte slices (parts), so that record bytes are never copied.
 //!
-//! Pure, on any shard. A peer link (`net::peer`) carries the small area and the parts as they are, with a
-//! group and a checksum of its own. All numbers are little-endian.
+//! Pure, and usable on any shard. A peer connection (`net::peer`) carries the small area and the parts
+//! unchanged, and adds the group id and its own checksum. All numbers are little-endian.
 //!
 //! ```text
 //! small:  0 version u8   1 form u8   2 message type u8   3 flags u8   4 count u32   8 from u64   16 to u64
 //!
 //! form 1, fixed:       part 0 = fields (56)                       [part 1 = context, if there is one]
-//! form 2, append:      part 0 = fields (56), count × head (24)    then the payloads that are not empty, in order, a part each
+//! form 2, append:      part 0 = fields (56), count × head (24)    then one part per non-empty payload, in order
 //! form 3, snapshot:    part 0 = fields (56)   part 1 = eraftpb.SnapshotMetadata   part 2 = the snapshot's data
 //! form 4, heartbeats:  part 0 = count × row (48)                  (from, to, type and flags are zero: each row has its own)
-//! form 5, protobuf:    part 0 = eraftpb.Message                   (what no other form can say; raft-rs makes none such)
+//! form 5, protobuf:    part 0 = eraftpb.Message                   (fallback if no other form fits; raft-rs never needs it)
 //!
 //! fields: term, log term, index, commit, commit term, reject hint, requested snapshot: u64 each
 //! head:   index u64   term u64   payload bytes u32   entry type u8   context bytes u8   context [2]
 //! row:    group u64   from u64   to u64   term u64   commit u64   round u32   type u8   flags u8   zero [2]
 //! ```
 //!
-//! Invariants: a newer version is refused (core/docs/safety.md, rule 25); every length is checked before
-//! anything is allocated for it, and what is allocated is bounded by what was received; bytes from a peer
-//! never cause a panic. Whether a message that could be read makes sense is for `guard/mod.rs` to say.
+//! Invariants: a newer version is rejected (core/docs/safety.md, rule 25). Every length is checked before
+//! memory is allocated for it, and allocations are bounded by the size of the received data. Bytes from a
+//! peer never cause a panic. `guard/mod.rs` checks whether a decoded message is valid.
 
 mod append;
 mod layout;
@@ -38,39 +39,40 @@ use self::layout::{
 pub use self::layout::{ENTRIES_MAX, HEARTBEATS_MAX};
 use crate::driver::memory::SHORT;
 
-/// A message as a link carries it.
+/// A message encoded for a peer connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encoded {
     /// Small fixed fields.
     pub small: [u8; SMALL_BYTES],
-    /// The rest. Payloads are the very `Bytes` of the message.
+    /// The remaining data. Payloads share the message's `Bytes` and are not copied.
     pub parts: Vec<Bytes>,
 }
 
-/// Why a frame from a peer is no message. The link was intact (it has a checksum): the peer is wrong, or
-/// newer.
+/// The reason why a frame from a peer cannot be decoded. The peer connection has a checksum, so the cause is
+/// a faulty peer or a newer version, not corruption in transit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameFault {
-    /// The version is not ours.
+    /// The frame has an unsupported version.
     #[error(
-        "version {0} of a raft frame; this node knows version {VERSION}: finish the upgrade of all nodes"
+        "received a raft frame of version {0}, but this node supports version {VERSION}: finish the upgrade \
+         of all nodes"
     )]
     Version(u8),
-    /// The form is unknown or does not belong here.
-    #[error("form {0} of a raft frame is unknown or does not belong here")]
+    /// The form is unknown or unexpected here.
+    #[error("unknown or unexpected raft frame form {0}")]
     Form(u8),
-    /// There is no such type of message or entry, or not in this place.
-    #[error("type {0} of a raft message or entry is unknown or does not belong here")]
+    /// The message or entry type is unknown or unexpected here.
+    #[error("unknown or unexpected raft message or entry type {0}")]
     Kind(u8),
-    /// A length or a count does not fit what was received.
-    #[error("a length or a count of a raft frame does not fit")]
+    /// A length or count does not match the received data.
+    #[error("a length or count in a raft frame does not match the received data")]
     Length,
-    /// The protobuf part cannot be read.
+    /// The protobuf part cannot be decoded.
     #[error("the protobuf part of a raft frame cannot be read")]
     Protobuf,
 }
 
-/// Puts a message into the form that suits it. Payloads of entries are moved, not copied.
+/// Encodes a message in the appropriate form. Entry payloads are moved, not copied.
 #[must_use]
 pub fn encode(mut message: Message) -> Encoded {
     if has_odd_fields(&message) {
@@ -95,10 +97,10 @@ pub fn encode(mut message: Message) -> Encoded {
     Encoded { small: small_of(&message, FORM_FIXED, 0), parts }
 }
 
-/// Reads a message. The group is named by the link's frame; it is for the log line that a fault may be worth.
+/// Decodes a message. `group` comes from the peer connection's frame and is used only to log decoding errors.
 ///
 /// # Errors
-/// When this is no message of this version.
+/// If the data is not a valid message of this version.
 pub fn decode(
     group: RaftGroupId,
     small: &[u8; SMALL_BYTES],
@@ -113,13 +115,13 @@ pub fn decode(
         form => Err(FrameFault::Form(form)),
     };
     if let Err(fault) = &result {
-        tracing::debug!(group = group.0, %fault, "a frame of a peer is no raft message");
+        tracing::debug!(group = group.0, %fault, "cannot decode a frame from a peer as a raft message");
     }
     result
 }
 
-/// Puts heartbeats and their answers into frames, in order. They have no context: those that have one go
-/// alone, by [`encode`].
+/// Packs heartbeats and heartbeat responses into frames, in order. They must have no context. Those that have
+/// one are sent individually with [`encode`].
 #[must_use]
 pub fn encode_heartbeats(heartbeats: &[(RaftGroupId, Message)]) -> Vec<Encoded> {
     let frame_of = |chunk: &[(RaftGroupId, Message)]| {
@@ -142,10 +144,10 @@ pub fn encode_heartbeats(heartbeats: &[(RaftGroupId, Message)]) -> Vec<Encoded> 
     heartbeats.chunks(HEARTBEATS_MAX).map(frame_of).collect()
 }
 
-/// Reads a frame of heartbeats.
+/// Decodes a frame of heartbeats.
 ///
 /// # Errors
-/// When this is no such frame of this version; none of its rows counts then.
+/// If the data is not a valid heartbeat frame of this version. All its rows are then discarded.
 pub fn decode_heartbeats(
     small: &[u8; SMALL_BYTES],
     parts: &[Bytes],
@@ -162,7 +164,8 @@ pub fn decode_heartbeats(
     rows.iter().map(heartbeat_of).collect()
 }
 
-/// Fields that only protobuf can say: none of ours has them.
+/// Returns whether the message has fields that only the protobuf form can encode. chronik's own messages
+/// never do.
 fn has_odd_fields(message: &Message) -> bool {
     let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot && message.context.is_empty();
     message.has_snapshot() != is_snapshot
@@ -242,7 +245,8 @@ fn decode_fixed(small: &Small, mut parts: Vec<Bytes>) -> Result<Message, FrameFa
     let [part] = parts.as_slice() else { return Err(FrameFault::Length) };
     let fields = Fields::read_from_bytes(part).map_err(|_| FrameFault::Length)?;
     let mut message = message_of(small, &fields)?;
-    // An append has a form of its own; a snapshot without one would only be taken for an odd one later.
+    // Appends and snapshots have their own forms. A snapshot message in this form has no snapshot and would
+    // only be rejected later.
     if matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgSnapshot) {
         return Err(FrameFault::Kind(small.kind));
     }
@@ -276,7 +280,7 @@ fn decode_snapshot(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFau
 }
 
 fn encode_protobuf(message: &Message) -> Encoded {
-    let part = message.write_to_bytes().expect("a message without required fields is written");
+    let part = message.write_to_bytes().expect("encoding cannot fail without required fields");
     Encoded { small: small_of(message, FORM_PROTOBUF, 0), parts: vec![part.into()] }
 }
 
@@ -285,7 +289,7 @@ fn decode_protobuf(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFau
     if part.len() > PROTOBUF_BYTES_MAX {
         return Err(FrameFault::Length);
     }
-    // Slices of the part, where the plain call would copy.
+    // This variant returns slices of the part, whereas the plain parser would copy.
     let message = Message::parse_from_carllerche_bytes(part).map_err(|_| FrameFault::Protobuf)?;
     if kind_byte(message.get_msg_type()) != small.kind {
         return Err(FrameFault::Kind(small.kind));
@@ -294,7 +298,7 @@ fn decode_protobuf(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFau
 }
 
 fn row_of(group: RaftGroupId, message: &Message) -> Row {
-    debug_assert!(message.context.is_empty() && message.entries.is_empty(), "heartbeats carry nothing");
+    debug_assert!(message.context.is_empty() && message.entries.is_empty(), "batched heartbeats have no context or entries");
     Row {
         group: group.0.into(),
         from: message.from.into(),

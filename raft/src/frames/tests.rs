@@ -1,4 +1,4 @@
-//! Golden bytes, round trips, and garbage.
+//! Tests of the frame format: golden bytes, round trips and malformed input.
 
 use proptest::prelude::*;
 use raft::eraftpb::{ConfState, EntryType};
@@ -155,7 +155,7 @@ fn payloads_are_moved_both_ways() {
 }
 
 #[test]
-fn more_payloads_than_parts_are_joined_and_too_many_entries_cut() {
+fn excess_payloads_are_joined_and_excess_entries_are_truncated() {
     let mut many = append();
     let count = PAYLOAD_PARTS_MAX as u64 + 500;
     many.set_entries((0..count).map(|nth| entry(9 + nth, batch_bytes(0, 3, 1, 7))).collect());
@@ -169,7 +169,7 @@ fn more_payloads_than_parts_are_joined_and_too_many_entries_cut() {
 }
 
 #[test]
-fn the_word_of_a_follower_without_room_is_read_back() {
+fn backpressure_flag_round_trips() {
     let mut heartbeat = heartbeats().remove(1);
     heartbeat.1.commit_term = SHORT;
     let frame = encode_heartbeats(std::slice::from_ref(&heartbeat)).remove(0);
@@ -229,7 +229,7 @@ fn lengths_that_do_not_fit_are_refused() {
     assert_eq!(decode_heartbeats(&frame.small, &[rows.into()]), Err(FrameFault::Kind(3)));
 }
 
-/// Whatever is read from damaged frames can be written again and read to the same message.
+/// Any message that can be decoded from a corrupted frame encodes and decodes to the same message.
 #[test]
 fn garbage_never_panics() {
     let mut random = SmallRng::seed_from_u64(1);
@@ -264,7 +264,7 @@ fn garbage_never_panics() {
             assert_eq!(decode(GROUP, &again.small, again.parts), Ok(read));
         }
     }
-    assert!(read_count > 1000, "some damage leaves a message: {read_count}");
+    assert!(read_count > 1000, "some corrupted frames must still decode: {read_count}");
 }
 
 proptest! {

@@ -1,8 +1,8 @@
-//! One Raft group as its shard holds it: raft-rs' node, and what the driver must remember around it.
+//! One Raft group on a shard: the raft-rs node, and the additional state that the driver keeps for it.
 //!
-//! Owned by the driver. Everything that changes the node's state goes through a method here that first hands
-//! it the proposals taken since the last one ([`Group::flush_proposals`]), so that a proposal once accepted
-//! keeps its index and term, and that last puts the election timeout back to the seeded one
+//! Owned by the driver. Every change to the node's state goes through a method in this module that does two
+//! extra things. First it passes the pending proposals to the node ([`Group::flush_proposals`]), so that an
+//! accepted proposal keeps its index and term. At the end it restores the seeded election timeout
 //! ([`Group::settle`]).
 
 pub(crate) mod peers;
@@ -25,89 +25,91 @@ use crate::leadership::Leadership;
 use crate::snapshot;
 use crate::storage::GroupStorage;
 
-/// A Ready that is not yet durable.
+/// A `Ready` that is not yet durable.
 #[derive(Debug)]
 pub(crate) struct Unpersisted {
-    /// The newest Ready that this stands for.
+    /// Number of the newest `Ready` that this record covers.
     pub number: u64,
-    /// The turn that makes it durable.
+    /// The WAL write that makes it durable.
     pub turn: TurnNumber,
-    /// Raft's term then.
+    /// The Raft term at the time of the `Ready`.
     pub term: Term,
-    /// Messages that may leave only after that.
+    /// Messages that may be sent only after the WAL write is durable.
     pub held: Vec<Message>,
 }
 
-/// A group of this shard.
+/// A Raft group on this shard.
 pub(crate) struct Group {
     pub id: RaftGroupId,
     pub peer: PeerId,
     pub node: RawNode<GroupStorage>,
-    /// Proposals accepted and not yet given to raft-rs: one step and one append message for all of a turn.
+    /// Proposals that were accepted but not yet passed to raft-rs. All proposals of a shard step are passed
+    /// together, so that they share one append message.
     pending: Vec<Entry>,
     pending_bytes: usize,
     pending_end: KafkaOffset,
-    /// The last committed entry handed to the shard. raft-rs' own applied index may lag (configuration
-    /// changes, snapshots).
+    /// The last committed entry returned to the shard. The applied index of raft-rs may lag behind it during
+    /// configuration changes and snapshots.
     pub applied: RaftIndex,
-    /// Up to here the log was known to be committed when it was loaded: applied before the group ticks or
+    /// The commit index when the group was loaded. Entries up to it are applied before the group ticks or
     /// campaigns (rule 10).
     pub start_commit: RaftIndex,
     pub unpersisted: VecDeque<Unpersisted>,
-    /// The newest term that is durable here.
+    /// The newest term that is durable on this replica.
     pub durable_term: Term,
-    /// A configuration change applied but not yet durable: (the turn it is in, its index).
+    /// A configuration change that is applied but not yet durable: its WAL write and its log index.
     pub configuration_hold: Option<(TurnNumber, RaftIndex)>,
-    /// A snapshot was installed and is not yet durable: raft-rs' applied index is below the log, so no
-    /// election now.
+    /// The WAL write of a snapshot that is installed but not yet durable. The applied index of raft-rs is
+    /// then below the log start, so no election may start.
     pub installing: Option<TurnNumber>,
-    /// A log start to move to once raft-rs' applied index has reached it.
+    /// A pending log start, which takes effect once the applied index of raft-rs has reached it.
     pub compaction: Option<(LogStart, Bytes)>,
-    /// Entries up to here are in the partition's files.
+    /// Index up to which entries are in the partition files.
     pub flushed_to: RaftIndex,
-    /// Entries up to here were due for eviction before they could leave the tail.
+    /// Index up to which entries were due for eviction but could not leave the tail yet.
     pub eviction_held_to: Option<RaftIndex>,
-    /// Leadership as last told to the shard.
+    /// The leadership last reported to the shard.
     pub told: Option<Leadership>,
     pub is_dirty: bool,
     /// Peers whose nodes cannot be reached.
     pub lost: Vec<peers::Lost>,
-    /// Where this replica leads: peers that have not answered since their nodes could not be reached.
+    /// On the leader: peers that have not responded since their node was last unreachable.
     pub unheard: Vec<PeerId>,
-    /// An election that this replica is to begin; also in the driver's queue.
+    /// The election that this replica has scheduled. It is also in the driver's queue.
     pub election: Option<peers::Election>,
-    /// Bytes of entries from its leader since it was last visited.
+    /// Bytes of entries received from the leader since the group was last visited.
     pub taken_bytes: usize,
-    /// The leader is to send no entries for now: this replica has no room for them.
+    /// Whether the leader must stop sending entries because this replica has no memory for them.
     pub is_short: bool,
-    /// The same, because the shard wants it so.
+    /// Whether the leader must stop sending entries because the shard is throttling this replica.
     pub is_held: bool,
-    /// As the leader: members that are sent entries only when the shard says so.
+    /// On the leader: members that are sent entries only when the shard allows it.
     pub paced: Vec<Paced>,
-    /// As the leader: members that had no room for entries when they last answered an append.
+    /// On the leader: members whose last append response signalled that they cannot accept more entries.
     pub sated: Vec<PeerId>,
-    /// As the leader: how far each follower has reported its log to be cached.
+    /// On the leader: the index up to which each follower has reported its log as cached.
     pub cached: Vec<(PeerId, RaftIndex)>,
-    /// As the leader: a voter that has synced this entry goes by the present members after a restart.
+    /// On the leader: a voter that has synced the entry at this index restarts with the current membership.
     pub members_settled_at: Option<RaftIndex>,
-    /// The share of its tail in the driver's sums.
+    /// This group's contribution to the driver's memory totals.
     pub counted: Counted,
-    /// Whether it ticks.
+    /// Quiescence state.
     pub rest: rest::Rest,
-    /// As the leader: the number of the newest offer to rest. As a resting follower: of the offer taken.
+    /// On the leader: the round number of the latest offer to quiesce. On a quiescent follower: that of the
+    /// accepted offer.
     pub rest_round: u32,
-    /// As the leader of its term: when each peer was last heard of.
+    /// On the leader: the time of each peer's last response in the current term.
     pub heard: Vec<(PeerId, u64)>,
-    /// As the leader that asks for its quorum's answers: the peers that have answered.
+    /// On the leader: the pending leadership confirmation (`ask_quorum`), with the peers that have responded.
     pub is_asking: Option<peers::Asking>,
-    /// Questions asked so far.
+    /// Number of leadership confirmations started so far.
     pub questions: u64,
-    /// Followers that were waiting for a snapshot when the leader last looked.
+    /// Followers that were waiting for a snapshot at the leader's last check.
     snapshots_waiting: Vec<u64>,
     seed: u64,
     noise_draws: u64,
     draws: u64,
-    /// The draw that `election_timeout` belongs to.
+    /// The value of `draws` for which `election_timeout` was computed.
     drawn: Option<u64>,
     election_timeout: usize,
     role: (u64, StateRole, u64),
@@ -204,17 +206,17 @@ impl Group {
         RaftIndex(self.node.raft.raft_log.committed)
     }
 
-    /// Where the log begins, or will once raft-rs has applied that far.
+    /// Returns the log start, including a pending move that waits for the applied index of raft-rs.
     pub(crate) fn log_start(&self) -> LogStart {
         self.compaction.as_ref().map_or(self.storage().state.log_start, |(log_start, _)| *log_start)
     }
 
-    /// Raft's own applied index: nothing above it may be compacted or evicted.
+    /// Returns the applied index of raft-rs. Nothing above it may be compacted or evicted.
     pub(crate) fn raft_applied(&self) -> RaftIndex {
         RaftIndex(self.node.raft.raft_log.applied)
     }
 
-    /// The offset after the last entry, uncommitted ones and proposals of this turn included.
+    /// Returns the offset that follows the last entry, including uncommitted entries and pending proposals.
     pub(crate) fn log_end_offset(&self) -> KafkaOffset {
         if !self.pending.is_empty() {
             return self.pending_end;
@@ -222,8 +224,8 @@ impl Group {
         self.offset_after(RaftIndex(self.node.raft.raft_log.last_index()))
     }
 
-    /// The offset after the entry at `index`, which is at or above the commit index and not a proposal of
-    /// this turn.
+    /// Returns the offset that follows the entry at `index`. The entry must be at or above the commit index
+    /// and must not be a pending proposal.
     pub(crate) fn offset_after(&self, index: RaftIndex) -> KafkaOffset {
         let unstable = &self.node.raft.raft_log.unstable;
         let upto = index.0.saturating_sub(unstable.offset).saturating_add(1);
@@ -245,24 +247,25 @@ impl Group {
             .expect("entries from the commit index on are in the tail")
     }
 
-    /// Whether this replica is the only member: such a group never ticks.
+    /// Returns whether this replica is the only member. Such a group never ticks.
     pub(crate) fn is_only_member(&self) -> bool {
         self.is_sole_voter() && self.node.raft.prs().iter().len() == 1
     }
 
-    /// Whether this replica alone is the quorum (of both halves, in a joint configuration).
+    /// Returns whether this replica alone is a quorum (of both halves, in a joint configuration).
     pub(crate) fn is_sole_voter(&self) -> bool {
         let conf = self.node.raft.prs().conf();
         let voters = conf.voters().ids();
         voters.len() == 1 && voters.contains(self.peer.0)
     }
 
-    /// Whether all that was committed at the start has been applied, and no snapshot is under way.
+    /// Returns whether all entries that were committed at startup have been applied, and no snapshot is being
+    /// installed.
     pub(crate) fn may_elect(&self) -> bool {
         self.applied >= self.start_commit && self.installing.is_none()
     }
 
-    /// Takes a proposal. On success it has this index and term for good.
+    /// Accepts a proposal. The returned index and term are final.
     pub(crate) fn propose(
         &mut self,
         kind: EntryKind,
@@ -290,7 +293,7 @@ impl Group {
         Ok((self.last_index(), term))
     }
 
-    /// The same conditions as raft-rs' own, so that what is accepted here cannot be dropped there.
+    /// Checks the same conditions as raft-rs, so that raft-rs cannot drop a proposal that was accepted here.
     pub(crate) fn check_proposable(&self, bytes: usize) -> Result<Term, ProposeError> {
         let Leadership::Leader { term } = self.leadership() else { return Err(ProposeError::NotLeader) };
         let raft = &self.node.raft;
@@ -307,7 +310,7 @@ impl Group {
         Ok(term)
     }
 
-    /// Gives raft-rs the proposals taken so far, in steps of about one append message each.
+    /// Passes the pending proposals to raft-rs, in chunks of about one append message each.
     pub(crate) fn flush_proposals(&mut self) {
         if self.pending.is_empty() {
             return;
@@ -333,10 +336,10 @@ impl Group {
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.peer.0;
         message.set_entries(entries.into());
-        self.node.raft.step(message).expect("what check_proposable accepts raft does not drop");
+        self.node.raft.step(message).expect("raft-rs accepts every proposal that check_proposable accepts");
     }
 
-    /// Steps a message that the guard has let through.
+    /// Passes a message that the guard has accepted to raft-rs.
     pub(crate) fn step(&mut self, message: Message) -> raft::Result<()> {
         self.flush_proposals();
         let result = self.node.step(message);
@@ -344,11 +347,11 @@ impl Group {
         result
     }
 
-    /// One tick of raft's clock. Returns whether the group was one to tick at all.
+    /// Advances the Raft clock by one tick. Returns false if the group must not tick at the moment.
     pub(crate) fn tick(&mut self) -> bool {
         let is_leader = self.node.raft.state == StateRole::Leader;
-        // A sole voter that does not lead campaigns by itself as soon as it may; raft-rs would stop the
-        // process if its timer made it leader while its log is not durable yet.
+        // A sole voter that does not lead campaigns on its own as soon as it may. If its timer made it leader
+        // before its log is durable, raft-rs would crash the process.
         if !self.may_elect() || (self.is_sole_voter() && !is_leader) {
             return false;
         }
@@ -365,9 +368,9 @@ impl Group {
         true
     }
 
-    /// Gives up snapshots that were sent an election timeout or more ago and never answered, so that they are
-    /// sent again. raft-rs itself would wait for ever for one that was lost. They are small: an answer takes
-    /// no such time.
+    /// Marks snapshots as failed that have had no response for at least an election timeout, so that they are
+    /// sent again. raft-rs itself would wait forever for a lost snapshot. Snapshots are small, so a response
+    /// never takes that long.
     fn retry_snapshots(&mut self) {
         let progress = self.node.raft.prs().iter();
         let mut waiting: Vec<u64> = progress
@@ -383,15 +386,15 @@ impl Group {
         self.snapshots_waiting = waiting;
     }
 
-    /// Starts an election if this replica may: not while it leads, is no voter, or has committed entries to
+    /// Starts an election, unless this replica leads, is not a voter, or still has committed entries to
     /// apply.
     pub(crate) fn campaign(&mut self) -> bool {
         if !self.may_elect() || self.node.raft.state == StateRole::Leader || !self.node.raft.promotable() {
             return false;
         }
-        // raft-rs makes a sole voter leader on the spot and insists that all of its log is durable by then;
-        // and messages still to be sent as a follower would leave as a leader's, before the disk has what
-        // they acknowledge.
+        // raft-rs makes a sole voter leader immediately and asserts that its whole log is durable. In
+        // addition, any unsent follower messages would then be sent as leader messages, before the entries
+        // that they acknowledge are on disk.
         if self.is_sole_voter() && !self.is_at_rest() {
             return false;
         }
@@ -402,14 +405,15 @@ impl Group {
         self.node.raft.state != before
     }
 
-    /// Whether all is durable and raft-rs has nothing to hand out.
+    /// Returns whether everything is durable and raft-rs has no pending output. This is unrelated to
+    /// quiescence.
     pub(crate) fn is_at_rest(&self) -> bool {
         let log = &self.node.raft.raft_log;
         log.persisted == log.last_index() && self.unpersisted.is_empty() && !self.node.has_ready()
     }
 
-    /// Tells raft-rs how far entries are applied: not beyond a configuration change or a snapshot that is not
-    /// durable.
+    /// Reports the applied index to raft-rs. The index does not advance past a configuration change or
+    /// snapshot that is not durable.
     pub(crate) fn advance_applied(&mut self) {
         self.flush_proposals();
         let log = &self.node.raft.raft_log;
@@ -427,8 +431,8 @@ impl Group {
         }
     }
 
-    /// The election timeout of this draw, in ticks: a function of seed, group, replica and the number of
-    /// draws alone.
+    /// Returns the randomized election timeout in ticks. It depends only on the seed, the group, the replica
+    /// and the number of draws.
     fn draw_election_timeout(&self) -> usize {
         let noise =
             mix(self.seed ^ mix(self.id.0) ^ mix(self.peer.0 << 32) ^ mix(self.draws.rotate_left(17)));
@@ -436,9 +440,9 @@ impl Group {
         self.election_ticks + usize::try_from(spread).expect("below the election ticks")
     }
 
-    /// Puts the election timeout back to a value drawn from the shard's seed: raft-rs draws from the thread's
-    /// generator at each reset (core/docs/safety.md, rule 15). A new value is drawn when the role has changed
-    /// or the timer has fired.
+    /// Restores the election timeout to a value derived from the shard's seed, because raft-rs draws it from
+    /// a thread-local random generator at each reset (core/docs/safety.md, rule 15). A new value is drawn
+    /// when the role has changed or the timer has fired.
     pub(crate) fn settle(&mut self) {
         let raft = &self.node.raft;
         let role = (raft.term, raft.state, raft.leader_id);

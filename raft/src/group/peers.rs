@@ -1,4 +1,4 @@
-//! What a group knows of the links to its peers, beside what raft-rs does.
+//! A group's state about the reachability of its peers, in addition to what raft-rs tracks.
 
 use bytes::Bytes;
 use chronik_wal::types::PeerId;
@@ -11,24 +11,25 @@ use super::{Group, mix};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lost {
     pub peer: PeerId,
-    /// This replica's place among those that are left.
+    /// This replica's rank among the remaining replicas.
     pub rank: usize,
-    /// Its process is known to be gone, not only silent.
+    /// Whether the peer's process is known to be gone, and not just silent.
     pub is_gone: bool,
-    /// It led when it was lost.
+    /// Whether the peer was the leader when it became unreachable.
     pub has_led: bool,
 }
 
-/// An election that this replica is to begin.
+/// An election that this replica has scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Election {
     pub due_ms: u64,
-    /// Tries before.
+    /// Number of earlier attempts.
     pub tries: u32,
 }
 
 impl Group {
-    /// Notes the loss; as the leader, so that the peer counts as active only when it is heard from again.
+    /// Records that a peer is unreachable. On the leader, the peer counts as inactive until it responds
+    /// again.
     pub(crate) fn note_lost(&mut self, lost: Lost) {
         self.lost.retain(|other| other.peer != lost.peer);
         self.lost.push(lost);
@@ -54,7 +55,7 @@ impl Group {
         self.settle();
     }
 
-    /// The quorum check that comes within an election timeout does not count this peer.
+    /// Excludes this peer from the next quorum check, which happens within an election timeout.
     pub(crate) fn note_inactive(&mut self, peer: PeerId) {
         if self.node.raft.state == StateRole::Leader
             && let Some(progress) = self.node.raft.mut_prs().get_mut(peer.0)
@@ -63,8 +64,8 @@ impl Group {
         }
     }
 
-    /// Forgets the leader, if it is this one: votes are granted from now on, and this replica no longer names
-    /// it as the leader.
+    /// Forgets the current leader if it is `leader`. This replica then grants votes and no longer reports
+    /// that peer as the leader.
     pub(crate) fn let_go(&mut self, leader: PeerId) {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Follower && raft.leader_id == leader.0 {
@@ -73,84 +74,85 @@ impl Group {
         }
     }
 
-    /// Stands for election, with a pre-vote first, whether or not the try before is still without an answer.
-    /// A real vote under way is left alone. Returns whether it began.
+    /// Starts an election with a pre-vote, even if the previous pre-vote has had no response yet. Does not
+    /// interrupt a real vote in progress. Returns whether an election started.
     pub(crate) fn stand(&mut self) -> bool {
         let may = self.may_elect() && self.node.raft.promotable() && !self.is_sole_voter();
         if !may || !matches!(self.node.raft.state, StateRole::Follower | StateRole::PreCandidate) {
             return false;
         }
         self.flush_proposals();
-        // The timer counts from here: this election came in place of the timer's own.
+        // Restart the timer, because this election replaces the one that the timer would have started.
         self.node.raft.election_elapsed = 0;
         self.node.campaign().expect("MsgHup never fails");
         self.settle();
         true
     }
 
-    /// Whether its timer may make this replica stand for election: a voter of several that does not lead.
+    /// Returns whether the election timer may make this replica campaign. It must be one of several voters
+    /// and not the leader.
     pub(crate) fn is_electable(&self) -> bool {
         let raft = &self.node.raft;
         raft.state != StateRole::Leader && raft.promotable() && self.may_elect() && !self.is_sole_voter()
     }
 
-    /// Whether so many voters can be reached that an election may succeed.
+    /// Returns whether enough voters are reachable for an election to succeed.
     pub(crate) fn has_quorum_in_reach(&self) -> bool {
         self.is_quorum(|id| !self.is_lost(PeerId(id)))
     }
 
-    /// Stops the timer where it fires: no leader's lease holds here any more, and the next tick begins the
-    /// election.
+    /// Holds the election timer at its expiry. This replica no longer honours a leader's lease, and the next
+    /// tick starts the election.
     pub(crate) fn hold_timer(&mut self) {
         let timeout = self.node.raft.randomized_election_timeout();
         self.node.raft.election_elapsed = timeout;
     }
 
-    /// Whether its timer is where [`Self::hold_timer`] has put it.
+    /// Returns whether the election timer is at its expiry, as set by [`Self::hold_timer`].
     pub(crate) fn is_timer_held(&self) -> bool {
         self.node.raft.election_elapsed >= self.node.raft.randomized_election_timeout()
     }
 
-    /// A seeded number below `bound`, another one at each draw.
+    /// Returns the next seeded pseudo-random number below `bound`.
     pub(crate) fn noise(&mut self, bound: u64) -> u64 {
         self.noise_draws += 1;
         mix(self.seed ^ mix(self.id.0) ^ mix(self.peer.0 << 32) ^ mix(!self.noise_draws)) % bound
     }
 }
 
-/// A question to the quorum whether this replica still leads.
+/// A pending request to the quorum to confirm that this replica still leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Asking {
-    /// The question's number: heartbeats carry it and their answers give it back.
+    /// Number of the request. Heartbeats carry it, and their responses echo it.
     pub question: u64,
-    /// The peers that have answered it.
+    /// The peers that have responded.
     pub answered: Vec<PeerId>,
 }
 
 impl Asking {
-    /// As heartbeats carry it.
+    /// Returns the request number encoded as a heartbeat context.
     pub fn context(&self) -> Bytes {
         Bytes::copy_from_slice(&self.question.to_le_bytes())
     }
 }
 
-/// What a leader hears from a peer.
+/// A message that a leader received from a peer.
 pub(crate) struct Heard<'a> {
     pub peer: PeerId,
     pub term: u64,
     pub kind: MessageType,
     pub context: &'a [u8],
-    /// Whether it is surely not from before a pause of this process.
+    /// Whether the message is certain not to predate a pause of this process.
     pub is_trusted: bool,
 }
 
-/// What a leader remembers of its peers' answers.
+/// Tracking of peer responses on the leader.
 impl Group {
-    /// Notes that a peer has answered in this term. Returns whether that makes a quorum of answers where one
-    /// was asked for.
+    /// Records a peer's response in the current term. Returns whether the response completes the quorum for a
+    /// pending leadership confirmation.
     ///
-    /// Only answers to that very question count: others may have waited in an inbox while this process stood
-    /// still.
+    /// Only responses to that specific request count, because others may have waited in the inbox while this
+    /// process was paused.
     pub(crate) fn note_heard(&mut self, heard: &Heard<'_>, now_ms: u64) -> bool {
         let peer = heard.peer;
         let is_answer =
@@ -174,7 +176,7 @@ impl Group {
         self.is_quorum(|id| id == self.peer.0 || asking.answered.contains(&PeerId(id)))
     }
 
-    /// Whether a quorum was heard of after `since_ms`.
+    /// Returns whether a quorum has responded after `since_ms`.
     pub(crate) fn has_heard_quorum(&self, since_ms: u64) -> bool {
         let has_heard = |id: u64| self.heard.iter().any(|(peer, at_ms)| peer.0 == id && *at_ms > since_ms);
         self.is_quorum(|id| id == self.peer.0 || has_heard(id))

@@ -1,5 +1,5 @@
-//! When a group may rest: what its leader and its followers each look at. The protocol is told in
-//! `driver/rest.rs`.
+//! The conditions under which a leader and its followers may become quiescent. `driver/rest.rs` describes the
+//! protocol.
 
 use chronik_wal::types::PeerId;
 use raft::eraftpb::{Message, MessageType};
@@ -7,14 +7,14 @@ use raft::{ProgressState, StateRole};
 
 use super::Group;
 
-/// How far a replica is on its way to rest.
+/// Quiescence state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rest {
-    /// It ticks. As a leader that finds nothing to do it counts the ticks.
+    /// The replica ticks. An idle leader counts its idle ticks.
     Awake { idle_ticks: usize },
-    /// A leader that offers its followers to rest; these do so already, in this round.
+    /// The leader is offering to quiesce. `rested` lists the followers that have accepted in this round.
     Offering { rested: Vec<PeerId> },
-    /// It neither ticks nor sends.
+    /// The replica is quiescent. It neither ticks nor sends messages.
     Resting,
 }
 
@@ -27,7 +27,7 @@ impl Group {
         self.rest == Rest::Resting
     }
 
-    /// Counts the ticks in which a leader finds nothing to do, and makes its offer after enough of them.
+    /// Counts a leader's idle ticks, and starts offering to quiesce after `rest_ticks` of them.
     pub(crate) fn consider_rest(&mut self, rest_ticks: usize) {
         if !self.is_quiet_leader() {
             self.rest = Rest::AWAKE;
@@ -36,14 +36,15 @@ impl Group {
         if let Rest::Awake { idle_ticks } = &mut self.rest {
             *idle_ticks += 1;
             if *idle_ticks >= rest_ticks {
-                // A number of its own for each offer: answers to an earlier one count no more.
+                // Each offer has its own round number, so that responses to earlier offers are ignored.
                 self.rest_round = self.rest_round.wrapping_add(1);
                 self.rest = Rest::Offering { rested: Vec::new() };
             }
         }
     }
 
-    /// Whether nothing is to be done here, nor for any member that can be reached.
+    /// Returns whether this replica is a leader with no pending work, either locally or for any reachable
+    /// member.
     pub(crate) fn is_quiet_leader(&self) -> bool {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();
@@ -60,8 +61,8 @@ impl Group {
             })
     }
 
-    /// Whether this follower has all that its leader has, by a heartbeat that names the end of the leader's
-    /// log as committed.
+    /// Returns whether this follower is idle and has its leader's whole log. `commit` comes from a heartbeat
+    /// that reports the end of the leader's log as committed.
     pub(crate) fn is_quiet_follower(&self, leader: PeerId, term: u64, commit: u64) -> bool {
         let raft = &self.node.raft;
         raft.state == StateRole::Follower
@@ -72,7 +73,7 @@ impl Group {
             && self.is_settled()
     }
 
-    /// Whether all of the log is durable, committed and applied, and nothing waits.
+    /// Returns whether the whole log is durable, committed and applied, and nothing is pending.
     fn is_settled(&self) -> bool {
         let log = &self.node.raft.raft_log;
         let last = log.last_index();
@@ -90,8 +91,8 @@ impl Group {
             && !has_hold
     }
 
-    /// Takes a follower's word that it rests. Returns whether the leader may rest now: all members do that
-    /// can be reached, and they are a quorum.
+    /// Records that a follower has become quiescent. Returns whether the leader may become quiescent too,
+    /// which requires that all reachable members are quiescent and form a quorum.
     pub(crate) fn note_rested(&mut self, peer: PeerId, round: u64) -> bool {
         if round != u64::from(self.rest_round) {
             return false;
@@ -110,7 +111,8 @@ impl Group {
         members.all(|member| rests(member.0) || self.is_lost(member)) && self.is_quorum(rests)
     }
 
-    /// Whether the voters of which this holds are a quorum, in both halves of a joint configuration.
+    /// Returns whether the voters for which `holds` is true form a quorum, in both halves of a joint
+    /// configuration.
     pub(crate) fn is_quorum(&self, holds: impl Fn(u64) -> bool) -> bool {
         let configuration = &self.storage().configuration;
         let has_majority = |voters: &[u64]| {
@@ -123,8 +125,8 @@ impl Group {
         self.lost.iter().any(|lost| lost.peer == peer)
     }
 
-    /// Writes the offer, or the answer to one, into heartbeats on their way out; and a question, which
-    /// followers give back.
+    /// Adds the offer to quiesce to an outgoing heartbeat, or its acceptance to a heartbeat response. Also
+    /// adds the number of a pending leadership confirmation to a heartbeat, which followers echo.
     pub(crate) fn mark_heartbeat(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat
             && let Some(asking) = &self.is_asking

@@ -1,22 +1,22 @@
-//! Keeps messages away from raft-rs that would stop the process or bend its log.
+//! Filters out messages that would make raft-rs crash the process or corrupt its log.
 //!
-//! raft-rs trusts its peers: on input that its own algorithm never makes it calls `fatal!` or panics. A peer
-//! that lost its disk, runs another version, or is not ours at all must not be able to stop a node. What is
-//! refused here, and why:
+//! raft-rs trusts its peers. On input that its own algorithm never produces, it calls `fatal!` or panics. A
+//! peer that lost its disk, runs another version, or is not a chronik node at all must not be able to crash a
+//! node. These messages are rejected:
 //!
-//! | message | refused when | raft-rs otherwise |
-//! |---------|--------------|-------------------|
-//! | any kind but the ten below | always | forwards `MsgPropose`, `MsgReadIndex`; "term should not be set" on `MsgTransferLeader`; panics on an empty `MsgPropose` |
-//! | any | term 0 or beyond 31 bits, an index beyond 2^62 | takes term 0 for local; overflows; an epoch must fit an i32 |
-//! | append | indexes not contiguous, terms stepping back, term beyond the message's | "conflict with committed entry", "slice out of bound" |
-//! | append | log term 0 with an index above 0 | matches an index past the end (its term reads as 0) and leaves a gap |
-//! | append | unreadable entry, or a batch with records whose offset steps back | stored; our own asserts would stop the process |
-//! | heartbeat | commit past the last index | "to_commit is out of range" |
-//! | append response | index or hint past the leader's last index, a requested snapshot | commits and probes past the end; "need non-empty snapshot" |
-//! | snapshot | index 0, unreadable data, unusable configuration, offset behind what is committed | "unable to restore config", "invalid restore" |
-//! | timeout-now | while a snapshot is being installed, or as sole voter with unsynced entries | "error getting unapplied entries", assertion in `become_leader` |
+//! | message | rejected when | behaviour of raft-rs without this check |
+//! |---------|---------------|-----------------------------------------|
+//! | any type except the ten that `check` accepts | always | forwards `MsgPropose`, `MsgReadIndex`; "term should not be set" on `MsgTransferLeader`; panics on an empty `MsgPropose` |
+//! | any | the term is 0 or exceeds 31 bits, or an index exceeds 2^62 | treats term 0 as a local message; overflows; a leader epoch must also fit an i32 |
+//! | append | indexes are not contiguous, terms decrease, or an entry's term exceeds the message's | "conflict with committed entry", "slice out of bound" |
+//! | append | the log term is 0 and the index is above 0 | matches an index past the end (whose term reads as 0) and leaves a gap |
+//! | append | an entry cannot be decoded, or a batch with records goes backwards in offset | stores the entry, and chronik's own assertions then crash the process |
+//! | heartbeat | the commit index is past the last index | "to_commit is out of range" |
+//! | append response | the index or hint is past the leader's last index, or a snapshot is requested | commits and probes past the end; "need non-empty snapshot" |
+//! | snapshot | the index is 0, the data cannot be decoded, the configuration is invalid, or the offset is below the committed offset | "unable to restore config", "invalid restore" |
+//! | timeout-now | a snapshot is being installed, or this replica is the sole voter and has unsynced entries | "error getting unapplied entries", assertion in `become_leader` |
 //!
-//! Responses from peers that are no members are refused by `RawNode::step` itself.
+//! `RawNode::step` itself rejects responses from peers that are not members.
 
 use chronik_wal::types::{PeerId, RaftIndex};
 use raft::StateRole;
@@ -27,13 +27,13 @@ use crate::error::StepError;
 use crate::group::Group;
 use crate::snapshot;
 
-/// Terms are leader epochs, which Kafka gives 31 bits.
+/// Maximum term. Terms are used as leader epochs, which have 31 bits in Kafka.
 const TERM_MAX: u64 = i32::MAX as u64;
 
-/// No log reaches this; sums with entry counts stay far from overflow.
+/// Maximum index. No real log reaches it, and adding entry counts to it cannot overflow.
 const INDEX_MAX: u64 = 1 << 62;
 
-/// Says whether raft-rs may see this message.
+/// Checks whether this message may be passed to raft-rs.
 pub(crate) fn check(group: &Group, from: PeerId, message: &Message) -> Result<(), StepError> {
     use MessageType::{
         MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse, MsgRequestPreVote,
@@ -88,8 +88,8 @@ fn check_append(group: &Group, message: &Message) -> Result<(), StepError> {
     check_offsets(group, message)
 }
 
-/// Offsets must rise from what this log has at the message's index. Where raft-rs will not append, there is
-/// nothing to check.
+/// Checks that the offsets increase from this log's offset at the message's index. Skips the check if raft-rs
+/// will not append the entries.
 fn check_offsets(group: &Group, message: &Message) -> Result<(), StepError> {
     let log = &group.node.raft.raft_log;
     let will_append = message.term >= group.node.raft.term
@@ -117,8 +117,8 @@ fn check_append_response(group: &Group, message: &Message) -> Result<(), StepErr
     }
     let raft = &group.node.raft;
     let hint_is_odd = message.reject && message.reject_hint > message.index;
-    // Only a leader looks at it. One that crashed and lost its unsynced end may well get answers about that,
-    // as a follower.
+    // Only a leader processes this response. A former leader that lost its unsynced entries in a crash may
+    // legitimately receive responses about them as a follower.
     let is_looked_at = message.term == raft.term && raft.state == StateRole::Leader;
     if is_looked_at && (message.index > group.last_index().0 || hint_is_odd) {
         return Err(StepError::PastEnd);
@@ -143,8 +143,8 @@ fn check_snapshot(group: &Group, message: &Message) -> Result<(), StepError> {
     }
     let content = snapshot::read(message.get_snapshot()).ok_or(StepError::Snapshot)?;
     let log = &group.node.raft.raft_log;
-    // What is committed here is a prefix of the leader's log, so a snapshot above it cannot begin at a lower
-    // offset.
+    // The locally committed entries are a prefix of the leader's log, so a snapshot above them cannot begin
+    // at a lower offset.
     let steps_back = meta.index >= log.committed
         && content.log_start.base_offset < group.offset_after(RaftIndex(log.committed));
     if steps_back { Err(StepError::Snapshot) } else { Ok(()) }

@@ -1,5 +1,5 @@
-//! No message of a peer stops the process: each row of the guard's table by hand, and whatever a generator
-//! comes up with.
+//! Tests that no message from a peer crashes the process. They cover each row of the guard's table and
+//! randomly generated messages.
 
 use bytes::Bytes;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
@@ -52,7 +52,7 @@ fn unknown_groups_and_wrong_addresses_are_dropped() {
 }
 
 #[test]
-fn appends_that_would_bend_the_log_are_dropped() {
+fn appends_that_would_corrupt_the_log_are_dropped() {
     let mut unknown = entry(3, 3, 2);
     unknown.context = Bytes::from_static(&[77]);
     let mut torn = entry(3, 3, 2);
@@ -97,11 +97,11 @@ fn terms_and_indexes_out_of_range_are_dropped() {
 }
 
 #[test]
-fn answers_about_entries_that_a_leader_never_had_are_dropped() {
+fn responses_about_entries_the_leader_never_had_are_dropped() {
     let mut accept = message(MessageType::MsgAppendResponse, 1);
     accept.index = 2;
     assert_eq!(Replica::leader().step(accept.clone()), Err(StepError::PastEnd));
-    assert_eq!(Replica::follower().step(accept.clone()), Ok(()), "nobody looks at it");
+    assert_eq!(Replica::follower().step(accept.clone()), Ok(()), "a follower ignores the response");
     accept.index = 1;
     accept.reject = true;
     accept.reject_hint = u64::MAX >> 2;
@@ -130,7 +130,7 @@ fn unusable_snapshots_are_dropped_and_a_good_one_replaces_the_log() {
     while replica.driver.run_ready(&mut replica.sink, &mut replica.out) {}
     assert_eq!(replica.out.installed.len(), 1);
     assert_eq!(replica.driver.log_end_offset(GROUP), Some(KafkaOffset(9)));
-    // Until it is durable there is no election here, whatever comes.
+    // No election can start until the snapshot is durable.
     assert_eq!(replica.step(message(MessageType::MsgTimeoutNow, 3)), Err(StepError::NotNow));
     assert_eq!(replica.step(snapshot(12, 9, vec![1, 2])), Err(StepError::NotNow));
     assert!(!replica.driver.campaign(GROUP));
@@ -140,11 +140,11 @@ fn unusable_snapshots_are_dropped_and_a_good_one_replaces_the_log() {
     replica.turn();
     assert_eq!(replica.driver.applied(GROUP), Some(RaftIndex(9)));
     let recovered = replica.sink.recover(GROUP, &[]).unwrap();
-    assert!(recovered.entries.is_empty(), "old entries are not taken for the log's continuation");
+    assert!(recovered.entries.is_empty(), "old entries are not recovered as the continuation of the log");
     assert_eq!(Driver::new(DriverConfig::default()).add_group(recovered), Ok(()));
 }
 
-/// Whatever comes in, the process goes on and the log stays a log.
+/// For any input, the process keeps running and the log stays consistent.
 #[test]
 fn no_message_stops_the_process() {
     for seed in 0..1500u64 {

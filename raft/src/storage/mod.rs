@@ -1,16 +1,15 @@
-//! `raft::Storage` over a group's tail, its runs of terms and its durable state.
+//! Implements `raft::Storage` on a group's tail, term runs and durable state.
 //!
-//! Owned by the group's `RawNode`, on the group's shard. Never blocks and never touches a file:
-//! - `term` answers for the whole log, from the runs;
-//! - `entries` answers from the tail. Below it the entries are only in files: raft-rs asks for such only in
-//!   order to send them to a follower that lags, and then takes `LogTemporarilyUnavailable` for an answer;
-//!   the wish is kept here, the driver hands it to the shard, and the entries come back by
-//!   [`GroupStorage::supply`].
+//! Owned by the group's `RawNode`, on the group's shard. It never blocks and never accesses a file:
+//! - `term` is served from the term runs, for the whole log.
+//! - `entries` is served from the tail. Older entries exist only in files. raft-rs requests them only to send
+//!   them to a lagging follower, and accepts `LogTemporarilyUnavailable` in that case. The storage records
+//!   the request, the driver passes it to the shard, and the entries arrive through [`GroupStorage::supply`].
 //!
-//! raft-rs also reads entries where it cannot wait (the next ones to apply, and the unapplied ones before a
-//! campaign). All of these lie above the applied index, and entries in (applied, last] never leave the tail
-//! (core/docs/safety.md, rule 7). If one were missing the log would have a hole: the storage says
-//! `Unavailable` and raft-rs stops the process, as it must.
+//! raft-rs also reads entries in places where it cannot wait: the next entries to apply, and the unapplied
+//! entries before a campaign. All of these are above the applied index, and entries in `(applied, last]` are
+//! never evicted from the tail (core/docs/safety.md, rule 7). A missing one would mean a gap in the log. The
+//! storage then returns `Unavailable` and raft-rs crashes the process, which is the correct outcome.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,14 +26,15 @@ use crate::convert;
 use crate::snapshot;
 use crate::term_runs::TermRuns;
 
-/// Ranges of one group that may be on their way from files at once: one for each follower that lags, within
-/// reason. A wish beyond that is dropped; raft-rs asks again at the follower's next heartbeat.
+/// Maximum number of concurrent file reads per group, enough for one per lagging follower in a group of
+/// reasonable size. Further requests are dropped, and raft-rs repeats them at the follower's next heartbeat.
 const FETCHES_MAX: usize = 8;
 
-/// Sends that may wait for one range: several followers at the same place, or one that asked repeatedly.
+/// Maximum number of pending sends per range. Several followers may be at the same index, or the same
+/// follower's request may be repeated.
 const WAITERS_MAX: usize = 8;
 
-/// A range of entries that raft wants and only files have.
+/// A range of entries that raft-rs has requested and that exists only in files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WantedRange {
     pub low: RaftIndex,
@@ -49,20 +49,20 @@ struct Wanted {
     waiters: Vec<GetEntriesContext>,
 }
 
-/// What raft-rs reads of a group.
+/// The storage of one group, as raft-rs reads it.
 #[derive(Debug)]
 pub(crate) struct GroupStorage {
     pub(crate) tail: Tail,
     pub(crate) term_runs: TermRuns,
-    /// What is (or is about to be) durable beside the entries.
+    /// The group's persistent state apart from its entries. It is durable or about to be.
     pub(crate) state: GroupState,
-    /// `state.configuration`, read.
+    /// The decoded form of `state.configuration`.
     pub(crate) configuration: ConfState,
-    /// Ranges asked for, by their first index.
+    /// Requested ranges, keyed by their first index.
     wanted: RefCell<BTreeMap<RaftIndex, Wanted>>,
-    /// The range just supplied, while its waiters are served.
+    /// The range that was just supplied. It is kept while its pending sends are retried.
     supplied: Vec<LogEntry>,
-    /// Nothing is asked of the files: what raft-rs looks for now will not be sent.
+    /// Whether file reads are suppressed, because the entries that raft-rs requests now will not be sent.
     pub(crate) is_mute: bool,
 }
 
@@ -79,26 +79,26 @@ impl GroupStorage {
         }
     }
 
-    /// The first index of the log that is not compacted.
+    /// Returns the first log index that is not compacted.
     pub(crate) fn first(&self) -> RaftIndex {
         self.state.log_start.index.next()
     }
 
-    /// Adds an entry that raft-rs has accepted, replacing what it conflicts with.
+    /// Adds an entry that raft-rs has accepted, replacing any conflicting entries.
     pub(crate) fn append(&mut self, entry: LogEntry) {
         self.term_runs.push(entry.index, entry.term);
         self.tail.append(entry);
     }
 
-    /// Takes over a new applied configuration.
+    /// Stores a newly applied configuration.
     pub(crate) fn set_configuration(&mut self, configuration: ConfState, index: RaftIndex) {
         self.state.configuration = encode_configuration(&configuration);
         self.state.configuration_index = index;
         self.configuration = configuration;
     }
 
-    /// Moves the log start forward. Indexes up to it are gone for raft; the tail may still hold some as
-    /// cache.
+    /// Advances the log start. Indexes up to it become unavailable to raft-rs, although the tail may still
+    /// cache some of them.
     pub(crate) fn compact_to(&mut self, log_start: LogStart, snapshot_data: Bytes) {
         self.state.log_start = log_start;
         self.state.snapshot_data = snapshot_data;
@@ -106,7 +106,7 @@ impl GroupStorage {
         self.tail.release(log_start.index);
     }
 
-    /// Takes over a snapshot: the log is empty and goes on after it.
+    /// Installs a snapshot. The log becomes empty and continues after the snapshot.
     pub(crate) fn install(&mut self, log_start: LogStart, snapshot_data: Bytes) {
         self.state.log_start = log_start;
         self.state.snapshot_data = snapshot_data;
@@ -119,20 +119,20 @@ impl GroupStorage {
         self.wanted.get_mut().clear();
     }
 
-    /// The next range to fetch from files, each one once.
+    /// Returns the next range to read from files. Each range is returned once.
     pub(crate) fn take_requested_range(&mut self) -> Option<WantedRange> {
         let wanted = self.wanted.get_mut().values_mut().find(|wanted| !wanted.handed_out)?;
         wanted.handed_out = true;
         Some(wanted.range)
     }
 
-    /// Makes fetched entries readable until [`GroupStorage::drop_supply`]; the sends returned are to be tried
-    /// again. Entries that are not the wished ones are ignored and nothing is sent: raft asks again when it
-    /// next hears from the follower.
+    /// Makes fetched entries readable until [`GroupStorage::drop_supply`], and returns the pending sends to
+    /// retry. If the entries do not match the request, they are ignored and nothing is sent. raft-rs then
+    /// requests them again at the follower's next response.
     pub(crate) fn supply(&mut self, low: RaftIndex, entries: Vec<LogEntry>) -> Vec<GetEntriesContext> {
         let Some(wanted) = self.wanted.get_mut().remove(&low) else { return Vec::new() };
         if low < self.first() {
-            // Compacted meanwhile: trying again makes raft send a snapshot.
+            // The range was compacted in the meantime. The retry makes raft-rs send a snapshot.
             return wanted.waiters;
         }
         let fits = entries.iter().zip(low.0..).all(|(entry, index)| {
@@ -146,7 +146,7 @@ impl GroupStorage {
         wanted.waiters
     }
 
-    /// Ends what [`GroupStorage::supply`] began.
+    /// Drops the entries stored by [`GroupStorage::supply`].
     pub(crate) fn drop_supply(&mut self) {
         self.supplied = Vec::new();
     }
@@ -180,10 +180,10 @@ impl GroupStorage {
     }
 }
 
-/// A configuration as `GroupState` keeps it.
+/// Encodes a configuration for storage in `GroupState`.
 pub(crate) fn encode_configuration(configuration: &ConfState) -> Bytes {
     Bytes::from(
-        configuration.write_to_bytes().expect("a configuration without unset required fields is written"),
+        configuration.write_to_bytes().expect("encoding cannot fail without required fields"),
     )
 }
 

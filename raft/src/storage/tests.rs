@@ -55,7 +55,7 @@ fn terms_are_known_for_all_of_the_log() {
 }
 
 #[test]
-fn the_tail_answers_at_once_within_the_size() {
+fn entries_in_the_tail_are_returned_at_once_within_the_size_limit() {
     let storage = storage();
     assert_eq!(read(&storage, 4, 7, u64::MAX, false), Ok(vec![4, 5, 6]));
     assert_eq!(read(&storage, 4, 7, 150, false), Ok(vec![4, 5]));
@@ -63,7 +63,7 @@ fn the_tail_answers_at_once_within_the_size() {
 }
 
 #[test]
-fn below_the_tail_is_fetched_once_and_supplied() {
+fn entries_below_the_tail_are_fetched_once_and_supplied() {
     let mut storage = storage();
     assert_eq!(read(&storage, 2, 7, 999, true), Err(StorageError::LogTemporarilyUnavailable));
     assert_eq!(read(&storage, 2, 7, 999, true), Err(StorageError::LogTemporarilyUnavailable));
@@ -78,7 +78,7 @@ fn below_the_tail_is_fetched_once_and_supplied() {
 }
 
 #[test]
-fn what_does_not_fit_is_not_supplied() {
+fn fetched_entries_that_do_not_match_are_ignored() {
     let mut storage = storage();
     assert_eq!(read(&storage, 2, 4, 999, true), Err(StorageError::LogTemporarilyUnavailable));
     assert!(storage.supply(RaftIndex(2), vec![entry(2, 2)]).is_empty());
@@ -87,12 +87,12 @@ fn what_does_not_fit_is_not_supplied() {
 }
 
 #[test]
-fn where_raft_cannot_wait_a_hole_is_fatal() {
+fn missing_entries_are_unavailable_if_raft_cannot_wait() {
     assert_eq!(read(&storage(), 2, 4, 999, false), Err(StorageError::Unavailable));
 }
 
 #[test]
-fn wishes_are_bounded() {
+fn fetch_requests_and_waiters_are_bounded() {
     let mut storage = storage();
     storage.tail.release(RaftIndex(6));
     storage.tail.evict_to(RaftIndex(6));
@@ -107,7 +107,7 @@ fn wishes_are_bounded() {
 }
 
 #[test]
-fn the_snapshot_lies_at_the_log_start_with_the_newest_configuration() {
+fn snapshot_is_at_the_log_start_with_the_newest_configuration() {
     let mut storage = storage();
     assert!(matches!(
         storage.snapshot(0, 2),

@@ -1,8 +1,9 @@
-//! Clusters in which little happens: they rest, and when the leader's process dies another leads soon.
+//! Tests of mostly idle clusters. Their groups become quiescent, and elect a new leader quickly when the
+//! leader's process dies.
 
 use super::*;
 
-/// A cluster whose groups are led by one node each and rest.
+/// Creates a cluster in which every group has a leader and is quiescent.
 fn resting(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed);
     for round in 0..600 {
@@ -13,7 +14,7 @@ fn resting(seed: u64) -> Cluster {
     }
     for group in GROUPS {
         assert!(cluster.leader_of(group).is_some(), "seed {seed}");
-        assert_eq!(cluster.awake_members(group), [], "seed {seed}: all rest");
+        assert_eq!(cluster.awake_members(group), [], "seed {seed}: all members are quiescent");
     }
     cluster
 }
@@ -23,14 +24,14 @@ fn ticks(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn a_cluster_in_which_nothing_happens_does_nothing() {
+fn idle_cluster_neither_ticks_nor_sends() {
     for seed in 0..20 {
         let mut cluster = resting(seed);
         let (sent, ticks_before) = (cluster.sent, ticks(&cluster));
         (0..500).for_each(|_| cluster.step());
         assert_eq!((cluster.sent, ticks(&cluster)), (sent, ticks_before), "seed {seed}");
         assert!(cluster.nodes[..3].iter().all(|node| node.driver.next_wake_ms().is_none()), "seed {seed}");
-        // And one proposal wakes them.
+        // A single proposal wakes the group.
         let before = cluster.committed_len(GROUPS[0]);
         cluster.propose_somewhere(GROUPS[0]);
         (0..50).for_each(|_| cluster.step());
@@ -38,14 +39,15 @@ fn a_cluster_in_which_nothing_happens_does_nothing() {
     }
 }
 
-/// Time to a leader that serves, with disks that take 13 ms a turn and a network of 3.5 ms on average.
+/// Measures the time until a new leader serves. On average a WAL write takes 13 ms and a message takes 3.5
+/// ms.
 #[test]
-fn when_the_leaders_process_dies_another_leads_soon() {
+fn new_leader_is_elected_soon_after_the_leader_process_dies() {
     let mut times_ms = Vec::new();
     for seed in 0..100 {
         let mut cluster = resting(seed);
         if seed % 2 == 0 {
-            // The cluster is busy when the leader dies: replicas have more or less of the log.
+            // The cluster is busy when the leader dies, so the replicas' logs differ in length.
             for _ in 0..20 {
                 GROUPS.into_iter().for_each(|group| cluster.propose_somewhere(group));
                 cluster.step();
@@ -66,8 +68,8 @@ fn when_the_leaders_process_dies_another_leads_soon() {
     assert!(median <= 150 && p90 <= 300, "median {median}, p90 {p90}: {times_ms:?}");
 }
 
-/// A follower that stands still for 400 ms stands for nothing afterwards; a leader whose followers still wait
-/// goes on leading.
+/// A follower that is paused for 450 ms starts no election afterwards. A paused leader keeps leading if its
+/// followers have not timed out yet.
 #[test]
 fn a_stall_deposes_no_leader() {
     for seed in 0..50 {
@@ -76,25 +78,26 @@ fn a_stall_deposes_no_leader() {
         let terms = cluster.truth.leaders.len();
         for _ in 0..5 {
             let stalled = cluster.random.random_range(0..3);
-            // Awake and in the middle of something, all of them.
+            // Keep all replicas awake and busy.
             for _ in 0..20 {
                 GROUPS.into_iter().for_each(|group| cluster.propose_somewhere(group));
                 cluster.step();
             }
-            // Followers give a leader up 300 ms after its last word, which takes up to 60 ms to arrive and
-            // comes every 60 ms.
+            // Followers time out 300 ms after the leader's last message. Heartbeats are sent every 60 ms and
+            // take up to 60 ms to arrive.
             let stall_ms = if leaders.contains(&stalled) { 180 } else { 450 };
             cluster.nodes[stalled].stalled_until_ms = cluster.now_ms + stall_ms;
             (0..200).for_each(|_| cluster.step());
             assert_eq!(GROUPS.map(|group| cluster.leader_of(group).unwrap()), leaders, "seed {seed}");
-            assert_eq!(cluster.truth.leaders.len(), terms, "seed {seed}: no other was elected");
+            assert_eq!(cluster.truth.leaders.len(), terms, "seed {seed}: no other leader was elected");
         }
     }
 }
 
-/// A leader is cut off from a resting group, which goes on without it; when the cut heals it follows.
+/// A leader is cut off from its quiescent group, which continues without it. When the network heals, the old
+/// leader becomes a follower.
 #[test]
-fn a_resting_leader_that_is_cut_off_is_replaced_and_follows() {
+fn partitioned_quiescent_leader_is_replaced_and_then_follows() {
     for seed in 0..50 {
         let mut cluster = resting(seed);
         let group = GROUPS[1];
@@ -111,16 +114,16 @@ fn a_resting_leader_that_is_cut_off_is_replaced_and_follows() {
         };
         cluster.propose_somewhere(group);
         (0..300).for_each(|_| cluster.step());
-        assert!(!cluster.leads(old, group), "seed {seed}: it has stepped down");
+        assert!(!cluster.leads(old, group), "seed {seed}: the old leader has stepped down");
         cluster.sides = [0; NODES];
         (0..300).for_each(|_| cluster.step());
-        assert_eq!(cluster.leader_of(group), Some(new), "seed {seed}: its return disturbs nobody");
-        assert_eq!(cluster.awake_members(group), [], "seed {seed}: all rest again");
+        assert_eq!(cluster.leader_of(group), Some(new), "seed {seed}: the old leader's return causes no leader change");
+        assert_eq!(cluster.awake_members(group), [], "seed {seed}: all members are quiescent again");
     }
 }
 
-/// A follower restarts before any peer notices: it comes back without a known leader, and the resting leader
-/// tells it.
+/// A follower restarts before any peer notices. It comes back without a known leader, and learns the leader
+/// from the quiescent leader itself.
 #[test]
 fn a_follower_that_restarts_deposes_no_leader() {
     for seed in 0..50 {
@@ -134,14 +137,15 @@ fn a_follower_that_restarts_deposes_no_leader() {
         cluster.restart(follower);
         (0..400).for_each(|_| cluster.step());
         assert_eq!(cluster.leader_of(group), Some(leader), "seed {seed}");
-        assert_eq!(cluster.truth.leaders.len(), terms, "seed {seed}: no other was elected");
-        assert_eq!(cluster.awake_members(group), [], "seed {seed}: all rest again");
+        assert_eq!(cluster.truth.leaders.len(), terms, "seed {seed}: no other leader was elected");
+        assert_eq!(cluster.awake_members(group), [], "seed {seed}: all members are quiescent again");
     }
 }
 
-/// The third is down for long: the two others are a quorum and rest, and it catches up when it comes back.
+/// One of three members is down for a long time. The other two form a quorum and become quiescent. The third
+/// catches up when it returns.
 #[test]
-fn a_quorum_rests_without_a_member_that_is_down() {
+fn quorum_becomes_quiescent_without_a_member_that_is_down() {
     for seed in 0..50 {
         let mut cluster = resting(seed);
         let group = GROUPS[0];

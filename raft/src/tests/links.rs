@@ -1,6 +1,6 @@
-//! The links between the nodes, as the peer transport gives them: each node knows which of its own outgoing
-//! links are up. A process that dies is noticed within milliseconds, a cut by silence. Nothing is sent on a
-//! link that is down.
+//! Simulates the peer connections as the peer transport provides them. Each node knows which of its own
+//! outgoing connections are up. A dead process is noticed within milliseconds, and a network partition by a
+//! timeout. Nothing is sent on a connection that is down.
 
 use chronik_wal::types::{PeerId, RaftGroupId};
 use raft::eraftpb::{Message, MessageType};
@@ -11,9 +11,9 @@ use super::{Cluster, GROUPS, NODES};
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Link {
     pub is_up: bool,
-    /// The restart count of the other node when the link last changed.
+    /// The restart count of the other node when the connection last changed state.
     restarts: u64,
-    /// When it breaks or comes up, if things stay as they are.
+    /// Time at which the connection will fail or recover, if nothing else changes.
     change_due_ms: Option<u64>,
 }
 
@@ -70,7 +70,8 @@ impl Cluster {
         }
     }
 
-    /// Says whether there is a link for it; the driver is told what could not be sent.
+    /// Returns whether the connection for this message is up. If it is not, reports the unsent message to the
+    /// driver.
     pub(super) fn has_link(&mut self, from: usize, to: usize, group: RaftGroupId, message: &Message) -> bool {
         let node = &mut self.nodes[from];
         if node.links[to].is_up {

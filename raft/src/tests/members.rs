@@ -1,4 +1,4 @@
-//! Members that come and go while nodes crash.
+//! Tests of membership changes while nodes crash.
 
 use super::*;
 use crate::driver::MemberChange;
@@ -11,7 +11,7 @@ impl Cluster {
         (configuration.get_voters().to_vec(), configuration.get_learners().to_vec())
     }
 
-    /// What the leader of a partition does: one change at a time towards the target.
+    /// Acts as a partition leader: requests the next single change towards the target members.
     fn drive(&mut self, group: RaftGroupId, target: &[u64]) {
         let Some(leader) = self.leader_of(group) else { return };
         let (voters, learners) = self.members(group);
@@ -38,7 +38,7 @@ impl Cluster {
         voters == target && learners.is_empty()
     }
 
-    /// Crashes one node of a group that can spare it, or starts it again.
+    /// Restarts the node that is down, or crashes a random node if all are up.
     fn crash_or_restart_one(&mut self) {
         match (0..NODES).find(|number| !self.nodes[*number].is_up) {
             Some(down) => self.restart(down),
@@ -89,12 +89,13 @@ fn members_change_one_by_one_while_nodes_crash() {
         }
         snapshots += cluster.truth.snapshots_installed;
     }
-    assert!(snapshots > 5, "some were filled by snapshot: {snapshots}");
+    assert!(snapshots > 5, "some members must catch up by snapshot: {snapshots}");
 }
 
-/// A replica that was removed while it was cut off comes back and asks for votes: the group is not disturbed.
+/// A replica that was removed while it was cut off returns and requests votes. This must not disturb the
+/// group.
 #[test]
-fn a_removed_replica_disturbs_no_other() {
+fn removed_replica_does_not_disturb_the_group() {
     for seed in 0..30 {
         let mut cluster = Cluster::new(seed);
         (0..300).for_each(|_| cluster.step());
@@ -114,6 +115,6 @@ fn a_removed_replica_disturbs_no_other() {
         cluster.sides = [0; NODES];
         (0..1000).for_each(|_| cluster.step());
         assert_eq!(cluster.nodes[leader].driver.leadership(group), leadership, "seed {seed}");
-        assert_eq!(cluster.awake_members(group), [], "seed {seed}: they rest in spite of it");
+        assert_eq!(cluster.awake_members(group), [], "seed {seed}: the members stay quiescent");
     }
 }

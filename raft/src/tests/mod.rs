@@ -1,12 +1,15 @@
-//! A cluster of drivers in one process, on a simulated network and simulated disks, all from one seed.
+//! A deterministic simulation of a cluster of drivers in one process, with a simulated network and simulated
+//! disks. One seed determines the whole run.
 //!
-//! Nodes crash and lose what was not durable; messages are lost, delayed, reordered, doubled and cut off by
-//! partitions; leaders change the configuration, hand over, move the log start; tails are evicted so that
-//! followers are fed from files, and compacted so that they need snapshots. Checked all along:
-//! - one leader a term;
-//! - what is committed never changes, on no node, not after a restart; every node commits the same entries;
-//! - offsets are dense;
-//! - after healing, each group commits again and all its members come to the same end.
+//! Nodes crash and lose what was not durable. Messages are lost, delayed, reordered, duplicated and blocked
+//! by network partitions. Leaders change the configuration, transfer leadership and advance the log start.
+//! Tails are evicted, so that followers catch up from files, and logs are compacted, so that followers need
+//! snapshots. The simulation checks that:
+//! - each term has at most one leader;
+//! - a committed entry never changes on any node, even after a restart, and every node commits the same
+//!   entries;
+//! - offsets have no gaps;
+//! - after all faults are healed, each group commits again and all its members reach the same last index.
 
 mod calm;
 mod links;
@@ -28,10 +31,10 @@ use crate::test_support::{TestSink, batch_bytes, log_start_at};
 const GROUPS: [RaftGroupId; 2] = [RaftGroupId(0), RaftGroupId(9)];
 const NODES: usize = 5;
 
-/// Members at first; the other nodes join and leave.
+/// The initial members. The other nodes join and leave.
 const VOTERS: [PeerId; 3] = [PeerId(1), PeerId(2), PeerId(3)];
 
-/// A partition's files: what is in them is durable at once.
+/// A partition's files. Writes to them are durable immediately.
 #[derive(Clone, Debug, Default)]
 struct Files {
     entries: Vec<LogEntry>,
@@ -41,16 +44,16 @@ struct Node {
     driver: Driver,
     sink: TestSink,
     files: BTreeMap<RaftGroupId, Files>,
-    /// Entries handed out and not yet in files.
+    /// Committed entries that are not in files yet.
     unflushed: BTreeMap<RaftGroupId, Vec<LogEntry>>,
-    /// What to do to files once a turn is durable: drop all, or below an index.
+    /// File deletions that wait for a WAL write: all entries (`None`), or those up to an index.
     on_durable: Vec<(TurnNumber, RaftGroupId, Option<RaftIndex>)>,
     fetches: Vec<EntryFetch>,
     disk_done_ms: u64,
     is_up: bool,
     restarts: u64,
     links: [links::Link; NODES],
-    /// It stands still until then, and what is sent to it waits.
+    /// The node is paused until this time, and messages to it wait in its inbox.
     stalled_until_ms: u64,
     inbox: Vec<InTransit>,
 }
@@ -82,7 +85,7 @@ struct Cluster {
     sent: u64,
     nodes: Vec<Node>,
     network: BTreeMap<(u64, u64), InTransit>,
-    /// Which side of a partition each node is on.
+    /// The side of the network partition that each node is on.
     sides: [u8; NODES],
     loss: f64,
     truth: Truth,
@@ -122,7 +125,8 @@ impl Cluster {
         cluster
     }
 
-    /// One step of a few milliseconds: the network, clocks, disks and the drivers of all nodes.
+    /// Advances the simulation by a few milliseconds: the network, and the clocks, disks and drivers of all
+    /// nodes.
     fn step(&mut self) {
         self.now_ms += self.random.random_range(1..8);
         self.step_links();
@@ -150,7 +154,7 @@ impl Cluster {
         self.nodes[number].stalled_until_ms > self.now_ms
     }
 
-    /// What has arrived, before the clock is looked at.
+    /// Delivers the received messages to the driver. Runs before the tick.
     fn drain_inbox(&mut self, number: usize) {
         let node = &mut self.nodes[number];
         for transit in std::mem::take(&mut node.inbox) {
@@ -160,7 +164,7 @@ impl Cluster {
             use crate::error::StepError::{NotNow, Refused};
             assert!(
                 matches!(result, Ok(()) | Err(NotNow | Refused)),
-                "seed {}: an honest {kind:?} was refused: {result:?}",
+                "seed {}: a valid {kind:?} was rejected: {result:?}",
                 self.seed
             );
         }
@@ -199,8 +203,9 @@ impl Cluster {
         }
     }
 
-    /// A leader that may answer for the newest state was in contact with a quorum less than an election
-    /// timeout ago (300 ms, and 60 for the slowest message): no other leader was ready to serve before that.
+    /// Checks that a leader with quorum contact is not stale. Its contact is less than an election timeout
+    /// old (300 ms, plus 60 ms for the slowest message), so no newer leader can have been ready to serve
+    /// before then.
     fn check_contact(&mut self, number: usize) {
         for group in GROUPS {
             let driver = &self.nodes[number].driver;
@@ -210,7 +215,7 @@ impl Cluster {
                 let next = self.truth.led_from_ms.range((group, Term(term.0 + 1))..).next();
                 let is_stale =
                     next.is_some_and(|((other, _), from_ms)| *other == group && from_ms + 370 < self.now_ms);
-                assert!(!is_stale, "seed {}: a leader of {group} is stale and does not know", self.seed);
+                assert!(!is_stale, "seed {}: a stale leader of {group} reports quorum contact", self.seed);
             }
         }
     }
@@ -279,14 +284,14 @@ impl Cluster {
         let Some(known) = committed.get(at) else {
             assert_eq!(at, committed.len(), "seed {seed}: a gap");
             let end = committed.last().map_or(KafkaOffset(0), LogEntry::next_offset);
-            assert_eq!(entry.base_offset, end, "seed {seed}: offsets are dense");
+            assert_eq!(entry.base_offset, end, "seed {seed}: offsets have no gaps");
             committed.push(entry.clone());
             return;
         };
         assert_eq!(known, entry, "seed {seed}: node {number}, group {group}: a committed entry has changed");
     }
 
-    /// What a partition does with a committed entry.
+    /// Applies a committed entry as a partition would.
     fn apply(&mut self, number: usize, group: RaftGroupId, entry: LogEntry) {
         let node = &mut self.nodes[number];
         let log_start = (entry.kind == EntryKind::LogStart)
@@ -313,7 +318,7 @@ impl Cluster {
         }
     }
 
-    /// One random disturbance: by a user, by an operator, or a fault.
+    /// Performs one random action: a client request, an operator action or a fault.
     fn disturb(&mut self, is_calm: bool) {
         let number = self.random.random_range(0..NODES);
         let group = GROUPS[self.random.random_range(0..GROUPS.len())];
@@ -348,7 +353,7 @@ impl Cluster {
         node.is_up && matches!(node.driver.leadership(group), Some(Leadership::Leader { .. }))
     }
 
-    /// The nodes that are members, as the leader knows, and do not rest.
+    /// Returns the nodes that the leader lists as members and that are down or not quiescent.
     fn awake_members(&self, group: RaftGroupId) -> Vec<usize> {
         let Some(leader) = self.leader_of(group) else { return (0..NODES).collect() };
         let members = self.nodes[leader].driver.progress(group).into_iter();
@@ -358,7 +363,7 @@ impl Cluster {
         numbers.filter(is_awake).collect()
     }
 
-    /// Every node that takes itself for the leader accepts some records, stale leaders too.
+    /// Proposes some records on every node that believes it leads, including stale leaders.
     fn propose_somewhere(&mut self, group: RaftGroupId) {
         for number in 0..NODES {
             let count = self.random.random_range(1..4);
@@ -413,7 +418,8 @@ impl Cluster {
         self.truth.rests += node.driver.counters().rests;
         node.fetches.clear();
         node.unflushed.clear();
-        // Files are changed only after the turn that says so; a crash before leaves them as they were.
+        // Files are deleted only after the WAL write that records the change. An earlier crash leaves them
+        // unchanged.
         node.on_durable.clear();
     }
 
@@ -436,7 +442,7 @@ impl Cluster {
         node.is_up = true;
     }
 
-    /// Write-behind: some of what was applied goes to the files and may leave memory.
+    /// Simulates write-behind: moves some applied entries to the files and releases them for eviction.
     fn flush(&mut self, number: usize, group: RaftGroupId) {
         let node = &mut self.nodes[number];
         if node.on_durable.iter().any(|(_, pending, all)| *pending == group && all.is_none()) {
@@ -468,7 +474,8 @@ impl Cluster {
         }
     }
 
-    /// After healing each group has a leader that commits, and its members come to the same end.
+    /// Heals all faults, then checks that each group has a leader that commits and that all members reach the
+    /// same last index.
     fn check_liveness(&mut self) {
         self.heal();
         let before: Vec<usize> = GROUPS.iter().map(|group| self.committed_len(*group)).collect();
@@ -487,7 +494,7 @@ impl Cluster {
             let leader =
                 self.leader_of(group).unwrap_or_else(|| panic!("seed {}: no leader of {group}", self.seed));
             assert!(self.committed_len(group) > before, "seed {}: group {group} commits again", self.seed);
-            assert_eq!(self.awake_members(group), [], "seed {}: all members of {group} rest", self.seed);
+            assert_eq!(self.awake_members(group), [], "seed {}: all members of {group} are quiescent", self.seed);
             let driver = &self.nodes[leader].driver;
             let last = driver.last_index(group).unwrap();
             assert_eq!(driver.commit(group), Some(last), "seed {}: all is committed", self.seed);
@@ -537,7 +544,8 @@ impl Node {
 fn config(seed: u64, number: usize, restarts: u64) -> DriverConfig {
     DriverConfig {
         seed: seed.wrapping_mul(31) ^ (number as u64) << 40 ^ restarts << 50,
-        // Small, so that followers are fed in pieces, from files, and proposals are refused at times.
+        // Small limits, so that followers catch up in several appends and from files, and some proposals are
+        // rejected.
         size_per_message_bytes_max: 400,
         uncommitted_bytes_max: 4000,
         committed_bytes_per_ready_max: 500,
@@ -547,8 +555,8 @@ fn config(seed: u64, number: usize, restarts: u64) -> DriverConfig {
     }
 }
 
-/// Every node has a replica of every group, member or not: a later member starts from the first
-/// configuration.
+/// Creates a replica of every group on the node, even if the node is not a member. A member that is added
+/// later starts from the initial configuration.
 fn create_missing(node: &mut Node, number: usize) {
     let peer = PeerId(number as u64 + 1);
     for group in GROUPS {
@@ -565,7 +573,7 @@ fn create_missing(node: &mut Node, number: usize) {
     }
 }
 
-/// One life of a cluster. Returns what happened, so that runs can be compared.
+/// Runs one simulation. Returns its history, so that runs can be compared.
 fn run_seed(seed: u64, steps: usize) -> Truth {
     let mut cluster = Cluster::new(seed);
     let mut is_calm = false;
@@ -583,7 +591,7 @@ fn run_seed(seed: u64, steps: usize) -> Truth {
     cluster.truth
 }
 
-/// Tells the seed of a run that panicked.
+/// Runs one simulation and adds the seed to any panic message.
 fn run_named(seed: u64, steps: usize) -> Truth {
     let result = std::panic::catch_unwind(|| run_seed(seed, steps));
     result.unwrap_or_else(|cause| {
@@ -594,7 +602,7 @@ fn run_named(seed: u64, steps: usize) -> Truth {
 }
 
 #[test]
-fn clusters_keep_their_promises() {
+fn simulated_clusters_stay_safe_and_live() {
     let first: u64 = std::env::var("CHRONIK_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
     let count: u64 = std::env::var("CHRONIK_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(100);
     let mut total = (0usize, 0u64, 0u64, 0u64, 0usize);
@@ -610,10 +618,10 @@ fn clusters_keep_their_promises() {
     }
     let (entries, snapshots, fetches, configurations, leaders) = total;
     tracing::info!(entries, snapshots, fetches, configurations, leaders, "clusters done");
-    // A simulation in which nothing happens proves nothing.
+    // Check that the simulation exercised enough events to be meaningful.
     assert!(entries as u64 > 100 * count, "{total:?}");
     assert!(count < 50 || (snapshots > 10 && fetches > 10 && configurations > 10), "{total:?}");
-    assert!(leaders as u64 > 3 * count && rests > 10 * count, "{total:?}, {rests} rests");
+    assert!(leaders as u64 > 3 * count && rests > 10 * count, "{total:?}, {rests} transitions to quiescence");
 }
 
 #[test]

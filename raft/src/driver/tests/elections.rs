@@ -1,4 +1,4 @@
-//! A replica whose links to its peers break and come back.
+//! Tests of a replica whose peer connections fail and recover.
 
 use chronik_wal::types::{PeerId, RaftIndex, Term};
 use raft::eraftpb::{Message, MessageType};
@@ -9,7 +9,7 @@ use super::super::*;
 use crate::error::StepError;
 use crate::test_replica::{GROUP, Replica, append, entry, message};
 
-/// What it sends to peer 3 at this time.
+/// Advances the clock to `now_ms` and returns the types of the messages sent to peer 3.
 fn sent_at(replica: &mut Replica, now_ms: u64) -> Vec<MessageType> {
     replica.driver.tick(now_ms);
     replica.run();
@@ -40,13 +40,14 @@ fn vote_request(kind: MessageType, from: u64, last: (u64, u64)) -> Message {
 const PRE_VOTE: MessageType = MessageType::MsgRequestPreVote;
 
 #[test]
-fn the_first_in_line_stands_at_once_when_the_leaders_process_is_gone() {
+fn first_ranked_replica_campaigns_at_once_when_the_leader_process_is_gone() {
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
     assert_eq!(replica.driver.next_wake_ms(), Some(1000));
     assert_eq!(sent_at(&mut replica, 1000), [PRE_VOTE]);
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Unknown { term: Term(3) }));
-    // The other had not noticed yet and said nothing: tried again soon, not an election timeout later.
+    // The other follower had not noticed the loss and did not respond. The retry comes soon, not an election
+    // timeout later.
     assert_eq!(sent_at(&mut replica, 1014), []);
     assert_eq!(sent_at(&mut replica, 1024), [PRE_VOTE]);
     let mut granted = message(MessageType::MsgRequestPreVoteResponse, 4);
@@ -63,32 +64,32 @@ fn the_first_in_line_stands_at_once_when_the_leaders_process_is_gone() {
 }
 
 #[test]
-fn the_second_in_line_waits_and_votes_at_once() {
+fn second_ranked_replica_delays_its_election_but_votes_at_once() {
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
     assert_eq!(sent_at(&mut replica, 1050), []);
-    // Without the loss the lease of the leader would hold and nothing would be answered.
+    // Without `peer_lost`, the leader's lease would still hold and the request would be ignored.
     replica.step(vote_request(PRE_VOTE, 3, (2, 3))).unwrap();
     assert_eq!(sent_at(&mut replica, 1060), [MessageType::MsgRequestPreVoteResponse]);
     replica.step(vote_request(MessageType::MsgRequestVote, 3, (2, 3))).unwrap();
     assert_eq!(sent_at(&mut replica, 1070), [MessageType::MsgRequestVoteResponse]);
-    // A candidate as good as this puts its own election off.
+    // An equally up-to-date candidate postpones this replica's own election.
     assert_eq!(sent_at(&mut replica, 1120), []);
     assert_eq!(sent_at(&mut replica, 1180), [PRE_VOTE]);
 }
 
 #[test]
-fn without_the_loss_the_lease_holds() {
+fn losing_another_follower_keeps_the_leader_lease() {
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
     replica.step(vote_request(PRE_VOTE, 3, (2, 3))).unwrap();
-    assert_eq!(sent_at(&mut replica, 1010), [], "a follower's loss ends no lease");
+    assert_eq!(sent_at(&mut replica, 1010), [], "losing a follower does not end the leader's lease");
     let leader = Leadership::Follower { leader: PeerId(2), term: Term(3) };
     assert_eq!(replica.driver.leadership(GROUP), Some(leader));
 }
 
 #[test]
-fn a_replica_with_more_of_the_log_than_the_candidate_stands_itself() {
+fn replica_with_a_longer_log_than_the_candidate_campaigns_at_once() {
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
     replica.step(vote_request(PRE_VOTE, 3, (1, 3))).unwrap();
@@ -96,7 +97,7 @@ fn a_replica_with_more_of_the_log_than_the_candidate_stands_itself() {
 }
 
 #[test]
-fn words_of_a_leader_that_is_gone_renew_nothing() {
+fn late_messages_from_a_dead_leader_do_not_renew_its_lease() {
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
     replica.step(append(2, 3, vec![entry(3, 3, 2)])).unwrap();
@@ -107,7 +108,7 @@ fn words_of_a_leader_that_is_gone_renew_nothing() {
 }
 
 #[test]
-fn a_leader_of_which_only_the_link_is_down_is_given_a_moment() {
+fn election_is_delayed_if_only_the_connection_to_the_leader_is_down() {
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
     assert_eq!(sent_at(&mut replica, 1029), []);
@@ -119,11 +120,11 @@ fn a_leader_of_which_only_the_link_is_down_is_given_a_moment() {
     while heard_ms < 1500 {
         heard_ms += 20;
         replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
-        assert_eq!(sent_at(&mut replica, heard_ms), [], "it lives");
+        assert_eq!(sent_at(&mut replica, heard_ms), [], "the leader is still sending heartbeats");
     }
-    assert_eq!(sent_at(&mut replica, heard_ms + 120), [PRE_VOTE], "and now it does not");
+    assert_eq!(sent_at(&mut replica, heard_ms + 120), [PRE_VOTE], "the leader has gone silent");
 
-    // Closed first, refused a moment later.
+    // The connection is closed first, and a reconnect is refused a moment later.
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
@@ -131,13 +132,13 @@ fn a_leader_of_which_only_the_link_is_down_is_given_a_moment() {
 }
 
 #[test]
-fn a_link_that_comes_back_with_the_leader_calls_the_election_off() {
+fn heartbeat_after_a_reconnect_cancels_the_election() {
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(2), 1, false);
     replica.driver.peer_found(GROUP, PeerId(2));
     replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
     assert_eq!(sent_at(&mut replica, 1190), []);
-    // A leader that came back as a new process says nothing of the kind.
+    // A former leader that returns as a new process sends no heartbeat, so the election takes place.
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
     replica.driver.peer_found(GROUP, PeerId(2));
@@ -166,9 +167,9 @@ fn a_leader_that_lost_its_quorum_steps_down_within_an_election_timeout() {
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Unknown { term: Term(1) }));
 }
 
-/// The first replica of a new group stands for election before the others have the group.
+/// The first replica of a new group starts an election before the other nodes have created the group.
 #[test]
-fn an_election_asked_for_is_tried_again_soon() {
+fn requested_election_is_retried_soon() {
     let mut replica = Replica::new();
     replica.driver.tick(1000);
     assert!(replica.driver.campaign(GROUP));
@@ -178,12 +179,12 @@ fn an_election_asked_for_is_tried_again_soon() {
     let mut heartbeat = message(MessageType::MsgHeartbeat, 3);
     heartbeat.from = 3;
     replica.step(heartbeat).unwrap();
-    assert_eq!(sent_at(&mut replica, 1200), [], "somebody leads");
+    assert_eq!(sent_at(&mut replica, 1200), [], "another replica leads");
     assert_eq!(replica.driver.next_wake_ms(), Some(1210), "the next tick");
 }
 
 #[test]
-fn a_transfer_to_a_lost_peer_is_given_up() {
+fn transfer_to_an_unreachable_peer_is_aborted() {
     let mut replica = Replica::leader();
     replica.driver.tick(1000);
     assert!(replica.driver.transfer_leader(GROUP, PeerId(3)));
@@ -193,7 +194,8 @@ fn a_transfer_to_a_lost_peer_is_given_up() {
     assert!(replica.driver.propose(GROUP, proposal).is_ok());
 }
 
-/// One tick, and the votes of peer 3 for the groups that stand then. Returns the number of these groups.
+/// Ticks once and grants peer 3's votes to the groups that started an election. Returns the number of these
+/// groups.
 fn stand_and_win(replica: &mut Replica, now_ms: u64) -> u64 {
     replica.driver.tick(now_ms);
     replica.run();
@@ -210,7 +212,7 @@ fn stand_and_win(replica: &mut Replica, now_ms: u64) -> u64 {
     groups.len() as u64
 }
 
-/// A node that led thousands of groups is lost: elections begin in order, a bounded number a tick.
+/// A node that led thousands of groups is lost. Elections start in order, and only a limited number per tick.
 #[test]
 fn a_storm_of_elections_is_bounded() {
     const GROUPS: u64 = 1000;
@@ -245,7 +247,7 @@ fn a_storm_of_elections_is_bounded() {
         begun += stand;
         now_ms += 5;
     }
-    assert!(now_ms < 1050, "{now_ms}: the more succeed the more are admitted");
+    assert!(now_ms < 1050, "{now_ms}: successful elections must grow the window");
     assert_eq!(begun, GROUPS);
     for id in 2..=GROUPS {
         replica.driver.remove_group(RaftGroupId(id), &mut replica.sink);
@@ -253,9 +255,9 @@ fn a_storm_of_elections_is_bounded() {
     assert!(replica.driver.elections.len() <= 1);
 }
 
-/// Requests for votes that stay without an answer do not lead to more and more requests.
+/// Unanswered vote requests must not cause an ever-growing number of requests.
 #[test]
-fn elections_that_are_not_answered_become_few() {
+fn unanswered_elections_are_throttled() {
     let mut replica = Replica::new();
     let voters = vec![PeerId(1), PeerId(2), PeerId(3)];
     for id in 2..=1000 {

@@ -1,4 +1,4 @@
-//! Changes of one member, as the leader takes and refuses them.
+//! Tests of how the leader accepts and rejects membership changes.
 
 use chronik_wal::entry::EntryKind;
 use chronik_wal::types::{PeerId, RaftIndex};
@@ -11,7 +11,7 @@ use crate::error::ProposeError;
 use crate::test_replica::{GROUP, Replica, append, message};
 use crate::test_support::batch_bytes;
 
-/// Peer 2, or another, has everything up to here.
+/// Makes peer `from` acknowledge all entries up to `index`.
 fn accept(replica: &mut Replica, from: u64, index: u64) {
     let mut accept = message(MessageType::MsgAppendResponse, 1);
     (accept.from, accept.index) = (from, index);
@@ -24,7 +24,7 @@ fn change(replica: &mut Replica, change: MemberChange) -> Result<(), ProposeErro
 }
 
 #[test]
-fn a_sole_voter_takes_a_learner_and_promotes_it_once_it_has_caught_up() {
+fn sole_voter_adds_a_learner_and_promotes_it_once_it_has_caught_up() {
     let mut replica = Replica::sole_voter();
     assert_eq!(change(&mut replica, Promote(PeerId(2))), Err(ProposeError::NotMember(PeerId(2))));
     assert_eq!(change(&mut replica, Remove(PeerId(1))), Err(ProposeError::LastVoter(PeerId(1))));
@@ -38,7 +38,7 @@ fn a_sole_voter_takes_a_learner_and_promotes_it_once_it_has_caught_up() {
     assert!(replica.driver.is_caught_up(GROUP, PeerId(2)));
     replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
     let lost = change(&mut replica, Promote(PeerId(2)));
-    assert_eq!(lost, Err(ProposeError::NotCaughtUp(PeerId(2))), "it would be waited for");
+    assert_eq!(lost, Err(ProposeError::NotCaughtUp(PeerId(2))), "an unreachable voter would delay commits");
     replica.driver.peer_found(GROUP, PeerId(2));
     accept(&mut replica, 2, 2);
     change(&mut replica, Promote(PeerId(2))).unwrap();
@@ -46,10 +46,10 @@ fn a_sole_voter_takes_a_learner_and_promotes_it_once_it_has_caught_up() {
     assert_eq!(replica.driver.configuration(GROUP).unwrap().get_voters(), [1, 2]);
 }
 
-/// The link is up again, to a node that may have lost its disk: it does not count as caught up before it has
-/// answered, so that no member is removed that the quorum needs.
+/// A node that reconnects may have lost its disk. It does not count as caught up until it has responded, so
+/// that a member needed for the quorum is not removed.
 #[test]
-fn a_member_that_is_back_has_caught_up_once_it_has_answered() {
+fn reconnected_member_counts_as_caught_up_only_after_it_responds() {
     let mut replica = Replica::leader();
     accept(&mut replica, 2, 1);
     accept(&mut replica, 3, 1);
@@ -62,9 +62,9 @@ fn a_member_that_is_back_has_caught_up_once_it_has_answered() {
     assert!(replica.driver.is_caught_up(GROUP, PeerId(2)));
 }
 
-/// What it lacks is counted in entries and in bytes.
+/// The lag is limited both in entries and in bytes.
 #[test]
-fn a_learner_that_lacks_much_has_not_caught_up() {
+fn learner_with_a_large_lag_is_not_caught_up() {
     let is_caught_up = |count: usize, payload_bytes: usize| {
         let mut replica = Replica::sole_voter();
         change(&mut replica, AddLearner(PeerId(2))).unwrap();
@@ -96,14 +96,14 @@ fn a_second_change_waits_for_the_first() {
 }
 
 #[test]
-fn a_leader_that_is_to_go_hands_over_first() {
+fn leader_transfers_leadership_before_it_is_removed() {
     let mut replica = Replica::leader();
     accept(&mut replica, 3, 1);
     assert_eq!(change(&mut replica, Remove(PeerId(1))), Err(ProposeError::Transferring));
     replica.run();
     let told: Vec<_> = replica.out.messages.iter().map(|outgoing| outgoing.message.get_msg_type()).collect();
     assert_eq!((replica.out.messages[0].to, told), (PeerId(2), vec![MessageType::MsgTimeoutNow]));
-    // There is no peer to hand over to.
+    // No peer is available to take over leadership.
     let mut replica = Replica::leader();
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
@@ -112,9 +112,9 @@ fn a_leader_that_is_to_go_hands_over_first() {
     assert_eq!(change(&mut follower, AddLearner(PeerId(4))), Err(ProposeError::NotLeader));
 }
 
-/// A joiner has a configuration without itself.
+/// The configuration of a joining replica does not include the replica itself.
 #[test]
-fn a_replica_without_a_vote_stands_for_no_election() {
+fn non_voter_starts_no_election() {
     let mut replica = Replica::joiner();
     replica.driver.tick(0);
     assert!(!replica.driver.campaign(GROUP));
@@ -147,14 +147,13 @@ fn changed(index: u64, kind: ConfChangeType, peer: u64) -> Entry {
     entry
 }
 
-/// A joiner skips the changes that led from the founders to its first members, as after a snapshot. Applied
-/// again, they would make peer 2 a learner for a while and leave no voter, or bring back a member that is
-/// long gone.
+/// A joining replica skips the changes that led from the original members to its initial configuration, as it
+/// would after a snapshot. Applying them again would temporarily make peer 2 a learner and leave no voter, or
+/// would bring back a member that was removed long ago.
 #[test]
-fn a_joiner_applies_only_changes_after_the_members_it_began_with() {
+fn joining_replica_applies_only_changes_after_its_initial_configuration() {
     use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
-    // Peers 1 and 3 have made the group; 2 has come, and they have gone: with entry 6, peer 2 is the only
-    // member.
+    // Peers 1 and 3 created the group. Then 2 joined and they left. As of entry 6, peer 2 is the only member.
     let history =
         [(AddLearnerNode, 2), (AddNode, 2), (RemoveNode, 3), (AddNode, 9), (RemoveNode, 9), (RemoveNode, 1)];
     let later = [(AddLearnerNode, 4), (AddNode, 4)];

@@ -1,4 +1,4 @@
-//! A follower without room, and a leader that hears of one.
+//! Tests of a follower that is out of memory, and of how its leader reacts.
 
 use chronik_wal::entry::EntryKind;
 use chronik_wal::types::{PeerId, RaftIndex};
@@ -19,7 +19,7 @@ fn last(replica: &Replica) -> u64 {
     replica.driver.last_index(GROUP).unwrap().0
 }
 
-/// What it says to a peer when all that it wrote is on disk.
+/// Returns the messages that the replica sends to a peer once all its writes are durable.
 fn answers(replica: &mut Replica, to: u64) -> Vec<Message> {
     replica.run();
     replica.sink.submit();
@@ -39,7 +39,7 @@ fn entry_bytes() -> u64 {
 }
 
 #[test]
-fn a_follower_takes_what_it_has_room_for_and_says_so() {
+fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
     let mut replica = Replica::follower();
     let three = || append(2, 3, vec![entry(3, 3, 2), entry(4, 3, 3), entry(5, 3, 4)]);
     let before = replica.driver.tail_bytes();
@@ -53,7 +53,7 @@ fn a_follower_takes_what_it_has_room_for_and_says_so() {
     assert_eq!((replica.driver.tail_bytes() - before) as u64, 2 * entry_bytes());
     assert!(!replica.driver.awaits_turn());
 
-    // No entry fits: the commit index of the message counts all the same.
+    // No entry fits, but the message's commit index still takes effect.
     let mut rest = append(4, 3, vec![entry(5, 3, 4)]);
     rest.commit = 4;
     follow(&mut replica, rest.clone(), NONE);
@@ -73,12 +73,12 @@ fn a_follower_takes_what_it_has_room_for_and_says_so() {
 }
 
 #[test]
-fn what_a_follower_has_already_takes_no_room() {
+fn entries_already_in_the_log_need_no_memory() {
     let mut replica = Replica::follower();
     follow(&mut replica, append(1, 3, vec![entry(2, 3, 1), entry(3, 3, 2)]), NONE);
     let accepted = answers(&mut replica, 2).remove(0);
-    assert_eq!((accepted.index, accepted.reject), (2, false), "its leader learns of what is here");
-    // Other entries in the place of these do.
+    assert_eq!((accepted.index, accepted.reject), (2, false), "existing entries are acknowledged");
+    // Entries that replace existing ones do need memory.
     let mut other = append(1, 3, vec![entry(2, 4, 1), entry(3, 4, 2)]);
     other.term = 4;
     follow(&mut replica, other, Room { bytes: entry_bytes(), takes_one: false });
@@ -87,7 +87,7 @@ fn what_a_follower_has_already_takes_no_room() {
 }
 
 #[test]
-fn little_of_a_large_message_does_not_keep_the_whole_of_it() {
+fn truncated_append_does_not_retain_the_whole_buffer() {
     let mut replica = Replica::follower();
     let whole = bytes::Bytes::from([&entry(3, 3, 2).data[..], &entry(4, 3, 3).data, &[0; 999]].concat());
     let size = entry(3, 3, 2).data.len();
@@ -96,7 +96,7 @@ fn little_of_a_large_message_does_not_keep_the_whole_of_it() {
     entries[1].data = whole.slice(size..2 * size);
     follow(&mut replica, append(2, 3, entries), Room { bytes: entry_bytes(), takes_one: false });
     replica.turn();
-    assert!(whole.is_unique(), "nothing refers to it any more");
+    assert!(whole.is_unique(), "no entry refers to the buffer any more");
     assert_eq!(last(&replica), 3);
 }
 
@@ -107,14 +107,14 @@ fn tails_are_counted_as_led_or_followed() {
     assert_eq!(leader.driver.led_bytes(), leader.driver.tail_bytes());
     leader.step(message(MessageType::MsgHeartbeat, 5)).unwrap();
     leader.turn();
-    assert_eq!(leader.driver.led_bytes(), 0, "another leads");
+    assert_eq!(leader.driver.led_bytes(), 0, "another replica leads");
     assert!(leader.driver.tail_bytes() > 0);
     let follower = Replica::follower();
     assert_eq!(follower.driver.led_bytes(), 0);
 }
 
 #[test]
-fn a_group_that_goes_takes_what_it_is_counted_for_along() {
+fn removing_a_group_releases_its_memory_accounting() {
     let mut replica = Replica::follower();
     follow(
         &mut replica,
@@ -126,7 +126,7 @@ fn a_group_that_goes_takes_what_it_is_counted_for_along() {
     assert!(!replica.driver.is_short());
 }
 
-/// How many messages with entries it sends to this peer.
+/// Returns the number of messages with entries that the replica sends to this peer.
 fn sends(replica: &mut Replica, to: u64) -> usize {
     let has_entries = |message: &&Message| !message.entries.is_empty();
     answers(replica, to).iter().filter(has_entries).count()
@@ -146,7 +146,7 @@ fn answer(kind: MessageType, index: u64, commit_term: u64) -> Message {
 }
 
 #[test]
-fn a_leader_sends_no_entries_to_a_follower_without_room() {
+fn leader_sends_no_entries_to_a_follower_that_is_out_of_memory() {
     let mut leader = Replica::leader();
     leader.step(answer(MessageType::MsgAppendResponse, 1, 0)).unwrap();
     propose(&mut leader);
@@ -160,11 +160,11 @@ fn a_leader_sends_no_entries_to_a_follower_without_room() {
         leader.step(answer(MessageType::MsgHeartbeatResponse, 0, SHORT)).unwrap();
         assert_eq!(sends(&mut leader, 3), 0);
     }
-    // It counts for the quorum's contact, as every member that answers does.
+    // The follower still counts towards quorum contact, like every member that responds.
     leader.driver.tick(1_000);
     leader.step(answer(MessageType::MsgHeartbeatResponse, 0, SHORT)).unwrap();
     assert!(leader.driver.has_quorum_contact(GROUP, 1_000));
-    // There is room: all that it lacks comes at once.
+    // Memory is available again, so all missing entries are sent at once.
     leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
     let sent = answers(&mut leader, 3);
     assert_eq!(
@@ -176,10 +176,10 @@ fn a_leader_sends_no_entries_to_a_follower_without_room() {
     assert_eq!(sends(&mut leader, 3), 1);
 }
 
-/// Refused entries are not lost: a leader that never gets the word "short" finds out by itself, and so does a
-/// leader that gets it late.
+/// Dropped entries are not lost. The leader detects the gap on its own, even if the `SHORT` flag arrives late
+/// or never.
 #[test]
-fn a_follower_that_refused_is_sent_the_same_again() {
+fn entries_dropped_by_a_follower_are_sent_again() {
     let mut leader = Replica::leader();
     leader.step(answer(MessageType::MsgAppendResponse, 1, 0)).unwrap();
     propose(&mut leader);
@@ -190,7 +190,7 @@ fn a_follower_that_refused_is_sent_the_same_again() {
         leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
         assert_eq!(sends(&mut leader, 3), 1);
     }
-    // From a replica that is no member, or in another term, the word "short" means nothing.
+    // The `SHORT` flag has no effect if it comes from a non-member or from another term.
     let mut stranger = answer(MessageType::MsgHeartbeatResponse, 0, SHORT);
     stranger.from = 7;
     assert!(leader.step(stranger).is_err());

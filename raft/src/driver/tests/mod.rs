@@ -1,4 +1,4 @@
-//! Groups of one voter: the broker of one node. And many groups on one driver.
+//! Tests of single-voter groups, as on a single-node broker, and of many groups on one driver.
 
 mod elections;
 mod members;
@@ -21,7 +21,7 @@ use crate::test_support::{TestSink, batch_bytes, log_start_at};
 
 const GROUP: RaftGroupId = RaftGroupId(7);
 
-/// A shard around a driver, with one group or many of one voter each.
+/// A test shard around a driver, with one or more single-voter groups.
 struct Shard {
     driver: Driver,
     sink: TestSink,
@@ -53,7 +53,7 @@ impl Shard {
         self.driver.create_group(new, &mut self.sink).unwrap();
     }
 
-    /// Runs the ready loop; what is committed must be durable.
+    /// Runs the ready loop and checks that every committed entry is durable.
     fn run(&mut self) {
         while self.driver.run_ready(&mut self.sink, &mut self.out) {}
         for committed in self.out.committed.drain(..) {
@@ -61,10 +61,10 @@ impl Shard {
             assert!(last <= self.sink.last_index(committed.group), "committed before durable");
             self.committed.extend(committed.entries);
         }
-        assert!(self.out.messages.is_empty() && self.out.heartbeats.is_empty(), "a group of one is silent");
+        assert!(self.out.messages.is_empty() && self.out.heartbeats.is_empty(), "a single-replica group sends no messages");
     }
 
-    /// One whole turn. Returns whether there was anything to write.
+    /// Runs one shard step and completes its WAL write. Returns whether there was anything to write.
     fn turn(&mut self) -> bool {
         self.run();
         let has_written = self.sink.submit().is_some();
@@ -108,7 +108,7 @@ fn a_new_group_leads_once_its_own_disk_has_its_first_entry() {
 }
 
 #[test]
-fn proposals_of_a_turn_share_it_and_come_out_in_order() {
+fn proposals_of_a_step_share_one_wal_write_and_commit_in_order() {
     let mut shard = Shard::with_group();
     let turns_before = shard.sink.filling_turn();
     let mut expected = Vec::new();
@@ -123,13 +123,13 @@ fn proposals_of_a_turn_share_it_and_come_out_in_order() {
     assert_eq!(places, expected);
     let bases: Vec<_> = batches.iter().map(|entry| entry.base_offset.0).collect();
     assert_eq!(bases, [0, 3, 4]);
-    assert_eq!(shard.sink.filling_turn().0 - turns_before.0, 1, "one turn for three proposals");
+    assert_eq!(shard.sink.filling_turn().0 - turns_before.0, 1, "one WAL write for three proposals");
     assert_eq!(shard.driver.commit(GROUP), Some(RaftIndex(4)));
     assert_eq!(shard.driver.tail(GROUP).unwrap().next_offset(), KafkaOffset(9));
 }
 
 #[test]
-fn nothing_is_committed_while_the_turn_is_in_flight() {
+fn nothing_is_committed_while_its_wal_write_is_in_flight() {
     let mut shard = Shard::with_group();
     shard.propose(1).unwrap();
     shard.run();
@@ -144,7 +144,7 @@ fn nothing_is_committed_while_the_turn_is_in_flight() {
 }
 
 #[test]
-fn too_many_uncommitted_bytes_are_refused_and_come_back() {
+fn proposals_are_rejected_at_the_uncommitted_limit_until_entries_commit() {
     let mut shard = Shard::new();
     shard.driver = Driver::new(DriverConfig {
         uncommitted_bytes_max: 1000,
@@ -163,7 +163,7 @@ fn too_many_uncommitted_bytes_are_refused_and_come_back() {
     assert_eq!(shard.propose(1), Err(ProposeError::Full));
     shard.settle();
     assert!(shard.propose(1).is_ok());
-    // One entry larger than the whole bound is taken when nothing else waits.
+    // An entry larger than the whole limit is accepted if nothing else is uncommitted.
     shard.settle();
     let base = shard.driver.log_end_offset(GROUP).unwrap().0;
     let data = batch_bytes(base, 1, 1, 5000);
@@ -187,11 +187,11 @@ fn a_batch_with_a_wrong_epoch_stops_the_process() {
     let _ = shard.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data: batch_bytes(0, 2, 1, 0) });
 }
 
-/// Crashes at every stage of a turn, with the turn being written kept or lost, many times over. What was
-/// committed is committed again after each restart, in the same order with the same offsets, before anything
-/// new is.
+/// Crashes repeatedly at every stage of a WAL write, keeping or losing the write in flight. After each
+/// restart, the entries committed earlier are committed again in the same order and with the same offsets,
+/// before any new entry.
 #[test]
-fn what_was_committed_survives_a_crash_at_every_boundary() {
+fn committed_entries_survive_a_crash_at_every_stage() {
     let mut committed_count = 0;
     for seed in 0..200u64 {
         let mut random = SmallRng::seed_from_u64(seed);
@@ -235,16 +235,16 @@ fn what_was_committed_survives_a_crash_at_every_boundary() {
         }
         let offsets: Vec<_> =
             truth.windows(2).map(|pair| (pair[0].next_offset(), pair[1].base_offset)).collect();
-        assert!(offsets.iter().all(|(end, base)| end == base), "seed {seed}: offsets are dense");
+        assert!(offsets.iter().all(|(end, base)| end == base), "seed {seed}: offsets have no gaps");
         committed_count += truth.len();
     }
-    assert!(committed_count > 200 * 12, "something happened: {committed_count}");
+    assert!(committed_count > 200 * 12, "too few entries were committed: {committed_count}");
 }
 
 fn restart(mut shard: Shard, is_turn_kept: bool, files: &[LogEntry]) -> Shard {
     shard.sink.crash(is_turn_kept);
     let mut next = Shard { sink: shard.sink, ..Shard::new() };
-    // The very first turn may be lost too; then the group is made again.
+    // The very first WAL write may be lost too. The group is then created again.
     match next.sink.recover(GROUP, files) {
         Some(init) => next.driver.add_group(init).unwrap(),
         None => next.create(GROUP),
@@ -252,8 +252,8 @@ fn restart(mut shard: Shard, is_turn_kept: bool, files: &[LogEntry]) -> Shard {
     next
 }
 
-/// Adds what a shard has handed out since its start to what is known to be committed; where both overlap they
-/// agree.
+/// Adds the entries that a shard has committed since it started to `truth`, and checks that both agree where
+/// they overlap.
 fn merge(truth: &mut Vec<LogEntry>, committed: &[LogEntry], seed: u64) {
     for entry in committed {
         let at = usize::try_from(entry.index.0).unwrap() - 1;
@@ -277,8 +277,8 @@ fn after_a_restart_committed_entries_come_before_leadership() {
     let mut shard = restart(shard, true, &[]);
     assert_eq!(shard.driver.applied(GROUP), Some(RaftIndex(0)));
     shard.run();
-    // The last commit index rode on the last frame: one behind at most. All of it is applied, none of it
-    // served yet.
+    // The recovered commit index comes from the last WAL frame, so it is at most one entry behind. Everything
+    // up to it is applied, but the replica does not serve clients yet.
     assert!(shard.committed.len() >= 3);
     assert_eq!(shard.driver.leadership(GROUP), Some(Leadership::Elected { term: Term(2) }));
     shard.settle();
@@ -319,7 +319,7 @@ fn the_log_start_moves_when_asked_and_survives_a_restart() {
 
 /// An emptied partition keeps its end offset and its last term.
 #[test]
-fn an_emptied_group_goes_on_at_its_end() {
+fn emptied_group_continues_at_its_end_offset() {
     let mut shard = Shard::with_group();
     shard.propose(5).unwrap();
     shard.settle();
@@ -337,7 +337,7 @@ fn an_emptied_group_goes_on_at_its_end() {
 }
 
 #[test]
-fn the_tail_keeps_within_its_budget_and_never_drops_what_is_only_there() {
+fn tail_stays_within_its_budget_and_evicts_only_released_entries() {
     let mut shard = Shard::new();
     shard.driver = Driver::new(DriverConfig { tail_budget_bytes: 10_000, ..DriverConfig::default() });
     shard.create(GROUP);
@@ -376,7 +376,7 @@ fn broken_recovered_state_is_an_error_that_names_the_group() {
     assert_eq!(load(|_| {}), Ok(()));
     assert_eq!(load(|init| init.state.peer = PeerId(0)), Err(LoadError::NoPeer(GROUP)));
     let garbage = load(|init| init.state.configuration = Bytes::from_static(b"\xff\xff"));
-    assert_eq!(garbage, Err(LoadError::Configuration(GROUP, "it cannot be read")));
+    assert_eq!(garbage, Err(LoadError::Configuration(GROUP, "it cannot be decoded")));
     let nobody = load(|init| init.state.configuration = Bytes::new());
     assert_eq!(nobody, Err(LoadError::Configuration(GROUP, "it has no voters")));
     let gap = load(|init| drop(init.entries.remove(1)));
@@ -396,7 +396,7 @@ fn broken_recovered_state_is_an_error_that_names_the_group() {
     assert_eq!(beyond, Ok(()), "the commit index never goes past the end");
 }
 
-/// The cost of groups to which nothing happens is counted, not timed.
+/// Checks the cost of idle groups with counters instead of timing.
 #[test]
 fn three_thousand_idle_groups_cost_nothing() {
     const GROUPS: u64 = 3000;
@@ -409,7 +409,7 @@ fn three_thousand_idle_groups_cost_nothing() {
         shard.driver.leadership(RaftGroupId(id)) == Some(Leadership::Leader { term: Term(1) })
     }));
     let turns = shard.sink.filling_turn();
-    assert!(turns.0 < 10, "all groups share the turns: {turns:?}");
+    assert!(turns.0 < 10, "all groups share WAL writes: {turns:?}");
     let before = *shard.driver.counters();
     for now_ms in (0..60_000).step_by(10) {
         shard.driver.tick(now_ms);
@@ -417,7 +417,7 @@ fn three_thousand_idle_groups_cost_nothing() {
     }
     assert_eq!(*shard.driver.counters(), before, "a minute of idling does no work at all");
 
-    // One busy group among them costs what it costs alone.
+    // One busy group among the idle ones costs the same as it would alone.
     for _ in 0..100 {
         shard.propose(1).unwrap();
         shard.settle();
@@ -428,7 +428,7 @@ fn three_thousand_idle_groups_cost_nothing() {
 }
 
 #[test]
-fn groups_come_and_go() {
+fn groups_can_be_created_and_removed_repeatedly() {
     let mut shard = Shard::new();
     for round in 0..20u64 {
         for group in 0..100 {
@@ -448,7 +448,7 @@ fn groups_come_and_go() {
     assert_eq!(shard.driver.group_count(), 0);
     assert_eq!(shard.driver.slots.len(), 100, "slots are used again");
     assert_eq!(shard.driver.tail_bytes(), 0);
-    assert!(shard.sink.groups().is_empty(), "recovery forgets them");
+    assert!(shard.sink.groups().is_empty(), "recovery does not find removed groups");
 }
 
 #[test]
@@ -483,7 +483,7 @@ fn a_sole_voter_grows_to_three_by_learners() {
     restarted.add_group(init).unwrap();
     let mut out = DriverOutput::default();
     while restarted.run_ready(&mut shard.sink, &mut out) {}
-    // Its new term is not durable yet: no learner may hear of it.
+    // The new term is not durable yet, so no message may be sent to the learners.
     assert_eq!(restarted.leadership(GROUP), Some(Leadership::Elected { term: Term(2) }));
     assert!(out.messages.is_empty() && out.heartbeats.is_empty());
     shard.sink.submit();

@@ -1,4 +1,4 @@
-//! A member that is fed by hand, and a follower whose leader is to wait.
+//! Tests of throttled replication: a paced member, and a follower that holds back its leader.
 
 use chronik_wal::entry::EntryKind;
 use chronik_wal::types::PeerId;
@@ -11,7 +11,7 @@ use crate::test_support::batch_bytes;
 
 const PACED: PeerId = PeerId(3);
 
-/// More than half of what one append holds.
+/// More than half of the maximum size of an append.
 const LARGE_BYTES: usize = 600 << 10;
 
 fn propose(replica: &mut Replica) {
@@ -27,7 +27,7 @@ fn answer(kind: MessageType, index: u64, commit_term: u64) -> Message {
     answer
 }
 
-/// The indexes of the entries that are sent to a peer, by message.
+/// Returns the indexes of the entries that are sent to a peer, grouped by message.
 fn sent(replica: &mut Replica, to: u64) -> Vec<Vec<u64>> {
     replica.run();
     replica.sink.submit();
@@ -46,7 +46,7 @@ fn none() -> Vec<Vec<u64>> {
     Vec::new()
 }
 
-/// Peer 1 leads, peer 2 has all, and peer 3 is paced.
+/// Peer 1 leads, peer 2 is caught up, and peer 3 is paced.
 fn leader() -> Replica {
     let mut leader = Replica::leader();
     leader.step(answer(MessageType::MsgAppendResponse, 1, 0)).unwrap();
@@ -56,39 +56,39 @@ fn leader() -> Replica {
 }
 
 #[test]
-fn a_paced_member_gets_one_append_for_each_time_that_it_is_fed() {
+fn paced_member_gets_one_append_per_call_to_feed() {
     let mut leader = leader();
-    assert!(!leader.driver.is_hungry(GROUP, PACED), "it has all");
+    assert!(!leader.driver.is_hungry(GROUP, PACED), "the member lacks no entries");
     (0..4).for_each(|_| propose(&mut leader));
     assert_eq!(sent(&mut leader, 3), none());
-    assert_eq!(sent(&mut leader, 2), none(), "in one go, before");
+    assert_eq!(sent(&mut leader, 2), none(), "peer 2's entries were all sent in the previous step");
     leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
     assert_eq!(sent(&mut leader, 3), none());
     for index in 2..=5 {
         assert!(leader.driver.is_hungry(GROUP, PACED));
         leader.driver.feed(GROUP, PACED);
         assert_eq!(sent(&mut leader, 3), [[index]]);
-        assert!(!leader.driver.is_hungry(GROUP, PACED), "not before it has answered");
+        assert!(!leader.driver.is_hungry(GROUP, PACED), "the member has not responded yet");
         leader.step(answer(MessageType::MsgAppendResponse, index, 0)).unwrap();
         assert_eq!(sent(&mut leader, 3), none());
     }
-    assert_eq!(leader.driver.commit(GROUP).unwrap().0, 5, "what it has counts for the quorum");
+    assert_eq!(leader.driver.commit(GROUP).unwrap().0, 5, "the paced member's entries count towards the quorum");
     assert!(!leader.driver.is_hungry(GROUP, PACED));
 }
 
 #[test]
-fn a_member_that_is_paced_no_more_gets_the_rest_at_once() {
+fn member_gets_the_remaining_entries_when_pacing_ends() {
     let mut leader = leader();
     (0..4).for_each(|_| propose(&mut leader));
     assert_eq!(sent(&mut leader, 3), none());
     leader.driver.set_paced(GROUP, PACED, false);
-    assert_eq!(sent(&mut leader, 3), [[2]], "it is asked where it stands first");
+    assert_eq!(sent(&mut leader, 3), [[2]], "the leader probes with one append first");
     leader.step(answer(MessageType::MsgAppendResponse, 2, 0)).unwrap();
     assert_eq!(sent(&mut leader, 3), [[3], [4], [5]]);
 }
 
 #[test]
-fn lost_entries_are_sent_again_and_a_follower_without_room_is_waited_for() {
+fn lost_appends_are_repeated_and_backpressure_suspends_feeding() {
     let mut leader = leader();
     propose(&mut leader);
     leader.driver.feed(GROUP, PACED);
@@ -99,7 +99,7 @@ fn lost_entries_are_sent_again_and_a_follower_without_room_is_waited_for() {
     });
     assert!(
         (10..30).contains(&heartbeats.count()),
-        "an append may be on its way for longer than a heartbeat"
+        "an append may be in flight for longer than a heartbeat interval"
     );
     leader.step(answer(MessageType::MsgHeartbeatResponse, 0, SHORT)).unwrap();
     assert!(!leader.driver.is_hungry(GROUP, PACED));
@@ -108,7 +108,7 @@ fn lost_entries_are_sent_again_and_a_follower_without_room_is_waited_for() {
 }
 
 #[test]
-fn a_follower_has_its_leader_wait_and_says_at_once_when_it_may_go_on() {
+fn follower_holds_back_its_leader_and_signals_resumption_at_once() {
     let mut replica = Replica::follower();
     replica.driver.hold_leader(GROUP, true);
     let answers = |replica: &mut Replica| {
@@ -118,7 +118,7 @@ fn a_follower_has_its_leader_wait_and_says_at_once_when_it_may_go_on() {
     };
     replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
     assert_eq!(answers(&mut replica), [(2, 3, SHORT)]);
-    assert!(!replica.driver.is_short(), "for want of memory it is not");
+    assert!(!replica.driver.is_short(), "the cause is not a lack of memory");
     replica.driver.hold_leader(GROUP, false);
     assert_eq!(answers(&mut replica), [(2, 3, 0)]);
     replica.driver.hold_leader(GROUP, false);

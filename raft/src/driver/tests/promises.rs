@@ -1,4 +1,5 @@
-//! What a replica promises, and when: each test here is one order of steps that a crash would punish.
+//! Tests of when a replica may vote or acknowledge. Each test checks one ordering that would be unsafe in a
+//! crash if it were violated.
 
 use chronik_wal::entry::EntryKind;
 use chronik_wal::types::{KafkaOffset, PeerId, RaftIndex, Term};
@@ -30,7 +31,7 @@ fn a_follower_acknowledges_only_what_is_durable() {
     replica.step(third()).unwrap();
     assert!(sent(&mut replica).is_empty(), "entry 3 is not durable yet");
     replica.sink.submit().unwrap();
-    // The same again asks nothing of the disk, and yet its answer may not overtake the first.
+    // The duplicate append needs no write, but its response must not be sent before the first response.
     replica.step(third()).unwrap();
     assert!(sent(&mut replica).is_empty(), "entry 3 is still not durable");
     let turn = replica.sink.complete().unwrap();
@@ -38,10 +39,10 @@ fn a_follower_acknowledges_only_what_is_durable() {
     assert_eq!(sent(&mut replica), [MessageType::MsgAppendResponse; 2]);
 }
 
-/// Were it to wait, a disk that stalls for an election timeout would cost a leader its quorum, and gain
-/// nothing.
+/// If the response waited, a disk that stalls for an election timeout would cost the leader its quorum for no
+/// benefit.
 #[test]
-fn an_answer_to_a_heartbeat_waits_for_no_entry() {
+fn heartbeat_response_does_not_wait_for_entries_to_be_durable() {
     let mut replica = Replica::follower();
     replica.step(append(2, 3, vec![entry(3, 3, 2)])).unwrap();
     assert!(sent(&mut replica).is_empty(), "entry 3 is not durable yet");
@@ -54,7 +55,7 @@ fn an_answer_to_a_heartbeat_waits_for_no_entry() {
 }
 
 #[test]
-fn an_answer_to_a_heartbeat_waits_for_its_term() {
+fn heartbeat_response_waits_for_its_term_to_be_durable() {
     let mut replica = Replica::follower();
     replica.step(message(MessageType::MsgHeartbeat, 9)).unwrap();
     replica.run();
@@ -68,7 +69,7 @@ fn an_answer_to_a_heartbeat_waits_for_its_term() {
 }
 
 #[test]
-fn a_vote_leaves_only_when_it_is_durable() {
+fn vote_is_sent_only_when_it_is_durable() {
     let mut replica = Replica::new();
     let mut request = message(MessageType::MsgRequestVote, 5);
     request.commit_term = 0;
@@ -95,7 +96,7 @@ fn a_snapshot_also_replaces_the_entries_above_it() {
     replica.turn();
     assert_eq!(replica.driver.last_index(GROUP), Some(RaftIndex(2)));
     let recovered = replica.sink.recover(GROUP, &[]).unwrap();
-    assert_eq!(recovered.entries, [], "entries 3 and 4 belong to the log that is gone");
+    assert_eq!(recovered.entries, [], "entries 3 and 4 belong to the replaced log");
     assert_eq!(recovered.state.log_start.base_offset, KafkaOffset(7));
 }
 
@@ -108,7 +109,7 @@ fn a_configuration_counts_as_applied_once_it_is_durable() {
     accept.index = 2;
     replica.step(accept).unwrap();
     replica.run();
-    assert_eq!(replica.driver.configuration(GROUP).unwrap().get_learners(), [4], "it is in force");
+    assert_eq!(replica.driver.configuration(GROUP).unwrap().get_learners(), [4], "the new configuration is in effect");
     let next = change(ConfChangeType::AddLearnerNode, 5);
     assert_eq!(replica.driver.propose_configuration(GROUP, &next), Err(ProposeError::ConfigurationBusy));
     replica.turn();
@@ -116,7 +117,7 @@ fn a_configuration_counts_as_applied_once_it_is_durable() {
 }
 
 #[test]
-fn entries_that_reach_the_files_during_a_configuration_change_leave_memory_after_it() {
+fn entries_released_during_a_configuration_change_are_evicted_after_it() {
     let mut replica = Replica::leader();
     replica.driver.config.tail_budget_bytes = 0;
     replica.driver.propose_configuration(GROUP, &change(ConfChangeType::AddLearnerNode, 4)).unwrap();
@@ -132,7 +133,8 @@ fn entries_that_reach_the_files_during_a_configuration_change_leave_memory_after
     assert_eq!(replica.driver.tail_bytes(), 0);
 }
 
-/// raft-rs makes a sole voter leader on the spot and stops the process if its log is not all durable by then.
+/// raft-rs makes a sole voter leader immediately, and crashes the process if the log is not fully durable at
+/// that point.
 #[test]
 fn a_sole_voter_that_was_deposed_waits_for_its_disk() {
     let mut replica = Replica::sole_voter();
@@ -156,7 +158,7 @@ fn a_sole_voter_that_was_deposed_waits_for_its_disk() {
 }
 
 #[test]
-fn nothing_is_proposed_during_a_transfer_and_it_ends_in_time() {
+fn transfer_blocks_proposals_until_it_times_out() {
     let mut replica = Replica::leader();
     replica.driver.tick(0);
     assert!(replica.driver.transfer_leader(GROUP, PeerId(3)));
@@ -165,11 +167,11 @@ fn nothing_is_proposed_during_a_transfer_and_it_ends_in_time() {
     assert_eq!(replica.driver.propose(GROUP, batch()), Err(ProposeError::Transferring));
     replica.step(message(MessageType::MsgHeartbeatResponse, 1)).unwrap();
     (30..=330).step_by(30).for_each(|now_ms| replica.driver.tick(now_ms));
-    assert!(replica.driver.propose(GROUP, batch()).is_ok(), "given up after an election timeout");
+    assert!(replica.driver.propose(GROUP, batch()).is_ok(), "the transfer is aborted after an election timeout");
 }
 
 #[test]
-fn a_leader_that_was_asleep_steps_down_before_it_serves() {
+fn suspended_leader_steps_down_before_it_serves() {
     let mut replica = Replica::leader();
     replica.driver.tick(0);
     replica.driver.tick(60_000);

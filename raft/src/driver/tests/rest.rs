@@ -1,4 +1,4 @@
-//! A replica that goes to rest and is woken, message by message.
+//! Message-level tests of how a replica becomes quiescent and is woken.
 
 use bytes::Bytes;
 use chronik_wal::entry::EntryKind;
@@ -9,7 +9,7 @@ use super::super::*;
 use crate::test_replica::{GROUP, Replica, append, entry, message};
 use crate::test_support::batch_bytes;
 
-/// A leader whose followers match; its clock stands at 0.
+/// Creates a leader whose followers are caught up, with its clock at 0.
 fn leader() -> Replica {
     let mut replica = Replica::leader();
     let mut accept = answer(MessageType::MsgAppendResponse, 3);
@@ -32,7 +32,7 @@ fn rests(from: u64, round: u64) -> Message {
     rests
 }
 
-/// Ticks until it offers, and gives the round.
+/// Ticks until the leader offers to quiesce, and returns the round number.
 fn offer(replica: &mut Replica, now_ms: &mut u64) -> u64 {
     loop {
         *now_ms += 30;
@@ -57,7 +57,7 @@ fn resting_leader(now_ms: &mut u64) -> Replica {
     let mut replica = leader();
     let round = offer(&mut replica, now_ms);
     replica.step(rests(2, round)).unwrap();
-    assert!(!replica.driver.is_resting(GROUP), "one is awake still");
+    assert!(!replica.driver.is_resting(GROUP), "one follower is still awake");
     replica.step(rests(3, round)).unwrap();
     assert!(replica.driver.is_resting(GROUP));
     replica.turn();
@@ -65,7 +65,7 @@ fn resting_leader(now_ms: &mut u64) -> Replica {
 }
 
 #[test]
-fn a_leader_rests_once_all_its_followers_do() {
+fn leader_becomes_quiescent_once_all_its_followers_are() {
     let mut now_ms = 0;
     let mut replica = resting_leader(&mut now_ms);
     assert_eq!(replica.driver.next_wake_ms(), None);
@@ -73,12 +73,12 @@ fn a_leader_rests_once_all_its_followers_do() {
     replica.driver.tick(now_ms + 60_000);
     replica.run();
     assert!(replica.out.heartbeats.is_empty());
-    assert_eq!(*replica.driver.counters(), before, "nothing is done");
+    assert_eq!(*replica.driver.counters(), before, "a quiescent group does no work");
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Leader { term: Term(1) }));
 }
 
 #[test]
-fn answers_to_an_earlier_offer_do_not_count() {
+fn responses_to_an_earlier_offer_are_ignored() {
     let mut now_ms = 0;
     let mut replica = leader();
     let first = offer(&mut replica, &mut now_ms);
@@ -88,13 +88,13 @@ fn answers_to_an_earlier_offer_do_not_count() {
     assert_ne!(first, second);
     replica.step(rests(2, first)).unwrap();
     replica.step(rests(3, second)).unwrap();
-    assert!(!replica.driver.is_resting(GROUP), "2 rested in the first round only");
+    assert!(!replica.driver.is_resting(GROUP), "peer 2 accepted only the first offer");
     replica.step(rests(2, second)).unwrap();
     assert!(replica.driver.is_resting(GROUP));
 }
 
 #[test]
-fn a_leader_with_a_follower_that_lacks_something_does_not_rest() {
+fn leader_with_a_lagging_follower_does_not_become_quiescent() {
     let mut replica = Replica::leader();
     replica.driver.tick(0);
     for now_ms in (30..1500).step_by(30) {
@@ -108,25 +108,25 @@ fn a_leader_with_a_follower_that_lacks_something_does_not_rest() {
 }
 
 #[test]
-fn a_lost_follower_is_not_waited_for_but_a_quorum_is() {
+fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
     let mut now_ms = 0;
     let mut replica = resting_leader(&mut now_ms);
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
-    assert!(!replica.driver.is_resting(GROUP), "a loss wakes");
+    assert!(!replica.driver.is_resting(GROUP), "losing a peer wakes the leader");
     let round = offer(&mut replica, &mut now_ms);
     replica.step(rests(2, round)).unwrap();
     assert!(replica.driver.is_resting(GROUP));
     replica.driver.peer_found(GROUP, PeerId(3));
-    assert!(!replica.driver.is_resting(GROUP), "so does its return");
+    assert!(!replica.driver.is_resting(GROUP), "a reconnect wakes the leader");
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
     let round = offer(&mut replica, &mut now_ms);
     replica.step(rests(2, round + 1)).unwrap();
-    assert!(!replica.driver.is_resting(GROUP), "alone it is no quorum");
+    assert!(!replica.driver.is_resting(GROUP), "the leader alone is not a quorum");
 }
 
 #[test]
-fn a_resting_leader_is_woken_by_work_and_by_members() {
+fn quiescent_leader_is_woken_by_requests_and_member_messages() {
     type Event = fn(&mut Replica);
     let events: [(&str, Event); 5] = [
         ("proposal", |replica| {
@@ -145,7 +145,7 @@ fn a_resting_leader_is_woken_by_work_and_by_members() {
         let mut replica = resting_leader(&mut now_ms);
         event(&mut replica);
         assert!(!replica.driver.is_resting(GROUP), "{name}");
-        // The time at rest does not count: it leads on.
+        // Time spent quiescent does not count towards the quorum check, so the replica keeps leading.
         replica.driver.tick(now_ms + 60_000);
         replica.turn();
         let leadership = replica.driver.leadership(GROUP);
@@ -155,11 +155,11 @@ fn a_resting_leader_is_woken_by_work_and_by_members() {
     let mut stranger = message(MessageType::MsgRequestPreVote, 2);
     stranger.from = 9;
     replica.step(stranger).unwrap();
-    assert!(replica.driver.is_resting(GROUP), "who is no member wakes nobody");
+    assert!(replica.driver.is_resting(GROUP), "a non-member does not wake the group");
 }
 
 #[test]
-fn a_leader_deposed_at_rest_follows() {
+fn deposed_quiescent_leader_becomes_a_follower() {
     let mut replica = resting_leader(&mut 0);
     let mut heartbeat = message(MessageType::MsgHeartbeat, 2);
     heartbeat.from = 3;
@@ -187,7 +187,7 @@ fn offered(commit: u64, round: u64) -> Message {
 }
 
 #[test]
-fn a_follower_rests_when_offered_and_says_so() {
+fn follower_accepts_an_offer_to_quiesce() {
     let mut replica = follower();
     replica.step(offered(2, 7)).unwrap();
     assert!(replica.driver.is_resting(GROUP));
@@ -196,25 +196,25 @@ fn a_follower_rests_when_offered_and_says_so() {
     assert!(said.len() == 1 && said[0].reject && said[0].index == 7, "{said:?}");
     replica.driver.tick(60_000);
     replica.run();
-    assert!(replica.out.messages.is_empty(), "it stands for nothing");
+    assert!(replica.out.messages.is_empty(), "a quiescent follower starts no election");
     assert_eq!(replica.driver.next_wake_ms(), None);
-    // Offered again, it says so again.
+    // A repeated offer is accepted again.
     replica.step(offered(2, 8)).unwrap();
     replica.run();
     assert!(replica.driver.is_resting(GROUP) && replica.out.heartbeats[0].message.index == 8);
 }
 
 #[test]
-fn a_follower_whose_log_is_another_does_not_rest() {
-    // An entry above what the leader has committed: the append overtook the offer.
+fn follower_whose_log_differs_does_not_become_quiescent() {
+    // The follower has an entry above the offer's commit index, because the append overtook the offer.
     let mut replica = follower();
     replica.step(append(2, 3, vec![entry(3, 3, 2)])).unwrap();
     replica.turn();
     replica.step(offered(2, 1)).unwrap();
     assert!(!replica.driver.is_resting(GROUP));
     replica.run();
-    assert!(replica.out.heartbeats.iter().all(|outgoing| !outgoing.message.reject), "and does not say so");
-    // Committed by this very offer, not yet applied.
+    assert!(replica.out.heartbeats.iter().all(|outgoing| !outgoing.message.reject), "the offer is not accepted");
+    // The offer itself commits an entry, which is not applied yet.
     let mut replica = Replica::follower();
     replica.step(offered(2, 1)).unwrap();
     assert!(!replica.driver.is_resting(GROUP));
@@ -230,7 +230,7 @@ fn a_follower_whose_log_is_another_does_not_rest() {
 }
 
 #[test]
-fn a_resting_follower_keeps_to_its_leader_while_that_can_be_reached() {
+fn quiescent_follower_grants_no_vote_while_its_leader_is_reachable() {
     let mut replica = follower();
     replica.step(offered(2, 1)).unwrap();
     replica.turn();
@@ -241,7 +241,7 @@ fn a_resting_follower_keeps_to_its_leader_while_that_can_be_reached() {
     assert!(replica.out.messages.is_empty(), "no vote");
     assert!(replica.driver.is_resting(GROUP));
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
-    assert!(replica.driver.is_resting(GROUP), "another follower's loss is the leader's affair");
+    assert!(replica.driver.is_resting(GROUP), "losing another follower does not wake a follower");
     replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
     assert!(!replica.driver.is_resting(GROUP));
     replica.step(candidate).unwrap();
@@ -249,9 +249,10 @@ fn a_resting_follower_keeps_to_its_leader_while_that_can_be_reached() {
     assert_eq!(replica.out.messages[0].message.get_msg_type(), MessageType::MsgRequestPreVoteResponse);
 }
 
-/// The leader stood still after its offer, found its quorum silent, and leads no more; its links have held.
+/// The leader was paused after its offer, failed its quorum check and stepped down. Its peer connections
+/// stayed up.
 #[test]
-fn a_resting_follower_is_woken_when_its_leader_asks_for_votes() {
+fn quiescent_follower_is_woken_when_its_leader_requests_votes() {
     let mut replica = follower();
     replica.step(offered(2, 1)).unwrap();
     replica.turn();
@@ -271,7 +272,7 @@ fn a_resting_follower_is_woken_when_its_leader_asks_for_votes() {
 }
 
 #[test]
-fn a_resting_follower_is_woken_by_its_leaders_work() {
+fn quiescent_follower_is_woken_by_messages_from_its_leader() {
     let plain = message(MessageType::MsgHeartbeat, 3);
     for wakes in [plain, append(2, 3, vec![entry(3, 3, 2)]), offered(1, 2)] {
         let mut replica = follower();
@@ -279,7 +280,7 @@ fn a_resting_follower_is_woken_by_its_leaders_work() {
         replica.turn();
         replica.step(wakes).unwrap();
         assert!(!replica.driver.is_resting(GROUP));
-        // An hour at rest is no hour of silence.
+        // An hour spent quiescent does not count towards the election timeout.
         replica.driver.tick(3_600_000);
         replica.driver.tick(3_600_030);
         replica.run();
@@ -288,19 +289,20 @@ fn a_resting_follower_is_woken_by_its_leaders_work() {
 }
 
 #[test]
-fn contact_with_the_quorum_is_by_its_answers() {
+fn quorum_contact_requires_recent_responses() {
     let mut now_ms = 0;
     let mut replica = resting_leader(&mut now_ms);
     assert!(replica.driver.has_quorum_contact(GROUP, now_ms));
     now_ms += 10_000;
-    assert!(!replica.driver.has_quorum_contact(GROUP, now_ms), "rest is no contact");
+    assert!(!replica.driver.has_quorum_contact(GROUP, now_ms), "quiescence does not count as contact");
     replica.driver.tick(now_ms);
     replica.driver.ask_quorum(GROUP);
     replica.run();
     let questions = std::mem::take(&mut replica.out.messages);
-    assert_eq!(questions.len(), 2, "asked at once");
-    assert!(!replica.driver.ask_quorum(GROUP), "one question at a time");
-    // What was under way since before, perhaps while this process stood still, says nothing of now.
+    assert_eq!(questions.len(), 2, "heartbeats are sent immediately");
+    assert!(!replica.driver.ask_quorum(GROUP), "only one confirmation is pending at a time");
+    // Responses that were already in transit, perhaps while this process was paused, do not confirm
+    // leadership.
     for kind in [MessageType::MsgHeartbeatResponse, MessageType::MsgAppendResponse] {
         replica.step(answer(kind, 2)).unwrap();
         replica.step(answer(kind, 3)).unwrap();
@@ -315,21 +317,22 @@ fn contact_with_the_quorum_is_by_its_answers() {
     assert!(replica.driver.has_quorum_contact(GROUP, now_ms + 299));
     assert!(!replica.driver.has_quorum_contact(GROUP, now_ms + 300));
     replica.out.contacts.clear();
-    assert!(replica.driver.ask_quorum(GROUP), "another question");
+    assert!(replica.driver.ask_quorum(GROUP), "a new confirmation starts");
     replica.step(answered).unwrap();
     replica.run();
-    assert!(replica.out.contacts.is_empty(), "an answer to the one before");
+    assert!(replica.out.contacts.is_empty(), "the response belongs to the previous confirmation");
     let mut sole = Replica::sole_voter();
-    assert!(sole.driver.has_quorum_contact(GROUP, 5_000), "alone it is the quorum");
+    assert!(sole.driver.has_quorum_contact(GROUP, 5_000), "a sole voter is its own quorum");
     sole.driver.ask_quorum(GROUP);
     sole.run();
     assert_eq!(sole.out.contacts, [GROUP]);
     assert!(!Replica::follower().driver.has_quorum_contact(GROUP, 0));
 }
 
-/// Three thousand groups of three led here, with all followers answering, come to rest and cost nothing.
+/// This node leads three thousand groups of three replicas, and all followers respond. The groups become
+/// quiescent and then do no work.
 #[test]
-fn thousands_of_resting_groups_cost_nothing() {
+fn thousands_of_quiescent_groups_cost_nothing() {
     const GROUPS: u64 = 3000;
     let mut replica = leader();
     let voters = vec![PeerId(1), PeerId(2), PeerId(3)];
@@ -348,7 +351,7 @@ fn thousands_of_resting_groups_cost_nothing() {
     let mut now_ms = 0;
     while replica.driver.resting_count() < usize::try_from(GROUPS).unwrap() {
         now_ms += 30;
-        assert!(now_ms < 3000, "{} rest", replica.driver.resting_count());
+        assert!(now_ms < 3000, "only {} groups are quiescent", replica.driver.resting_count());
         replica.driver.tick(now_ms);
         replica.run();
         replica.sink.submit();
@@ -373,7 +376,7 @@ fn thousands_of_resting_groups_cost_nothing() {
     assert_eq!(replica.driver.next_wake_ms(), None);
 }
 
-/// What a follower says that agrees with everything.
+/// Returns the response of a follower that accepts every request.
 fn answer_of(asked: &Message) -> Message {
     use MessageType::{
         MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse, MsgRequestPreVote,

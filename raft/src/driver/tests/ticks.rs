@@ -1,5 +1,5 @@
-//! Ticks that were missed: a busy shard neither deposes nor elects a leader, the leaders of a suspended one
-//! step down.
+//! Tests of missed ticks. A busy shard neither deposes nor elects a leader, whereas the leaders of a
+//! suspended shard step down.
 
 use chronik_wal::types::PeerId;
 use raft::eraftpb::MessageType;
@@ -19,7 +19,7 @@ fn leads(replica: &Replica) -> bool {
     matches!(replica.driver.leadership(GROUP), Some(Leadership::Leader { .. }))
 }
 
-/// A leader that ticks, at this place between two quorum checks, and whose followers answer.
+/// Creates a ticking leader whose followers respond, `phase` ticks after a quorum check.
 fn leader(phase: u64) -> (Replica, u64) {
     let mut replica = Replica::leader();
     replica.driver.tick(0);
@@ -32,10 +32,10 @@ fn leader(phase: u64) -> (Replica, u64) {
     (replica, now_ms)
 }
 
-/// Whatever the phase: the answers of before the stall are in the inbox, those to the heartbeats after it
-/// come in time.
+/// In every phase, the responses from before the stall are in the inbox, and the responses to later
+/// heartbeats arrive in time.
 #[test]
-fn a_leader_whose_shard_stalls_goes_on_leading() {
+fn leader_keeps_leading_after_its_shard_stalls() {
     for phase in 0..10 {
         for stall_ms in [100, 310, 400, 590] {
             let (mut replica, mut now_ms) = leader(phase);
@@ -44,9 +44,9 @@ fn a_leader_whose_shard_stalls_goes_on_leading() {
             replica.driver.tick(now_ms);
             assert!(leads(&replica), "phase {phase}, {stall_ms} ms");
             if stall_ms > 300 {
-                assert!(!replica.driver.has_quorum_contact(GROUP, now_ms), "but it answers nothing yet");
+                assert!(!replica.driver.has_quorum_contact(GROUP, now_ms), "the leader has no quorum contact yet");
             }
-            // Answers take 60 ms.
+            // Responses take 60 ms.
             for later_ms in (30..900).step_by(30) {
                 if later_ms > 60 {
                     answer_all(&mut replica);
@@ -61,7 +61,7 @@ fn a_leader_whose_shard_stalls_goes_on_leading() {
 }
 
 #[test]
-fn a_leader_without_an_answer_after_a_stall_steps_down() {
+fn leader_steps_down_if_no_follower_responds_after_a_stall() {
     for phase in 0..10 {
         let (mut replica, now_ms) = leader(phase);
         replica.driver.tick(now_ms + 400);
@@ -80,9 +80,9 @@ fn a_leader_that_was_suspended_steps_down_at_once() {
     }
 }
 
-/// However long it stood still: what it should have heard may be in its inbox.
+/// However long the stall was, the leader's messages may be waiting in the inbox.
 #[test]
-fn a_follower_whose_shard_stalls_stands_for_nothing() {
+fn follower_starts_no_election_after_its_shard_stalls() {
     for stall_ms in [310, 400, 700, 60_000] {
         let mut replica = Replica::follower();
         replica.driver.tick(0);
@@ -93,16 +93,16 @@ fn a_follower_whose_shard_stalls_stands_for_nothing() {
         replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
         replica.driver.tick(60 + stall_ms);
         assert_eq!(replica.driver.leadership(GROUP), leadership, "{stall_ms}");
-        // And when nothing comes it does.
+        // If no further message arrives, the follower does start an election.
         let silent_ms = (90..=90 + 600).step_by(30).map(|later_ms| stall_ms + later_ms);
         silent_ms.for_each(|now_ms| replica.driver.tick(now_ms));
         assert_ne!(replica.driver.leadership(GROUP), leadership, "{stall_ms}");
     }
 }
 
-/// However many ticks are made up for: each follower is sent one heartbeat.
+/// Each follower is sent one heartbeat, however many ticks are replayed.
 #[test]
-fn made_up_ticks_bring_one_heartbeat() {
+fn replayed_ticks_send_one_heartbeat_per_follower() {
     let (mut replica, now_ms) = leader(3);
     answer_all(&mut replica);
     replica.turn();
