@@ -1,10 +1,11 @@
-//! DescribeAcls, CreateAcls and DeleteAcls 1 to 3.
+//! DescribeAcls, CreateAcls and DeleteAcls, versions 1 to 3.
 //!
-//! Runs on the connection's shard. Lists are described from the snapshot; a change is the metadata leader's,
-//! and is answered when this node has it too, as tools look at once.
+//! Runs on the connection's shard. ACLs are described from the metadata snapshot. Changes go to the active
+//! controller, and the response is sent once this node has applied them too, because tools read them back
+//! immediately.
 //!
-//! Invariant: a node without `[authorization]` in its file refuses all three, so that nobody believes in
-//! lists that no node asks.
+//! Invariant: a node without `[authorization]` in its node file rejects all three APIs, so that nobody relies
+//! on ACLs that are not enforced.
 
 use std::rc::Rc;
 
@@ -24,7 +25,7 @@ use super::service::HandlerContext;
 use crate::metadata::controller::acls::described;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
-/// Answers the three; none for any other request.
+/// Handles the three ACL APIs. Returns `None` for any other request.
 pub async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
     let is_off = context.security.authorization.is_none();
     let off = ResponseError::SecurityDisabled;
@@ -59,10 +60,10 @@ pub async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Re
     })
 }
 
-/// What a client is told while no node can decide.
-pub(super) const NO_LEADER: &str = "The metadata group has no leader at the moment.";
+/// Error message for clients while there is no active controller.
+pub(super) const NO_LEADER: &str = "There is no active controller at the moment.";
 
-/// The bindings that a filter means, by their pattern.
+/// Lists the bindings that match the filter, grouped by resource pattern.
 fn describe(acls: &AclSet, request: &DescribeAclsRequest) -> DescribeAclsResponse {
     let filter = match described(request) {
         Ok(filter) => filter,
@@ -70,7 +71,7 @@ fn describe(acls: &AclSet, request: &DescribeAclsRequest) -> DescribeAclsRespons
     };
     let mut resources: Vec<DescribeAclsResource> = Vec::new();
     let mut last = None;
-    // Those of one pattern follow each other.
+    // Bindings with the same resource pattern are adjacent.
     for binding in acls.find(&filter) {
         let entry = AclDescription::default()
             .with_principal(text(&binding.principal))
@@ -100,12 +101,12 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// DescribeAcls refused.
+/// Builds a DescribeAcls error response.
 pub(super) fn refused_listing(code: ResponseError, why: &str) -> DescribeAclsResponse {
     DescribeAclsResponse::default().with_error_code(code.code()).with_error_message(Some(text(why)))
 }
 
-/// Every binding of a CreateAcls refused.
+/// Builds a CreateAcls response in which every binding has the given error.
 pub(super) fn refused_creation(
     request: &CreateAclsRequest,
     code: ResponseError,
@@ -115,7 +116,7 @@ pub(super) fn refused_creation(
     CreateAclsResponse::default().with_results(vec![row; request.creations.len()])
 }
 
-/// Every filter of a DeleteAcls refused.
+/// Builds a DeleteAcls response in which every filter has the given error.
 pub(super) fn refused_deletion(
     request: &DeleteAclsRequest,
     code: ResponseError,
@@ -144,7 +145,7 @@ mod tests {
         }
     }
 
-    /// What is described: type, name and operations of each resource.
+    /// Returns the type, name and operations of each resource in the response.
     fn found(resource_type: i8, name: Option<&str>) -> Vec<(i8, String, Vec<i8>)> {
         let acls = AclSet::from_iter([
             binding(ResourceType::Topic, "a", Operation::Read),
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_of_unknown_words_is_refused() {
+    fn rejects_filter_with_unknown_resource_type() {
         let request =
             DescribeAclsRequest::default().with_resource_type_filter(99).with_pattern_type_filter(3);
         let response = describe(&AclSet::default(), &request);
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn each_part_of_a_refused_change_is_answered() {
+    fn rejected_change_has_an_error_for_each_entry() {
         let creation = CreateAclsRequest::default().with_creations(vec![Default::default(); 3]);
         let refused = refused_creation(&creation, ResponseError::SecurityDisabled, "off");
         assert_eq!(refused.results.iter().map(|row| row.error_code).collect::<Vec<_>>(), [54; 3]);

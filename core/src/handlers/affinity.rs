@@ -1,45 +1,48 @@
-//! Finds the shard that a connection belongs to: the one that its data requests are for.
+//! Decides which shard a connection should move to, based on the shards that its data requests target.
 //!
-//! A socket comes to whichever shard is next in turn. A request for another shard then takes two mailboxes
-//! and two wake-ups more than one for its own, so a connection that talks to one shard alone moves there
-//! (`chronik_net::connection::moving`). Pure. Each connection has one, which moves along with it. With one
-//! shard it is never asked.
+//! New sockets are assigned to shards round-robin. A request for another shard costs two more cross-shard
+//! messages and two more wake-ups than a local one, so a connection that uses only one shard moves to that
+//! shard (`chronik_net::connection::moving`). Pure. Each connection has its own `Affinity`, which moves with
+//! it. It is unused on a node with one shard.
 //!
-//! Produce, Fetch and heartbeats at rest count: the others are few, or are answered wherever they come. A request for
-//! several shards counts as one for none, as does one of which every partition is refused at once.
+//! Only Produce, Fetch and heartbeats of stable groups are counted: other requests are rare, or can be
+//! handled on any shard. A request that targets several shards, or whose partitions are all rejected
+//! immediately, counts as targeting no shard.
 
 use chronik_wal::types::ShardId;
 
-/// Requests that a decision is made over: some milliseconds of a busy client, minutes of one for which it
-/// does not matter.
+/// Number of requests on which one decision is based. This takes a few milliseconds for a busy client, and
+/// minutes for a client so quiet that its shard does not matter.
 const WINDOW_REQUESTS: u32 = 64;
 
-/// Requests of a window that may be for others: of sixteen, at least fifteen are for the shard that the
-/// connection moves to.
+/// Maximum number of requests per window that may target anything but the candidate shard. At least fifteen
+/// of sixteen requests must target the shard that the connection moves to.
 const OTHERS_MAX: u32 = WINDOW_REQUESTS / 16;
 
-/// A connection that has moved, or has tried to, stays for so long: a client whose habits change does not
-/// flap.
+/// Minimum time between attempts to move a connection, so that it does not flap when the client's access
+/// pattern changes.
 const STAY_MS: u64 = 5_000;
 
-/// What the data requests of one connection were for.
+/// Tracks which shards the data requests of one connection target.
 #[derive(Debug, Default)]
 pub struct Affinity {
-    /// The shard that the window's first request was for.
+    /// The shard that the first request in the window targeted.
     candidate: Option<ShardId>,
-    /// Requests of the window.
+    /// Number of requests in the window.
     requests: u32,
-    /// Those of them that were not for the candidate alone.
+    /// Number of requests in the window that did not target the candidate alone.
     others: u32,
-    /// When the connection last moved or was to.
+    /// Time of the last move or attempted move.
     moved_ms: Option<u64>,
 }
 
 impl Affinity {
-    /// Notes a request for `owner` alone, or for none or several. The shard to move to from `own`, if any.
+    /// Records a request that targets only `owner`, or, with `None`, no shard or several. Returns the shard
+    /// to move to from `own`, if any.
     ///
-    /// A window that can no longer lead to a move begins again with this request, so that a client's first
-    /// requests (the one that led it to the right partition, say) delay the decision by a few requests only.
+    /// If the window can no longer lead to a move, it restarts with this request. A client's first requests
+    /// (for example, the one that redirected it to the right partition) therefore delay the decision by only
+    /// a few requests.
     pub fn note(
         &mut self,
         own: ShardId,
@@ -67,13 +70,13 @@ impl Affinity {
         may_move.then_some(shard)
     }
 
-    /// The connection has come to another shard.
+    /// Records that the connection has moved to another shard.
     pub fn moved(&mut self, now_ms: u64) {
         self.begin(None);
         self.moved_ms = Some(now_ms);
     }
 
-    /// Begins a window with a request for `owner`, or an empty one.
+    /// Starts a new window with one request for `owner`, or an empty window for `None`.
     fn begin(&mut self, owner: Option<ShardId>) {
         self.candidate = owner;
         self.requests = u32::from(owner.is_some());
@@ -81,7 +84,7 @@ impl Affinity {
     }
 }
 
-/// The owner, where there is exactly one.
+/// Returns the owner if there is exactly one.
 pub fn sole(mut owners: impl Iterator<Item = ShardId>) -> Option<ShardId> {
     let first = owners.next()?;
     owners.next().is_none().then_some(first)
@@ -96,8 +99,8 @@ mod tests {
     const THERE: Option<ShardId> = Some(ShardId(1));
     const ELSEWHERE: Option<ShardId> = Some(ShardId(2));
 
-    /// Notes requests one after the other at one time; the moves asked for, by the number of the request from
-    /// 1.
+    /// Records the requests in order, all at `now_ms`. Returns each proposed move as (1-based request number,
+    /// shard).
     fn moves(affinity: &mut Affinity, now_ms: u64, owners: &[Option<ShardId>]) -> Vec<(usize, u16)> {
         let noted = owners.iter().map(|owner| affinity.note(OWN, *owner, || now_ms));
         noted.enumerate().filter_map(|(index, asked)| Some((index + 1, asked?.0))).collect()
@@ -110,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_for_the_own_shard_for_none_and_for_several_move_nothing() {
+    fn local_and_multi_shard_requests_do_not_move_the_connection() {
         assert_eq!(moves(&mut Affinity::default(), 0, &[Some(OWN); 1_000]), []);
         assert_eq!(moves(&mut Affinity::default(), 0, &[None; 1_000]), []);
         let in_turn: Vec<_> = (0..1_000).map(|request| Some(ShardId(request % 3))).collect();
@@ -118,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn one_request_of_sixteen_may_be_for_others_and_one_more_may_not() {
+    fn tolerates_at_most_one_request_in_sixteen_for_other_shards() {
         let with_others = |others: &[usize]| {
             let mut owners = [THERE; 64];
             others.iter().enumerate().for_each(|(count, index)| {
@@ -131,11 +134,11 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_did_first_delays_the_decision_by_little() {
+    fn early_requests_for_other_shards_delay_the_move_only_slightly() {
         for first in [ELSEWHERE, Some(OWN)] {
             let mut owners = vec![first];
             owners.extend([THERE; 100]);
-            // Four more that count against the first one; the fifth begins anew.
+            // Four requests count against the first candidate; the fifth restarts the window.
             assert_eq!(moves(&mut Affinity::default(), 0, &owners), [(1 + 4 + 64, 1)]);
         }
         let mut owners = vec![None; 10];
@@ -147,7 +150,7 @@ mod tests {
     fn a_connection_that_has_moved_or_tried_to_stays_for_a_while() {
         let mut affinity = Affinity::default();
         assert_eq!(moves(&mut affinity, 1_000, &[THERE; 64]), [(64, 1)]);
-        // It could not move.
+        // The move failed.
         assert_eq!(moves(&mut affinity, 5_999, &[THERE; 640]), []);
         assert_eq!(moves(&mut affinity, 6_000, &[THERE; 640]), [(64, 1)]);
         affinity.moved(6_500);
@@ -158,16 +161,17 @@ mod tests {
     }
 
     #[test]
-    fn only_one_owner_is_a_sole_owner() {
+    fn sole_requires_exactly_one_owner() {
         let of = |owners: &[u16]| sole(owners.iter().copied().map(ShardId));
         assert_eq!((of(&[]), of(&[3]), of(&[3, 4])), (None, Some(ShardId(3)), None));
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
-        /// For any requests: the last 64 justify every move, and moves are far apart.
+        /// For any request sequence, the last 64 requests justify each move, and moves are at least `STAY_MS`
+        /// apart.
         #[test]
-        fn a_move_is_always_borne_out(
+        fn every_move_is_justified_by_the_last_window(
             owners in prop::collection::vec(prop::option::weighted(0.97, prop_oneof![20 => Just(1u16), 1 => 0u16..3]), 0..2_000),
             pause_ms in 0u64..40,
         ) {

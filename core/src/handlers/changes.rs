@@ -1,12 +1,12 @@
-//! What clients have changed, in words for the audit log: topics, configs, members of the cluster, access
-//! control lists, users, quotas.
+//! Audit log lines for changes made by clients: topics, configs, cluster membership, ACLs, users and quotas.
 //!
-//! The words are made from the request and from what its answer says of each part, so that only what was done
-//! is told. Runs on the connection's shard, for the requests of administrators alone.
+//! A line is built from the request and from the per-entry results in its response, so that only changes that
+//! took effect are logged. Runs on the connection's shard, for admin requests only.
 //!
 //! Invariants:
-//! - Never a value that could be a secret: of configs the names, of passwords the users.
-//! - Names from clients are quoted, so that none can be taken for anything else.
+//! - No value that could be a secret is logged: only the names of configs, and only the users whose passwords
+//!   changed.
+//! - Names supplied by clients are quoted, so that they cannot be mistaken for another part of the log.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -27,10 +27,11 @@ use crate::metadata::controller::acls::binding;
 use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_TOPIC};
 use crate::security::audit::Audit;
 
-/// Things in one line; more of them go into another, so that no line is as long as a request can be.
+/// Maximum number of items per log line. Further items go on additional lines, so that a large request does
+/// not produce an equally long line.
 const IN_LINE_MAX: usize = 50;
 
-/// A change that a client has asked for.
+/// A change that a client has requested.
 pub struct Asked {
     who: Principal,
     from: IpAddr,
@@ -38,7 +39,8 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// Keeps what is needed to tell of a request's changes; none for one that changes nothing of this kind.
+    /// Captures what is needed to log the changes of a request. Returns `None` if the request makes no
+    /// audited change.
     #[must_use]
     pub fn new(connection: &Connection, request: &Request) -> Option<Self> {
         if !is_change(request) {
@@ -49,7 +51,7 @@ impl Asked {
         Some(Self { who, from: connection.peer.ip(), request: request.clone() })
     }
 
-    /// Tells what has become of it.
+    /// Writes the changes that took effect to the audit log.
     pub fn tell(&self, audit: &Audit, answer: &Response) {
         let (what, things) = done(&self.request, answer);
         for things in things.chunks(IN_LINE_MAX) {
@@ -78,7 +80,7 @@ fn is_change(request: &Request) -> bool {
     }
 }
 
-/// What was done, and to what.
+/// Returns the action and the items that it was applied to.
 fn done(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
     match (request, answer) {
         (_, Response::CreateTopics(answer)) => {
@@ -100,7 +102,7 @@ fn done(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
                 partitions
                     .map(|row| (row.error_code, format!("{} {}", quoted(&topic.name), row.partition_index)))
             });
-            ("replicas moved of partitions", made(rows.filter(|_| answer.error_code == 0)))
+            ("partitions reassigned", made(rows.filter(|_| answer.error_code == 0)))
         }
         (Request::AlterConfigs(request), Response::AlterConfigs(answer)) => {
             let rows = request.resources.iter().zip(&answer.responses).map(|(resource, row)| {
@@ -164,13 +166,13 @@ fn done_to_members(request: &Request, answer: &Response) -> (&'static str, Vec<S
     }
 }
 
-/// What was made of these, each with its error.
+/// Takes items with their error codes and returns the items whose change took effect.
 fn made(rows: impl Iterator<Item = (i16, String)>) -> Vec<String> {
     const LATE: i16 = 7;
     debug_assert_eq!(LATE, ResponseError::RequestTimedOut.code());
     let told = rows.filter_map(|(code, what)| match code {
         0 => Some(what),
-        // It is made nevertheless.
+        // The change is applied despite the timeout.
         LATE => Some(format!("{what} (not yet when the client was answered)")),
         _ => None,
     });
@@ -192,7 +194,7 @@ fn configs<'a>(kind: i8, resource: &str, names: impl Iterator<Item = &'a str>) -
     }
 }
 
-/// What was accepted has been checked: no text in it can be taken for another line.
+/// An accepted ACL has been validated, so its text cannot be mistaken for another log line.
 fn acl(creation: &AclCreation) -> String {
     binding(creation).map_or_else(|why| why, |binding| binding.to_string())
 }
@@ -261,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_done_is_told() {
+    fn logs_only_changes_that_took_effect() {
         let row = |name, code| {
             CreatableTopicResult::default().with_name(TopicName(text(name))).with_error_code(code)
         };
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn of_configs_and_passwords_only_the_names_are_told() {
+    fn logs_config_names_and_users_but_no_secrets() {
         let config =
             AlterableConfig::default().with_name(text("x.password")).with_value(Some(text("secret")));
         let resource = AlterConfigsResource::default().with_resource_type(4).with_configs(vec![config]);
@@ -305,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn quotas_are_told_with_their_entity() {
+    fn logs_quotas_with_their_entity() {
         let part = |kind, name: Option<&str>| {
             EntityData::default().with_entity_type(text(kind)).with_entity_name(name.map(text))
         };

@@ -1,6 +1,7 @@
-//! DescribeClientQuotas and AlterClientQuotas 0 and 1.
+//! DescribeClientQuotas and AlterClientQuotas, versions 0 and 1.
 //!
-//! Runs on the connection's shard. Quotas are described from the snapshot; a change is the metadata leader's.
+//! Runs on the connection's shard. Quotas are described from the metadata snapshot; changes go to the active
+//! controller.
 
 use std::rc::Rc;
 
@@ -21,7 +22,7 @@ use super::metadata_changes::{ALTER_MS, ask};
 use super::service::HandlerContext;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
-/// Answers the two; none for any other request.
+/// Handles the two quota APIs. Returns `None` for any other request.
 pub async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
     Some(match request {
         Request::DescribeClientQuotas(request) => {
@@ -64,7 +65,7 @@ fn describe(quotas: &QuotaSet, request: &DescribeClientQuotasRequest) -> Describ
     DescribeClientQuotasResponse::default().with_error_message(None).with_entries(Some(entries.collect()))
 }
 
-/// DescribeClientQuotas refused.
+/// Builds a DescribeClientQuotas error response.
 pub(super) fn refused_listing(code: ResponseError, why: &str) -> DescribeClientQuotasResponse {
     DescribeClientQuotasResponse::default()
         .with_error_code(code.code())
@@ -72,7 +73,7 @@ pub(super) fn refused_listing(code: ResponseError, why: &str) -> DescribeClientQ
         .with_entries(None)
 }
 
-/// Every entity of an AlterClientQuotas refused.
+/// Builds an AlterClientQuotas response in which every entity has the given error.
 pub(super) fn refused_change(
     request: &AlterClientQuotasRequest,
     code: ResponseError,
@@ -112,7 +113,7 @@ mod tests {
         component
     }
 
-    /// The entities and their rates, each as text; or the error.
+    /// Returns each entity with its rate as text, or the error code.
     fn described(components: Vec<ComponentData>, strict: bool) -> Result<Vec<String>, i16> {
         let mut quotas = QuotaSet::default();
         for (parts, rate) in [
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn each_entity_of_a_refused_change_is_answered() {
+    fn rejected_change_has_an_error_for_each_entity() {
         let entity = AskedEntity::default().with_entity_type(text("user")).with_entity_name(None);
         let request = AlterClientQuotasRequest::default()
             .with_entries(vec![AskedEntry::default().with_entity(vec![entity])]);

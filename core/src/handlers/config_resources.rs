@@ -1,7 +1,8 @@
-//! ListConfigResources 0 and 1: everything whose configs DescribeConfigs can be asked for. Version 0 was
-//! called ListClientMetricsResources, and lists only subscriptions to clients' metrics.
+//! ListConfigResources, versions 0 and 1: lists the resources that DescribeConfigs can describe. Version 0
+//! was called ListClientMetricsResources, and lists only client metrics subscriptions.
 //!
-//! Groups are those with configs of their own. No subscription to clients' metrics can be made: that list is empty.
+//! Only groups that have their own configs are listed. Client metrics subscriptions cannot be created, so
+//! that list is always empty.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use super::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS};
 use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
 use crate::metadata::snapshot::Snapshot;
 
-/// Answers a ListConfigResources request that came in on this listener.
+/// Handles a ListConfigResources request received on `listener`.
 #[must_use]
 pub fn list_config_resources(
     snapshot: &Snapshot,
@@ -63,7 +64,7 @@ mod tests {
     use super::super::tests::{LISTENER, World};
     use super::*;
 
-    /// What is listed: each resource as its kind and name; or the error.
+    /// Returns the type and name of each listed resource, or the error code.
     fn list(version: i16, kinds: &[i8], listener: &str) -> Result<Vec<(i8, String)>, i16> {
         let mut world = World::new();
         world.topic(7, "t", 2);
@@ -78,7 +79,7 @@ mod tests {
         Ok(rows.map(|row| (row.resource_type, row.resource_name.to_string())).collect())
     }
 
-    /// As Kafka 4.3.1 answers, in its order.
+    /// The expected results, and their order, are those of Kafka 4.3.1.
     #[test]
     fn resources_are_listed_as_by_kafka() {
         let rows =
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_that_the_version_lacks_is_refused() {
+    fn rejects_unsupported_resource_types() {
         for kinds in [&[0][..], &[3], &[2, 99]] {
             assert_eq!(list(1, kinds, LISTENER), Err(ResponseError::UnsupportedVersion.code()));
         }

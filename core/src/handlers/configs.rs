@@ -1,8 +1,7 @@
-//! DescribeConfigs 1 to 4: every config that Kafka 4.3.1 knows, with its value here and where that comes
-//! from.
+//! DescribeConfigs, versions 1 to 4: every config that Kafka 4.3.1 knows, with its value and its source.
 //!
-//! Any node describes topics, but only a broker describes itself: no other node knows the settings that it
-//! was started with. It has one logger, whose level is the one that the node was started with.
+//! Any node can describe a topic, but a broker can only be described by itself, because no other node knows
+//! its startup settings. A broker has one logger, whose level is set at startup.
 
 use std::collections::BTreeSet;
 
@@ -22,21 +21,21 @@ use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESO
 use crate::metadata::names::check_topic_name;
 use crate::metadata::snapshot::Snapshot;
 
-/// The kinds of resources whose configs cannot be changed here, as Kafka numbers them.
+/// Kafka's resource type for broker loggers, whose configs cannot be changed in chronik.
 pub const RESOURCE_BROKER_LOGGER: i8 = 8;
-/// Subscriptions to clients' metrics.
+/// Kafka's resource type for client metrics subscriptions.
 pub const RESOURCE_CLIENT_METRICS: i8 = 16;
 
-/// Where Kafka says that the level of a logger comes from.
+/// Kafka's config source for logger levels.
 const SOURCE_BROKER_LOGGER: i8 = 6;
 
-/// Raft elects no unclean leader whatever is set, and says so.
+/// This config is always reported as `false`, because Raft never elects an unclean leader.
 const NEVER_UNCLEAN: &str = "unclean.leader.election.enable";
 
-/// Answers a DescribeConfigs request.
+/// Handles a DescribeConfigs request.
 #[must_use]
 pub fn describe_configs(snapshot: &Snapshot, request: &DescribeConfigsRequest) -> DescribeConfigsResponse {
-    // A resource named many times is described once; a small frame must not ask for a million listings.
+    // Describe a repeated resource only once, so that a small request cannot produce a million listings.
     let mut seen = BTreeSet::new();
     let fresh = request.resources.iter().filter(|resource| {
         let keys: Option<Vec<&str>> =
@@ -143,7 +142,7 @@ impl Wanted<'_> {
             .collect()
     }
 
-    /// The most detailed level that any part of this node logs at.
+    /// Reports the most verbose level at which any part of this node logs.
     fn of_loggers(&self) -> Vec<DescribeConfigsResourceResult> {
         let level = LevelFilter::current().into_level().map_or("OFF", |level| level.as_str());
         let root = DescribeConfigsResourceResult::default()
@@ -155,7 +154,7 @@ impl Wanted<'_> {
         Some(root).filter(|root| self.includes(&root.name)).into_iter().collect()
     }
 
-    /// Only what is set for all brokers.
+    /// Reports only the configs that are set cluster-wide.
     fn of_all_brokers(&self, layers: &BrokerLayers) -> Vec<DescribeConfigsResourceResult> {
         let set = broker_configs().iter().filter(|definition| layers.cluster.contains_key(definition.name));
         set.filter(|definition| self.includes(definition.name))

@@ -1,14 +1,14 @@
-//! Creation of many topics at a time: a request is cut into pieces, and the next piece is asked for when the
-//! topics of the one before have been made and have leaders, or will not have any soon.
+//! Creates many topics in chunks. The next chunk is requested once the topics of the previous chunk exist and
+//! either have leaders or will not get any soon.
 //!
-//! A thousand topics planned, answered and applied in one go keep shard 0 of every node for longer than the
-//! others wait for a sign of life when processors are scarce; then the metadata leader loses its leadership,
-//! and the next leader begins anew. Cut, each step is short, and no more groups are young at a time than the
-//! nodes have been able to bring to a leader.
+//! When CPU is scarce, planning and applying a thousand topics at once blocks shard 0 of every node for
+//! longer than the other nodes wait for a heartbeat. The active controller then loses its leadership, and its
+//! successor starts over. With chunks, each step is short, and new Raft groups are created no faster than the
+//! nodes can elect their leaders.
 //!
-//! Every piece is a request of its own to the metadata leader, with its own id (core/docs/safety.md, rule
-//! 21): none is carried out twice. To the client it is one request: names that it repeats are refused
-//! together, and a request beyond a bound goes uncut, to be refused whole.
+//! Each chunk is a separate controller request with its own id (core/docs/safety.md, rule 21), so none is
+//! executed twice. The client still sees a single request: duplicate names are rejected together, and a
+//! request that exceeds a limit is sent unsplit so that it is rejected as a whole.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -27,14 +27,14 @@ use crate::metadata::controller::topics::partitions_of;
 use crate::metadata::controller::{REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX};
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
-/// Partitions in one piece, but for a single topic that has more: some milliseconds of planning in a debug
-/// build.
+/// Maximum number of partitions per chunk, unless a single topic has more. Planning a chunk takes a few
+/// milliseconds in a debug build.
 const PIECE_PARTITIONS: usize = 64;
 
 /// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const QUOTA_EXCEEDED_FROM: i16 = 6;
 
-/// CreateTopics.
+/// Handles a CreateTopics request.
 pub(super) async fn create_topics(
     context: &Rc<HandlerContext>,
     request: CreateTopicsRequest,
@@ -46,7 +46,7 @@ pub(super) async fn create_topics(
     let pieces = pieces(request, &context.router.snapshot().config);
     let mut response = CreateTopicsResponse::default();
     for piece in pieces {
-        // Without any time left a piece is refused, and nothing of it is made.
+        // If no time is left, the chunk is rejected and none of its topics are created.
         let asked = ControllerRequest::CreateTopics(piece.clone());
         let asked = meter.limited(asked, version >= QUOTA_EXCEEDED_FROM);
         match ask(context, asked, left_until(deadline_ms)).await {
@@ -61,7 +61,8 @@ pub(super) async fn create_topics(
     response
 }
 
-/// Makes the topics that a client has named and that are not there; those that cannot be made, and why.
+/// Auto-creates missing topics that a client has named. Returns the topics that cannot be created, with their
+/// errors.
 pub(super) async fn auto_create(
     context: &Rc<HandlerContext>,
     names: &[String],
@@ -70,7 +71,7 @@ pub(super) async fn auto_create(
     let deadline_ms = clock::monotonic_ms() + u64::from(timeout_ms);
     let partitions = usize::try_from(context.router.snapshot().config.num_partitions).unwrap_or(1).max(1);
     let mut failed = Vec::new();
-    // The client asks again for those that are not made in time.
+    // The client retries for topics that are not created in time.
     for piece in names.chunks((PIECE_PARTITIONS / partitions).max(1)) {
         let left_ms = left_until(deadline_ms);
         if left_ms == 0 {
@@ -85,12 +86,12 @@ pub(super) async fn auto_create(
     failed
 }
 
-/// Milliseconds from now.
+/// Returns the milliseconds left until the deadline.
 fn left_until(deadline_ms: u64) -> u32 {
     u32::try_from(deadline_ms.saturating_sub(clock::monotonic_ms())).unwrap_or(u32::MAX)
 }
 
-/// Each row of a request with this error.
+/// Returns a result with the given error for each topic in the request.
 pub(super) fn failed(request: &CreateTopicsRequest, code: ResponseError) -> Vec<CreatableTopicResult> {
     let row = |topic: &CreatableTopic| {
         CreatableTopicResult::default().with_name(topic.name.clone()).with_error_code(code.code())
@@ -98,7 +99,8 @@ pub(super) fn failed(request: &CreateTopicsRequest, code: ResponseError) -> Vec<
     request.topics.iter().map(row).collect()
 }
 
-/// Cuts a request. A single piece where nothing would be gained, or where the whole has to be judged at once.
+/// Splits a request into chunks. Returns a single chunk if splitting would not help, or if the request must
+/// be validated as a whole.
 fn pieces(mut request: CreateTopicsRequest, config: &BrokerConfig) -> Vec<CreateTopicsRequest> {
     let partitions = |topic: &CreatableTopic| partitions_of(topic, config);
     let all = request.topics.iter().map(partitions).fold(0, usize::saturating_add);
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn many_topics_are_cut_in_order_and_few_are_not() {
+    fn splits_only_large_requests_and_keeps_their_order() {
         let many = |count: usize| request((0..count).map(|n| topic(&format!("t{n:04}"), 1)).collect());
         assert_eq!(cut(many(64)).len(), 1);
         let pieces = cut(many(1_000));
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn large_topics_fill_a_piece_alone_and_repeated_names_stay_together() {
+    fn large_topics_get_their_own_chunk_and_duplicate_names_stay_together() {
         let topics = vec![
             topic("a", 100),
             topic("twice", 1),
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_be_judged_whole_stays_whole() {
+    fn does_not_split_requests_that_must_be_validated_as_a_whole() {
         let many = |partitions: i32| request(vec![topic("a", partitions), topic("b", partitions)]);
         assert_eq!(cut(many(50)).len(), 2);
         assert_eq!(cut(many(5_001)).len(), 1, "too many partitions");

@@ -1,10 +1,10 @@
-//! From a frame to a handler: decode, note at debug, hand to the family of the API.
+//! Decodes a request frame, logs it at debug level and passes it to the handler for its API.
 //!
-//! Runs on the connection's shard, once a request, in the order of arrival. A request that needs only the
-//! metadata snapshot is answered at once; one that needs an owner becomes a future.
+//! Runs on the connection's shard, once per request, in arrival order. A request that needs only the metadata
+//! snapshot gets its response immediately; a request that needs the owning shard becomes a future.
 //!
-//! Invariant: no handler gets what the client may not do. `rights` takes it out before; the handlers of
-//! Produce, Fetch and Metadata, and of their like, ask for each topic themselves.
+//! Invariant: handlers act only on authorized resources. `rights` removes the unauthorized parts of a request
+//! first. The handlers for Produce, Fetch, Metadata and similar APIs authorize each topic themselves.
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -28,25 +28,26 @@ use crate::metadata::command::{TRANSACTION_VERSION, TRANSACTION_VERSION_MAX};
 use crate::metadata::snapshot::{FinalizedFeatures, Snapshot};
 use crate::security::access::Access;
 
-/// What becomes of a request.
+/// The result of handling a request.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Send this.
+    /// Send the response.
     Reply(ResponseFrame),
-    /// Send this, and start nothing more of the connection for so many milliseconds.
+    /// Send the response, then start no further request from this connection for the given number of
+    /// milliseconds.
     ReplyThenMute(ResponseFrame, u64),
-    /// Send this, and close the connection for this reason.
+    /// Send the response, then close the connection for the given reason.
     ReplyThenClose(ResponseFrame, &'static str),
     /// Send nothing (acks=0).
     NoReply,
-    /// Close the connection: there is no answer in the protocol.
+    /// Close the connection, because the protocol has no response for this case.
     Close,
-    /// Close the connection for this reason.
+    /// Close the connection for the given reason.
     Refuse(&'static str),
 }
 
 impl Outcome {
-    /// The same, and the connection is closed once the answer has left.
+    /// Changes the outcome so that the connection is closed after the response has been sent.
     #[must_use]
     pub fn then_close(self, reason: &'static str) -> Self {
         match self {
@@ -55,7 +56,8 @@ impl Outcome {
         }
     }
 
-    /// The same, and the connection is silent for so long; 0 for not at all.
+    /// Changes the outcome so that the connection is muted for `wait_ms` after the response. Zero has no
+    /// effect.
     #[must_use]
     pub fn then_mute(self, wait_ms: u64) -> Self {
         match self {
@@ -65,30 +67,30 @@ impl Outcome {
     }
 }
 
-/// An answer on its way.
+/// A future that resolves to the outcome of a request.
 pub type Later = std::pin::Pin<Box<dyn Future<Output = Outcome>>>;
 
-/// Whether a request may start before those before it are answered. Only Produce: its order is kept by the
-/// owners.
+/// Returns whether a request may start before earlier requests have completed. This is true only for Produce,
+/// whose order the owning shards preserve.
 #[must_use]
 pub fn pipelines(frame: &[u8]) -> bool {
     frame.get(..2).is_some_and(|key| key == ApiKey::Produce.key().to_be_bytes())
 }
 
-/// What ends a request that no task waits for.
+/// Callback that completes a request for which no task is waiting.
 pub type Done = Box<dyn FnOnce(Outcome)>;
 
-/// How a request goes on.
+/// The state of a request after dispatch.
 pub enum Started {
-    /// It has ended.
+    /// The request has completed.
     Ended(Outcome),
-    /// It ends when this future does.
+    /// The request completes when this future does.
     Later(Later),
-    /// It ends when [`Done`] is called.
+    /// The request completes when [`Done`] is called.
     Deferred,
 }
 
-/// Starts a request. `done` makes what ends it where no task is to wait for it.
+/// Starts a request. `done` creates the completion callback if the request is handled without a task.
 pub fn dispatch(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
@@ -128,7 +130,8 @@ pub fn dispatch(
             });
             meter.produced(bytes);
             produce::start(context, connection, header, request, meter.clone(), counted);
-            // From now on: many more may be on their way already, and with acks=0 no answer would tell.
+            // Mute immediately: many more requests may already be in flight, and with acks=0 there is no
+            // response that could carry the throttle time.
             connection.mute_ms = meter.end();
             return Started::Deferred;
         }
@@ -173,7 +176,8 @@ fn start(
                 let (name, version) = (&request.client_software_name, &request.client_software_version);
                 connection.software = format!("{name} {version}");
                 connection.trust = software::header_trust(name, version);
-                // Only now: a client that began with a version too new for this node asks again.
+                // Record this only on success: a client that started with a version too new for this node
+                // sends the request again.
                 connection.client.told_versions();
                 api_versions(&context.router.snapshot())
             } else {
@@ -185,7 +189,7 @@ fn start(
     }
 }
 
-/// What is served, and the features that the cluster runs at (core/docs/safety.md, rule 26).
+/// Returns the supported APIs and the cluster's finalized feature levels (core/docs/safety.md, rule 26).
 fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
     let FinalizedFeatures { transaction_version, group_versions, epoch } = snapshot.features;
     let of_groups = Kind::ALL.map(|kind| (kind.feature(), 1, group_versions[kind as usize]));
@@ -205,7 +209,7 @@ fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
     response
 }
 
-/// The requests that need no fast path of their own.
+/// Starts a request that has no dedicated fast path.
 fn slow(
     context: &Rc<HandlerContext>,
     connection: &Connection,
@@ -236,7 +240,7 @@ fn slow(
     })
 }
 
-/// Hands what a client may do to the family of the API; none where the connection is to be closed.
+/// Passes an authorized request to the handler for its API. Returns `None` if the connection must be closed.
 async fn answer(
     context: &Rc<HandlerContext>,
     header: &RequestHeader,
@@ -307,18 +311,20 @@ fn now(header: &RequestHeader, response: Response) -> Later {
     Box::pin(std::future::ready(outcome))
 }
 
-/// As [`frame`]. `is_orphaned` says that a partition in it has had no leader that this node knows of for a
-/// while: it may be cut off. A client that is told so would ask this very node for metadata again and again,
-/// since clients ask the nodes that they are connected to. The closed connection makes it ask another node.
+/// Like [`frame`], but closes the connection after the response if `is_orphaned` is set.
+///
+/// `is_orphaned` means that this node has known no leader for one of the partitions for a while, and so may
+/// be cut off from the cluster. Clients request metadata from nodes that they are already connected to, so
+/// the client would keep asking this node. Closing the connection makes it ask another node.
 pub fn frame_or_leave(encoded: Result<ResponseFrame, EncodeError>, is_orphaned: bool) -> Outcome {
     match frame(encoded) {
-        outcome if is_orphaned => outcome.then_close("no leader is known here: another node may know it"),
+        outcome if is_orphaned => outcome.then_close("this node knows no leader for a requested partition; the client should ask another node"),
         outcome => outcome,
     }
 }
 
-/// An encoded response as an outcome. A handler that made a response its version cannot carry ends the
-/// connection.
+/// Converts an encoded response into an outcome. If the response could not be encoded in the request's
+/// version, the connection is closed.
 pub fn frame(encoded: Result<ResponseFrame, EncodeError>) -> Outcome {
     match encoded {
         Ok(frame) => Outcome::Reply(frame),

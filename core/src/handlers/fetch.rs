@@ -1,11 +1,13 @@
-//! Fetch: sessions, a slice for each owning shard, one response within the byte limits.
+//! Fetch: resolves the fetch session, splits the request by owning shard, and merges the results into one
+//! response within the byte limits.
 //!
-//! Runs on the connection's shard. The shards count together what they have for a fetch (`FoundElsewhere`),
-//! and the first one that sees enough ends the wait of the others (`FetchNow`), so a fetch over many shards
-//! waits no longer than one over a single shard.
+//! Runs on the connection's shard. The shards share a count of the bytes available for the fetch
+//! (`FoundElsewhere`). The first shard that sees enough bytes ends the wait on the others (`FetchNow`), so a
+//! fetch across many shards waits no longer than a fetch from one.
 //!
-//! Invariants: a session remembers partitions, not rights: these are asked for with each request, and again
-//! after a wait in which they have changed. Who says that it is a replica is a client like others.
+//! Invariants: a session caches partitions but not permissions. Every request is authorized, and authorized
+//! again if the ACLs changed while it waited. A client that claims to be a replica is treated like any other
+//! client.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -37,25 +39,27 @@ use crate::shard::message::{FetchItem, FetchOutcome, FetchSlice, FoundElsewhere,
 
 /// First version with topic ids.
 const BY_ID_FROM: i16 = 13;
-/// First version in which a client says where it is.
+/// First version in which a client sends its rack.
 const RACK_FROM: i16 = 11;
-/// First version that gets a response with nothing but a batch without records. kafka-go, which goes up to
-/// version 10, would rewind to offset 1.
+/// First version that may receive a response containing only a batch without records. On such a response,
+/// kafka-go, which supports up to version 10, would rewind to offset 1.
 const EMPTY_BATCH_FROM: i16 = 11;
-/// First version with sessions; before, a request has the defaults that mean "none".
+/// First version with fetch sessions. In earlier versions the session fields have defaults that mean "no
+/// session".
 const SESSIONS_FROM: i16 = 7;
 
-/// Delay of a response without records while memory for responses is used up, so that the client does not spin.
+/// Delay of an empty response while the response memory budget is exhausted, so that the client does not
+/// spin.
 const NO_MEMORY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the client asked for, resolved: outcomes are in the order of `partitions`.
+/// A fetch with its partitions resolved. `outcomes` is in the order of the plan's `partitions`.
 struct Reading {
     plan: Plan,
     outcomes: Vec<FetchOutcome>,
     slices: Vec<(ShardId, (FetchSlice, Vec<usize>))>,
 }
 
-/// Plans the fetch and sends its slices; the future answers.
+/// Plans the fetch and sends each owning shard its part. The returned future produces the response.
 pub fn start(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
@@ -143,8 +147,10 @@ fn record_bytes(outcomes: &[FetchOutcome]) -> usize {
     outcomes.iter().flat_map(|outcome| &outcome.records).map(Bytes::len).sum()
 }
 
-/// The empty answer to a client that is over its quota. It reads one without the partitions of a new session as
-/// none, and begins anew; an old session has told it nothing, so that all is still news.
+/// Builds the empty response for a client that is over its quota.
+///
+/// A new session is dropped, because a client treats a first response without partitions as "no session" and
+/// starts over. An existing session is unchanged, so its next response still reports every pending update.
 fn too_soon(context: &HandlerContext, plan: &Plan, meter: &Meter) -> FetchResponse {
     if !plan.incremental {
         drop(context.sessions.borrow_mut().take(plan.session_id));
@@ -154,7 +160,7 @@ fn too_soon(context: &HandlerContext, plan: &Plan, meter: &Meter) -> FetchRespon
     FetchResponse { session_id, throttle_time_ms: meter.throttle_ms(), ..FetchResponse::default() }
 }
 
-/// Where the client is, if it says so (KIP-392).
+/// Returns the client's rack, if the request has one (KIP-392).
 fn rack_of(request: &FetchRequest, version: i16) -> Option<Arc<str>> {
     (version >= RACK_FROM && !request.rack_id.is_empty()).then(|| Arc::from(&*request.rack_id))
 }
@@ -203,7 +209,7 @@ fn wanted(partition: &FetchPartition) -> Wanted {
 fn prepare(judge: &mut TopicJudge<'_>, request: &FetchRequest, plan: Plan, max_bytes: u32) -> Reading {
     let (router, snapshot) = (&judge.context.router, judge.snapshot);
     let slice = FetchSlice {
-        // No answer holds more than `max_bytes`, so the fetch never waits for more.
+        // A response never exceeds `max_bytes`, so the fetch must not wait for more than that.
         min_bytes: u32::try_from(request.min_bytes).unwrap_or(0).min(max_bytes),
         max_bytes,
         max_wait_ms: u32::try_from(request.max_wait_ms).unwrap_or(0),
@@ -247,14 +253,14 @@ fn prepare(judge: &mut TopicJudge<'_>, request: &FetchRequest, plan: Plan, max_b
     for (_, (slice, _)) in &mut slices {
         slice.elsewhere.clone_from(&elsewhere);
         if refused {
-            // An error is news: the client hears of it at once.
+            // Report errors to the client immediately.
             slice.max_wait_ms = 0;
         }
     }
     Reading { plan, outcomes, slices }
 }
 
-/// Takes from an answer what the client may not read any more.
+/// Replaces the results that the client is no longer authorized to read with an error.
 fn withhold(access: &Access, snapshot: &Snapshot, plan: &Plan, outcomes: &mut [FetchOutcome]) {
     for ((key, _), outcome) in plan.partitions.iter().zip(outcomes) {
         let named = Subject::from(&key.topic).resource(snapshot);
@@ -310,7 +316,7 @@ fn respond(
 
 fn topic_ref(key: &TopicKey) -> TopicRef {
     match key {
-        // It came in as a string, so it still is one.
+        // The name was decoded from a string, so it is valid UTF-8.
         TopicKey::Name(name) => TopicRef::Name(String::from_utf8_lossy(name).into_owned().into()),
         TopicKey::Id(id) => TopicRef::Id(*id),
     }

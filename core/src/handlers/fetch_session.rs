@@ -1,13 +1,17 @@
-//! Incremental fetch sessions (KIP-227): a client names its partitions once, then only what changed.
+//! Incremental fetch sessions (KIP-227): a client lists its partitions once, and afterwards sends only
+//! changes.
 //!
-//! One cache a shard, for the connections that are there; pure. A session goes along when its connection
-//! moves to another shard ([`SessionCache::take`], [`SessionCache::put`]). A client that comes back by a new
-//! connection on another shard is told FETCH_SESSION_ID_NOT_FOUND and starts a new session, which every
-//! client does without a word.
+//! Pure. Each shard has one cache for its connections. When a connection moves to another shard, its session
+//! moves with it ([`SessionCache::take`], [`SessionCache::put`]). A client that reconnects to a different
+//! shard gets FETCH_SESSION_ID_NOT_FOUND and starts a new session, which all clients do silently.
 //!
-//! Invariants: a session goes on only for the user who opened it, since its answers name its topics, and ids can
-//! be guessed; the number of sessions and of partitions in them is bounded; an epoch is answered once; the id
-//! tells the shard where the session began (`id % shard_count`), so that no two shards give out the same.
+//! Invariants:
+//! - Only the user who opened a session can continue it, because its responses reveal topic names and session
+//!   ids can be guessed.
+//! - The number of sessions and the number of partitions in them are bounded.
+//! - Each session epoch is accepted only once.
+//! - A session id encodes the shard that created it (`id % shard_count`), so no two shards assign the same
+//!   id.
 
 use std::collections::BTreeMap;
 
@@ -22,10 +26,11 @@ use crate::metadata::names::NAME_LENGTH_MAX;
 /// A session unused for this long may be evicted for a new one, as in Kafka.
 const EVICTABLE_AFTER_MS: u64 = 120_000;
 
-/// Partitions that all the sessions of a shard may hold together: bounds their memory at some 100 bytes each.
+/// Maximum total number of partitions in the sessions of a shard. This bounds memory use, at about 100 bytes
+/// per partition.
 const PARTITIONS_MAX: usize = 500_000;
 
-/// How a client names a topic: by name up to Fetch v12, by id from v13.
+/// A topic identifier: the name up to Fetch v12, the id from v13.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicKey {
     /// By name.
@@ -37,33 +42,33 @@ pub enum TopicKey {
 /// A partition in a session.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartitionKey {
-    /// Its topic.
+    /// The topic.
     pub topic: TopicKey,
-    /// Its number.
+    /// Partition index.
     pub partition: i32,
 }
 
-/// What the client wants of a partition.
+/// The client's fetch parameters for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// Where to read from.
+    /// Fetch offset.
     pub offset: KafkaOffset,
-    /// At most this many bytes.
+    /// Maximum number of bytes to return.
     pub max_bytes: u32,
-    /// The epoch that the client believes in; −1 for none.
+    /// Current leader epoch as known to the client; −1 for none.
     pub current_epoch: LeaderEpoch,
     /// The epoch of the client's last record; −1 for none.
     pub last_fetched_epoch: LeaderEpoch,
 }
 
-/// What the client was told last of a partition.
+/// The state of a partition as last reported to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Told {
     /// The high watermark.
     pub high_watermark: KafkaOffset,
     /// The log start offset.
     pub log_start_offset: KafkaOffset,
-    /// The last error was not NONE.
+    /// Whether the last response had an error for this partition.
     pub error: bool,
 }
 
@@ -86,7 +91,7 @@ struct Session {
     epoch: i32,
     by_id: bool,
     used_ms: u64,
-    /// In the order in which they are served: a partition that got records goes to the end.
+    /// Partitions in the order in which they are served. A partition that returned records moves to the end.
     slots: BTreeMap<u64, Slot>,
     places: BTreeMap<PartitionKey, u64>,
     next_place: u64,
@@ -131,35 +136,35 @@ impl Session {
     }
 }
 
-/// What a fetch request says of sessions.
+/// The session-related fields of a fetch request.
 #[derive(Debug)]
 pub struct SessionRequest<'a> {
-    /// The user who sent it.
+    /// The user who sent the request.
     pub who: Option<&'a Principal>,
-    /// Its session id; 0 for none.
+    /// Session id; 0 for none.
     pub id: i32,
-    /// Its session epoch: 0 opens a session, −1 closes it.
+    /// Session epoch: 0 opens a session, −1 closes it.
     pub epoch: i32,
-    /// Whether it names topics by id.
+    /// Whether the request identifies topics by id.
     pub by_id: bool,
-    /// The partitions it names, in order.
+    /// The requested partitions, in order.
     pub partitions: Vec<(PartitionKey, Wanted)>,
-    /// The partitions that it drops from the session.
+    /// The partitions to remove from the session.
     pub forgotten: Vec<PartitionKey>,
 }
 
-/// What a fetch reads, and how it is answered.
+/// The partitions that a fetch reads, and the form of its response.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The id that the response carries; 0 for none.
+    /// Session id for the response; 0 for none.
     pub session_id: i32,
-    /// Only partitions with news are in the response.
+    /// Whether the response contains only partitions that have changed.
     pub incremental: bool,
-    /// What to read, in order.
+    /// The partitions to read, in order.
     pub partitions: Vec<(PartitionKey, Wanted)>,
 }
 
-/// A session on its way to another shard.
+/// A session that is being moved to another shard.
 #[derive(Debug)]
 pub struct SessionParcel {
     id: i32,
@@ -175,13 +180,13 @@ pub struct SessionCache {
     shard: i32,
     shard_count: i32,
     next_id: i32,
-    /// Sessions evicted or denied for lack of room, since [`Self::take_lost`].
+    /// Number of sessions evicted or denied for lack of capacity since the last [`Self::take_lost`].
     lost: usize,
 }
 
 impl SessionCache {
-    /// A cache of at most `session_count_max` sessions. `seed` makes the ids of one start differ from the
-    /// last one's.
+    /// Creates a cache of at most `session_count_max` sessions. `seed` makes session ids differ between
+    /// restarts.
     #[must_use]
     pub fn new(session_count_max: usize, shard: u16, shard_count: u16, seed: u32) -> Self {
         let shard_count = i32::from(shard_count).max(1);
@@ -197,18 +202,18 @@ impl SessionCache {
         }
     }
 
-    /// Number of sessions evicted or denied for lack of room since the last call.
+    /// Returns the number of sessions evicted or denied for lack of capacity since the last call.
     pub fn take_lost(&mut self) -> usize {
         std::mem::take(&mut self.lost)
     }
 
-    /// Sessions in the cache, and partitions in all of them.
+    /// Returns the number of sessions and the total number of partitions in them.
     #[must_use]
     pub fn sizes(&self) -> (usize, usize) {
         (self.sessions.len(), self.partition_count)
     }
 
-    /// Decides what a request reads.
+    /// Determines which partitions a request reads.
     ///
     /// # Errors
     /// FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH or FETCH_SESSION_TOPIC_ID_ERROR; the client
@@ -225,16 +230,15 @@ impl SessionCache {
         self.continue_session(request, now_ms)
     }
 
-    /// Takes a session out, for another shard.
+    /// Removes a session so that it can move to another shard.
     pub fn take(&mut self, id: i32) -> Option<SessionParcel> {
         let session = self.sessions.remove(&id)?;
         self.partition_count -= session.slots.len();
         Some(SessionParcel { id, session: Box::new(session) })
     }
 
-    /// Takes in a session of another shard. If there is no room, the session ends as if it were evicted. The
-    /// same happens if another session has its id, which needs a shard that has given out all ids and begun
-    /// again.
+    /// Inserts a session that comes from another shard. The session is dropped, as if evicted, if the cache
+    /// is full or its id is in use. An id can only be in use after a shard's ids have wrapped around.
     pub fn put(&mut self, parcel: SessionParcel, now_ms: u64) {
         let SessionParcel { id, session } = parcel;
         let partition_count = session.slots.len();
@@ -292,8 +296,8 @@ impl SessionCache {
         Ok(Plan { session_id: request.id, incremental: true, partitions })
     }
 
-    /// Whether a partition has news for the session; remembers what it is told now, and lets a partition that
-    /// got records wait behind the others.
+    /// Records the partition state that is being reported, and returns whether an incremental response must
+    /// include the partition. A partition that returned records moves to the end of the serving order.
     pub fn tell(&mut self, session_id: i32, key: &PartitionKey, told: Told, has_records: bool) -> bool {
         let Some(session) = self.sessions.get_mut(&session_id) else { return true };
         let Some(slot) = session.places.get(key).and_then(|place| session.slots.get_mut(place)) else {
@@ -319,7 +323,7 @@ impl SessionCache {
         }
     }
 
-    /// Room for one more session: evicts those unused for long, oldest first.
+    /// Evicts idle sessions, oldest first, until one more session fits. Returns whether it fits.
     fn make_room(&mut self, partition_count: usize, now_ms: u64) -> bool {
         loop {
             let fits = self.sessions.len() < self.session_count_max
@@ -350,7 +354,8 @@ impl SessionCache {
     }
 }
 
-/// Whether a request has a name that is too long for a topic. No session keeps such a name: it may take 32 KiB.
+/// Returns whether the request contains a name that is too long for a topic. Sessions never store such a
+/// name, because it can take 32 KiB.
 fn has_invalid_name(request: &SessionRequest<'_>) -> bool {
     let is_too_long =
         |topic: &TopicKey| matches!(topic, TopicKey::Name(name) if name.len() > NAME_LENGTH_MAX);
@@ -409,12 +414,12 @@ mod tests {
     }
 
     #[test]
-    fn a_session_remembers_its_partitions_and_tells_only_news() {
+    fn session_remembers_partitions_and_reports_only_changes() {
         let mut cache = SessionCache::new(10, 1, 2, 77);
         let opened = cache.plan(request(0, 0, &[(0, 5), (1, 6)], &[]), 0).unwrap();
         assert!(opened.session_id > 0 && opened.session_id % 2 == 1 && !opened.incremental);
         let id = opened.session_id;
-        assert!(cache.tell(id, &key(0), told(9), false), "never told before");
+        assert!(cache.tell(id, &key(0), told(9), false), "not reported before");
         assert!(cache.tell(id, &key(1), told(9), true));
 
         let next = cache.plan(request(id, 1, &[(1, 7)], &[]), 1).unwrap();
@@ -451,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_goes_on_for_its_own_user_only() {
+    fn only_the_user_who_opened_a_session_can_continue_it() {
         let (alice, bob) = (Principal::user("alice"), Principal::user("bob"));
         let mut cache = SessionCache::new(10, 0, 1, 1);
         let by = |who, id, epoch| SessionRequest { who: Some(who), ..request(id, epoch, &[], &[]) };
@@ -467,11 +472,11 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_moves_to_another_shard_goes_on_where_it_was() {
+    fn session_keeps_its_state_when_moved_to_another_shard() {
         let (mut here, mut there) = (SessionCache::new(1, 0, 2, 1), SessionCache::new(1, 1, 2, 1));
         let id = here.plan(request(0, 0, &[(0, 5), (1, 6)], &[]), 0).unwrap().session_id;
         here.tell(id, &key(0), told(9), true);
-        let parcel = here.take(id).expect("it is there");
+        let parcel = here.take(id).expect("the session exists");
         assert!(here.take(id).is_none() && here.take(0).is_none());
         assert_eq!(here.sizes(), (0, 0));
         assert_eq!(here.plan(request(id, 1, &[], &[]), 1), Err(ErrorCode::FetchSessionIdNotFound));
@@ -482,11 +487,11 @@ mod tests {
         assert!(next.incremental);
         assert_eq!(next.session_id, id);
         assert_eq!(next.partitions, [(key(1), wanted(6)), (key(0), wanted(9))]);
-        assert!(!there.tell(id, &key(0), told(9), false), "it knows what it was told");
+        assert!(!there.tell(id, &key(0), told(9), false), "the reported state moved with the session");
     }
 
     #[test]
-    fn a_session_that_moves_finds_no_room_or_its_id_in_use_and_ends() {
+    fn moved_session_is_dropped_if_the_cache_is_full_or_its_id_is_in_use() {
         let (mut here, mut there) = (SessionCache::new(9, 0, 2, 1), SessionCache::new(1, 1, 2, 1));
         let id = here.plan(request(0, 0, &[(0, 5)], &[]), 0).unwrap().session_id;
         let own = there.plan(request(0, 0, &[(0, 5)], &[]), 0).unwrap().session_id;
@@ -509,7 +514,7 @@ mod tests {
         let mut cache = SessionCache::new(1, 0, 1, 1);
         let first = cache.plan(request(0, 0, &[(0, 0)], &[]), 0).unwrap().session_id;
         let second = cache.plan(request(0, 0, &[(0, 0)], &[]), 10).unwrap();
-        assert_eq!(second.session_id, 0, "no room: the client goes on without a session");
+        assert_eq!(second.session_id, 0, "the cache is full, so the client continues without a session");
         let third = cache.plan(request(0, 0, &[(0, 0)], &[]), EVICTABLE_AFTER_MS).unwrap();
         assert!(third.session_id > 0 && third.session_id != first);
     }

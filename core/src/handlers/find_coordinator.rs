@@ -1,5 +1,5 @@
-//! FindCoordinator 0 to 6, and which partition of `__consumer_offsets` a group belongs to, or of
-//! `__transaction_state` a transactional id.
+//! FindCoordinator, versions 0 to 6. The coordinator is the leader of the group's `__consumer_offsets`
+//! partition, or of the transactional id's `__transaction_state` partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,16 +18,17 @@ const GROUP: i8 = 0;
 /// Key type of a transactional id.
 const TRANSACTION: i8 = 1;
 
-/// An answer, and whether it waits for a topic.
+/// A FindCoordinator response, and the internal topic that must be created first, if any.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FindCoordinatorAnswer {
-    /// What to send; COORDINATOR_NOT_AVAILABLE, which clients retry, where the topic is missing.
+    /// The response. If the topic is missing, it has COORDINATOR_NOT_AVAILABLE, which clients retry.
     pub response: FindCoordinatorResponse,
-    /// This topic does not exist: have the controller make it, then answer anew or send this.
+    /// The missing internal topic. The caller asks the controller to create it, then either rebuilds the
+    /// response or sends this one.
     pub needs_topic: Option<&'static str>,
 }
 
-/// The topic whose leaders coordinate what keys of this type name.
+/// Returns the internal topic whose leaders are the coordinators for this key type.
 fn topic_of(key_type: i8) -> Option<&'static str> {
     match key_type {
         GROUP => Some(CONSUMER_OFFSETS),
@@ -40,7 +41,7 @@ fn leader_of(snapshot: &Snapshot, key: &str, key_type: i8) -> Option<Leader> {
     snapshot.coordinator_partition(topic_of(key_type)?, key)?.1.leader
 }
 
-/// The leaders that are the coordinators of what a request names, the first few of them.
+/// Returns the coordinators for the first `LEADERS_MAX` keys in the request.
 #[must_use]
 pub fn leaders(snapshot: &Snapshot, request: &FindCoordinatorRequest, version: i16) -> Vec<Leader> {
     let keys = match version {
@@ -52,8 +53,8 @@ pub fn leaders(snapshot: &Snapshot, request: &FindCoordinatorRequest, version: i
     keys.iter().take(LEADERS_MAX).filter_map(leader).collect()
 }
 
-/// Answers a FindCoordinator request of this version that came in on this listener. Nodes that are `lost`
-/// coordinate nothing.
+/// Handles a FindCoordinator request received on `listener`. Nodes in `lost` are never returned as
+/// coordinators.
 #[must_use]
 pub fn find_coordinator(
     snapshot: &Snapshot,
@@ -76,8 +77,8 @@ pub fn find_coordinator(
                 .with_port(found.port)
         }
         _ => {
-            // A key named twice is answered once, as its coordinator is one: and a frame of empty keys stays
-            // small.
+            // A repeated key gets one entry, since it has one coordinator. This also keeps the response small
+            // for a request full of empty keys.
             let keys: BTreeMap<&str, &StrBytes> =
                 request.coordinator_keys.iter().map(|key| (&**key, key)).collect();
             let found = keys.values().map(|key| coordinator(key, key_type));
@@ -104,8 +105,8 @@ fn coordinator(
     };
     match key_type {
         GROUP | TRANSACTION => {}
-        // INVALID_REQUEST is what clients do not retry: they tell their user at once, with this text.
-        2 => return failed(ResponseError::InvalidRequest, "Only nodes talk to share coordinators."),
+        // Clients do not retry INVALID_REQUEST; they immediately show this message to the user.
+        2 => return failed(ResponseError::InvalidRequest, "Share coordinators are internal to the cluster and cannot be looked up by clients."),
         _ => return failed(ResponseError::InvalidRequest, "Unknown coordinator type."),
     }
     let leader = leader_of(snapshot, key, key_type).filter(|leader| !lost.contains(&leader.node));

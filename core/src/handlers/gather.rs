@@ -1,4 +1,5 @@
-//! Asking several shards at once: a slice of the request for each, and the first answer of them.
+//! Helpers for requests that span several shards: splitting a request by shard, and waiting for the first
+//! reply.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,13 +10,13 @@ use chronik_wal::types::ShardId;
 /// The first future of several to complete.
 #[derive(Debug)]
 pub struct First<T> {
-    /// Its place among them.
+    /// Index of the future.
     pub place: usize,
-    /// What it gave.
+    /// Output of the future.
     pub value: T,
 }
 
-/// Waits for the first of `futures`; the others stay as they are.
+/// Waits for the first of `futures` to complete. The others remain pending.
 pub async fn first<'a, F, T>(futures: impl Iterator<Item = &'a mut F>) -> First<T>
 where
     F: Future<Output = T> + Unpin + 'a,
@@ -32,8 +33,8 @@ where
     .await
 }
 
-/// The slice for a shard, begun when it is first needed: a request costs what it asks for, however many
-/// shards there are.
+/// Returns the part of a request for `shard`, creating it on first use. The cost of a request therefore
+/// depends on the shards that it uses, not on the total number of shards.
 pub fn slice_for<T>(slices: &mut Vec<(ShardId, T)>, shard: ShardId, begin: impl FnOnce() -> T) -> &mut T {
     let place = slices.iter().position(|(of, _)| *of == shard);
     let place = place.unwrap_or_else(|| {

@@ -1,8 +1,8 @@
-//! Group APIs: each group's request goes to the coordinator that owns it; what names several groups is
-//! gathered.
+//! Consumer group APIs. A request for one group goes to that group's coordinator; a request for several
+//! groups is split, and the results are merged.
 //!
-//! Runs on the connection's shard. A group belongs to the partition of `__consumer_offsets` that the hash of
-//! its name picks; the coordinator lives with that partition, on the shard that owns it.
+//! Runs on the connection's shard. The hash of a group's name selects its partition of `__consumer_offsets`,
+//! and its coordinator runs on the shard that owns that partition.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -27,10 +27,11 @@ use crate::shard::message::{Reply, Request as Question};
 /// First OffsetFetch version that asks for several groups.
 pub(super) const FETCH_BATCH_FROM: i16 = 8;
 
-/// First DescribeGroups version that tells what the client may do to each group.
+/// First DescribeGroups version that returns the authorized operations for each group.
 const OPERATIONS_FROM: i16 = 3;
 
-/// Answers a group request. `access` is what the client may do; whether it may ask this has been decided.
+/// Handles a group request that has already been authorized. `access` supplies the client's authorized
+/// operations.
 pub async fn answer(
     context: Rc<HandlerContext>,
     caller: Caller,
@@ -70,20 +71,20 @@ pub async fn answer(
     })
 }
 
-/// What a coordinator is told of the client.
+/// The client details that are passed to a coordinator.
 pub struct Caller {
     /// The request's version.
     pub version: i16,
     client_id: String,
     host: StrBytes,
-    /// Who it is.
+    /// The client's identity.
     pub identity: Arc<Identity>,
-    /// Where it is.
+    /// The client's IP address.
     pub from: IpAddr,
 }
 
 impl Caller {
-    /// Of a request on a connection.
+    /// Collects the client details from a request header and its connection.
     #[must_use]
     pub fn new(header: &RequestHeader, connection: &Connection) -> Self {
         Self {
@@ -112,7 +113,8 @@ async fn ask(context: &Rc<HandlerContext>, caller: &Caller, group: &str, kind: R
         .unwrap_or_else(|| request.refused(ResponseError::NotCoordinator))
 }
 
-/// Sends a request to the shard of its group at once. No answer comes where there is no coordinator.
+/// Sends a request to the shard of its group immediately. The future resolves to `None` if there is no
+/// coordinator.
 pub(super) fn send(
     context: &HandlerContext,
     group: &str,
@@ -136,7 +138,7 @@ async fn one(context: &Rc<HandlerContext>, caller: &Caller, group: &GroupId, kin
     response(ask(context, caller, group, kind).await)
 }
 
-/// The answer to a request that fails as a whole.
+/// Builds the response to a request that fails as a whole.
 pub(super) fn refused(version: i16, kind: RequestKind, error: ResponseError) -> Response {
     response(GroupRequest::of_nobody(version, kind).refused(error))
 }

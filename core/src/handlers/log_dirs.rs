@@ -1,8 +1,8 @@
-//! DescribeLogDirs: how much each partition holds on this node, and the room of its disk.
-//! AlterReplicaLogDirs: moves a replica to a log directory of this node.
+//! DescribeLogDirs reports the size of each partition on this node and the disk space. AlterReplicaLogDirs
+//! moves a replica to a log directory of this node.
 //!
-//! Runs on the connection's shard; every shard tells the sizes of its own partitions. A node has one log
-//! directory, so a replica can only be moved to the directory that it is in.
+//! Runs on the connection's shard; each shard reports the sizes of its own partitions. A node has one log
+//! directory, so a replica can only be moved to the directory that it is already in.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,10 +24,10 @@ use crate::metadata::snapshot::Snapshot;
 use crate::metadata::tags;
 use crate::shard::message::{Reply, Request as Question};
 
-/// First version that tells the room of the disk.
+/// First version that reports total and usable disk space.
 const SPACE_FROM: i16 = 4;
 
-/// Answers DescribeLogDirs.
+/// Handles a DescribeLogDirs request.
 pub async fn describe(
     context: Rc<HandlerContext>,
     version: i16,
@@ -80,15 +80,15 @@ pub async fn describe(
     Response::DescribeLogDirs(DescribeLogDirsResponse::default().with_results(vec![result]))
 }
 
-/// The name of the node's log directory: its whole path, as Kafka's clients expect it.
+/// Returns the absolute path of the node's log directory, which is the name that Kafka clients expect.
 #[must_use]
 pub fn directory(context: &HandlerContext) -> String {
     let path = std::path::absolute(&context.data_dir);
     path.as_ref().unwrap_or(&context.data_dir).display().to_string()
 }
 
-/// Answers AlterReplicaLogDirs on the node whose log directory is `directory`. A partition that is named
-/// twice goes where it is named last, as in Kafka.
+/// Handles an AlterReplicaLogDirs request on the node whose log directory is `directory`. If a partition is
+/// listed twice, the last entry wins, as in Kafka.
 #[must_use]
 pub fn alter_replica_log_dirs(
     snapshot: &Snapshot,
@@ -120,7 +120,7 @@ pub fn alter_replica_log_dirs(
     AlterReplicaLogDirsResponse::default().with_results(results.collect())
 }
 
-/// Whether this node holds a replica of the partition.
+/// Returns no error if this node holds a replica of the partition, and the reason otherwise.
 fn replica_here(snapshot: &Snapshot, topic: &str, partition: i32) -> ErrorCode {
     match snapshot.topic(topic).and_then(|view| view.partition(partition)) {
         None => ErrorCode::UnknownTopicOrPartition,
@@ -129,7 +129,7 @@ fn replica_here(snapshot: &Snapshot, topic: &str, partition: i32) -> ErrorCode {
     }
 }
 
-/// Bytes of the data directory's file system, in all and free; −1 where it does not tell.
+/// Returns the total and free bytes of the data directory's file system, or −1 if they are unavailable.
 fn space(context: &HandlerContext) -> (i64, i64) {
     let Ok(stat) = rustix::fs::statvfs(&context.data_dir) else { return (-1, -1) };
     let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
@@ -150,7 +150,8 @@ mod tests {
 
     const HERE: &str = "/var/lib/chronik";
 
-    /// "t" with two partitions here, "elsewhere" with one on node 2 alone.
+    /// Creates topic "t" with two partitions on this node, and topic "elsewhere" with one partition on node 2
+    /// only.
     fn world() -> World {
         let mut world = World::new();
         world.topic(7, "t", 2);
@@ -189,9 +190,9 @@ mod tests {
         rows.collect()
     }
 
-    /// Each line is what Kafka 4.3.1 answers with one log directory.
+    /// Each expected result is that of Kafka 4.3.1 with one log directory.
     #[test]
-    fn a_replica_moves_only_to_where_it_is() {
+    fn replica_can_only_move_to_its_current_directory() {
         let t = |partition, outcome| ("t".to_owned(), partition, outcome);
         let unknown = ErrorCode::UnknownTopicOrPartition;
         let not_found = ErrorCode::LogDirNotFound;

@@ -1,7 +1,7 @@
-//! SaslHandshake and SaslAuthenticate: the answers to a client that says who it is.
+//! SaslHandshake and SaslAuthenticate: client authentication.
 //!
-//! Runs on the connection's shard, before anything else is decoded. What each frame means is decided by
-//! `security::login`.
+//! Runs on the connection's shard, before any other decoding. `security::login` decides how each frame is
+//! treated.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -24,19 +24,20 @@ use crate::metadata::security::SecurityState;
 use crate::security::login::{Admission, Pending, Progress};
 use crate::security::verifiers::Known;
 
-/// `connection.failed.authentication.delay.ms`: from the token to the answer that it was wrong.
+/// `connection.failed.authentication.delay.ms`: the time from receiving an invalid token to sending the error
+/// response.
 const FAILURE_DELAY_MS: u64 = 100;
 
-/// Why a connection ends whose client would be judged by rights that may be out of date.
-pub const TURNED_AWAY: &str = "this node may have missed changes of the client's rights";
+/// Reason for closing a connection whose client would be authorized with ACLs that may be stale.
+pub const TURNED_AWAY: &str = "this node may have missed changes to the client's permissions";
 
-/// First SaslAuthenticate version that tells how long the client is known.
+/// First SaslAuthenticate version that returns the session lifetime.
 const LIFETIME_FROM: i16 = 1;
 
-/// Takes a frame that is about who the client is. Gives it back when it is a request to be served.
+/// Handles a frame that is part of authentication, or that the client may not send yet.
 ///
 /// # Errors
-/// The frame.
+/// Returns the frame unchanged if it is a regular request to be served.
 pub fn take(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
@@ -68,7 +69,7 @@ pub fn take(
     })
 }
 
-/// SaslHandshake.
+/// Handles a SaslHandshake request.
 fn choose(connection: &mut Connection, header: &RequestHeader, mechanism: &str) -> Started {
     let is_known = !connection.client.is_stranger();
     let (error, mechanisms) = connection.client.choose(mechanism, header.api_version, wall_ms());
@@ -79,11 +80,11 @@ fn choose(connection: &mut Connection, header: &RequestHeader, mechanism: &str) 
     Started::Ended(if error == ErrorCode::None || is_known {
         outcome
     } else {
-        outcome.then_close("no such mechanism")
+        outcome.then_close("unsupported SASL mechanism")
     })
 }
 
-/// A token, in a request of its own (with its header) or bare.
+/// Processes a SASL token, which is either in a SaslAuthenticate request (with `header`) or raw.
 fn authenticate(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
@@ -112,10 +113,10 @@ fn authenticate(
     }
 }
 
-/// What the answer to a token needs.
+/// The state needed to respond to a SASL token.
 struct Reply {
     context: Rc<HandlerContext>,
-    /// None for a bare token, whose answer is bare as well.
+    /// `None` for a raw token, whose response is raw as well.
     header: Option<RequestHeader>,
     mechanism: Option<Mechanism>,
     peer: IpAddr,
@@ -141,13 +142,14 @@ impl Reply {
         frame(encode_response(header, Response::SaslAuthenticate(response)))
     }
 
-    /// The client is known from now on.
+    /// Counts a successful authentication and builds its response.
     fn welcome(&self, token: Vec<u8>, lifetime_ms: u64) -> Outcome {
         self.context.security.audit.counts.login(self.mechanism, true);
         self.send(ErrorCode::None, None, token, lifetime_ms)
     }
 
-    /// Notes a failure, and waits: guessing is to take time, and the time is not to tell what was wrong.
+    /// Records a failure, then waits. The delay slows down guessing and keeps the response time from
+    /// revealing what was wrong.
     async fn fail(&self, why: &dyn std::fmt::Display) {
         self.context.security.audit.counts.login(self.mechanism, false);
         self.context.security.audit.failed_login(self.peer, &self.listener, why);
@@ -155,14 +157,14 @@ impl Reply {
         sleep(Duration::from_millis(left_ms)).await;
     }
 
-    /// Tells the client no more than the mechanism.
+    /// Rejects the token with a message that reveals only the mechanism.
     async fn refuse(self, why: Refusal) -> Outcome {
         self.fail(&why).await;
         let name = self.mechanism.map_or("", Mechanism::name);
         let text = format!(
             "Authentication failed during authentication due to invalid credentials with SASL mechanism {name}"
         );
-        self.send(ErrorCode::SaslAuthenticationFailed, Some(text), Vec::new(), 0).then_close("login failed")
+        self.send(ErrorCode::SaslAuthenticationFailed, Some(text), Vec::new(), 0).then_close("authentication failed")
     }
 
     async fn check(self, check: PasswordCheck, pending: Pending) -> Outcome {
@@ -171,9 +173,9 @@ impl Reply {
             None => None,
         };
         let known = match checked {
-            // The client comes again, later.
+            // The client will retry later.
             None => {
-                let why = "too many logins at once";
+                let why = "too many concurrent authentication attempts";
                 self.fail(&why).await;
                 return Outcome::Refuse(why);
             }
@@ -187,11 +189,11 @@ impl Reply {
     }
 }
 
-/// Closes a connection whose client has sent what it may not send now.
+/// Closes a connection whose client sent a request that is not allowed in its authentication state.
 fn refuse(context: &HandlerContext, connection: &Connection, why: &dyn std::fmt::Display) -> Started {
     context.security.audit.counts.login(connection.client.mechanism(), false);
     context.security.audit.failed_login(connection.peer.ip(), &connection.listener, why);
-    Started::Ended(Outcome::Refuse("the client may not send this now"))
+    Started::Ended(Outcome::Refuse("the request is not allowed in the connection's authentication state"))
 }
 
 fn is_turned_away(context: &HandlerContext, connection: &Connection) -> bool {

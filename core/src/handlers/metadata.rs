@@ -1,11 +1,11 @@
-//! Metadata 0 to 13: brokers, topics, leaders. Answered from the snapshot on any shard of any node, at any
-//! time.
+//! Metadata, versions 0 to 13: brokers, topics and leaders. Any shard of any node can serve it from the
+//! metadata snapshot at any time.
 //!
-//! The response is kept as pointers into the snapshot; the codec walks [`MetadataAnswer::topics`] and, for
-//! each, [`TopicRow::partitions`], so that the listing of 3,000 topics copies no names.
+//! The response holds references into the snapshot. The codec iterates over [`MetadataAnswer::topics`] and
+//! their [`TopicRow::partitions`], so listing 3,000 topics copies no names.
 //!
-//! Invariant: whether there is a topic that the client may not describe shows neither in the answer nor in the
-//! time that it takes.
+//! Invariant: neither the response nor its timing reveals whether a topic exists if the client may not
+//! describe it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,27 +21,27 @@ use crate::metadata::names::{check_topic_name, is_internal};
 use crate::metadata::snapshot::{Leader, Snapshot, TopicView};
 use crate::security::access::Access;
 
-/// Which topics a request asks for, after the versions' ways of saying "all" have been told apart
-/// (v0: an empty list; v1 and up: null; see [`TopicSelection::new`]).
+/// The topics that a request selects. "All topics" is an empty list in v0 and null from v1; see
+/// [`TopicSelection::new`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TopicSelection<'a> {
     /// Every topic.
     All,
-    /// These.
+    /// The listed topics.
     These(Vec<TopicKey<'a>>),
 }
 
 /// A topic that a request names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicKey<'a> {
-    /// By name (null only from v10 on).
+    /// Topic name; can be null only from v10.
     pub name: Option<&'a str>,
-    /// By id: nil unless v10 and up.
+    /// Topic id; always nil before v10.
     pub id: Uuid,
 }
 
 impl TopicKey<'_> {
-    /// The topic, by its id if the request gives one.
+    /// Looks up the topic, by id if the request has one.
     fn find<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s Arc<TopicView>> {
         match self.name {
             _ if !self.id.is_nil() => snapshot.topic_by_id(&self.id),
@@ -52,7 +52,7 @@ impl TopicKey<'_> {
 }
 
 impl<'a> TopicSelection<'a> {
-    /// What the list of a request of this version means; `None` stands for null.
+    /// Interprets the topic list of a request of this version. `None` stands for null.
     #[must_use]
     pub fn new(version: i16, topics: Option<Vec<TopicKey<'a>>>) -> Self {
         match topics {
@@ -66,24 +66,24 @@ impl<'a> TopicSelection<'a> {
 /// A Metadata request.
 #[derive(Clone, Debug)]
 pub struct MetadataQuery<'a> {
-    /// Its version.
+    /// API version.
     pub version: i16,
-    /// Name of the listener that it came in on.
+    /// Name of the listener that received the request.
     pub listener: &'a str,
-    /// Which topics.
+    /// The requested topics.
     pub topics: TopicSelection<'a>,
-    /// v4 and up; true below.
+    /// Whether missing topics may be created. Sent from v4; true in earlier versions.
     pub allow_auto_topic_creation: bool,
-    /// v8 to v10: add what the client may do with the cluster.
+    /// Whether to return the client's authorized operations on the cluster (v8 to v10).
     pub include_cluster_authorized_operations: bool,
-    /// v8 and up: add what the client may do with each topic.
+    /// Whether to return the client's authorized operations on each topic (from v8).
     pub include_topic_authorized_operations: bool,
-    /// What the client may do.
+    /// The client's permissions.
     pub access: &'a Access,
 }
 
 impl MetadataQuery<'_> {
-    /// The leaders of the partitions of the topics that are named, the first `max` of them.
+    /// Returns the leaders of the first `max` partitions of the named topics.
     #[must_use]
     pub fn leaders(&self, snapshot: &Snapshot, max: usize) -> Vec<Leader> {
         let TopicSelection::These(keys) = &self.topics else { return Vec::new() };
@@ -108,43 +108,43 @@ impl MetadataQuery<'_> {
     }
 }
 
-/// A broker of the answer.
+/// A broker in the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BrokerRow<'a> {
-    /// Its id.
+    /// Broker id.
     pub node_id: i32,
-    /// Advertised host of the listener that the request came in on.
+    /// Advertised host of the listener that received the request.
     pub host: &'a str,
     /// Advertised port.
     pub port: i32,
-    /// Its rack.
+    /// The broker's rack.
     pub rack: Option<&'a str>,
 }
 
-/// A topic of the answer.
+/// A topic in the response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicRow {
-    /// Kafka's error; 0 for none.
+    /// Kafka error code; 0 for none.
     pub error_code: i16,
-    /// Its name; none for an unknown id.
+    /// Topic name; `None` for an unknown id.
     pub name: Option<Arc<str>>,
-    /// Its id; nil for an unknown name.
+    /// Topic id; nil for an unknown name.
     pub id: Uuid,
-    /// Whether the broker keeps state in it.
+    /// Whether this is an internal topic.
     pub is_internal: bool,
-    /// As bits, or [`OPERATIONS_NOT_ASKED`].
+    /// Authorized operations as a bit field, or [`OPERATIONS_NOT_ASKED`].
     pub authorized_operations: i32,
     view: Option<Arc<TopicView>>,
 }
 
 impl TopicRow {
-    /// How many partitions the row lists.
+    /// Returns the number of partitions in the row.
     #[must_use]
     pub fn partition_count(&self) -> usize {
         self.view.as_ref().map_or(0, |view| view.partitions.len())
     }
 
-    /// The partitions, by number.
+    /// Returns the partitions in index order.
     pub fn partitions<'a>(&'a self, answer: &'a MetadataAnswer) -> impl Iterator<Item = PartitionRow> + 'a {
         let views = self.view.iter().flat_map(|view| (0i32..).zip(&view.partitions));
         views.map(|(number, view)| {
@@ -153,29 +153,30 @@ impl TopicRow {
     }
 }
 
-/// The answer to a Metadata request.
+/// The response to a Metadata request.
 #[derive(Clone, Debug)]
 pub struct MetadataAnswer {
-    /// What it was made from.
+    /// The snapshot that the response was built from.
     pub snapshot: Arc<Snapshot>,
     /// The topics.
     pub topics: Vec<TopicRow>,
-    /// As bits, or [`OPERATIONS_NOT_ASKED`].
+    /// Authorized operations on the cluster as a bit field, or [`OPERATIONS_NOT_ASKED`].
     pub cluster_authorized_operations: i32,
     /// Top-level error of v13; 0 for none.
     pub error_code: i16,
-    /// Names that do not exist and that this request may create. While they are in `topics` as
-    /// UNKNOWN_TOPIC_OR_PARTITION, the caller has the controller make them and asks again, or lets the client
-    /// do so.
+    /// Missing topics that this request may auto-create. They appear in `topics` with
+    /// UNKNOWN_TOPIC_OR_PARTITION. The caller asks the controller to create them, then either rebuilds the
+    /// response or lets the client retry.
     pub to_create: Vec<String>,
-    /// Nodes that have just gone: a partition whose last known leader is one of them has no leader.
+    /// Nodes that have just become unreachable. A partition whose last known leader is among them is reported
+    /// as having no leader.
     pub lost: BTreeSet<NodeId>,
     listener: String,
     version: i16,
 }
 
 impl MetadataAnswer {
-    /// The brokers that the client can reach by its listener.
+    /// Returns the brokers that the client can reach through its listener.
     pub fn brokers(&self) -> impl Iterator<Item = BrokerRow<'_>> {
         self.snapshot.reachable(&self.listener).map(|(node, endpoint, rack)| BrokerRow {
             node_id: node.0,
@@ -185,19 +186,19 @@ impl MetadataAnswer {
         })
     }
 
-    /// The broker that clients send admin requests to; −1 for none.
+    /// Returns the broker that clients should send admin requests to; −1 for none.
     #[must_use]
     pub fn controller_id(&self) -> i32 {
         self.snapshot.controller_for(&self.listener).0
     }
 
-    /// The cluster's id; none before it has been minted.
+    /// Returns the cluster id, or `None` if it has not been generated yet.
     #[must_use]
     pub fn cluster_id(&self) -> Option<&str> {
         self.snapshot.cluster_id.as_deref()
     }
 
-    /// The names that could not be created get the error that the controller gave.
+    /// Sets the controller's error on each topic that could not be created.
     pub fn creation_failed(&mut self, failed: &[(String, ResponseError)]) {
         let errors: BTreeMap<&str, i16> =
             failed.iter().map(|(name, error)| (&**name, error.code())).collect();
@@ -209,7 +210,7 @@ impl MetadataAnswer {
     }
 }
 
-/// Answers a Metadata request.
+/// Handles a Metadata request.
 #[must_use]
 pub fn metadata(snapshot: &Arc<Snapshot>, query: &MetadataQuery<'_>) -> MetadataAnswer {
     let mut to_create = Vec::new();
@@ -220,8 +221,8 @@ pub fn metadata(snapshot: &Arc<Snapshot>, query: &MetadataQuery<'_>) -> Metadata
             visible.map(|view| known_row(view, query)).collect()
         }
         TopicSelection::These(keys) => {
-            // A topic named twice is answered once, as Kafka does: a small frame must not ask for a huge
-            // answer.
+            // As in Kafka, a repeated topic gets one entry, so that a small request cannot produce a huge
+            // response.
             let fresh = keys.iter().filter(|key| seen.insert(**key));
             fresh.map(|key| named_row(snapshot, query, key, &mut to_create)).collect()
         }
@@ -258,7 +259,7 @@ fn named_row(
 ) -> TopicRow {
     // v10 and v11 have the field but must not be used to ask by id (KAFKA-13012).
     if query.version < 12 && (!key.id.is_nil() || key.name.is_none()) {
-        // Below v12 the answer has no way to say that there is no name.
+        // Before v12, the name in the response cannot be null.
         return refused_row(Some(key.name.unwrap_or_default()), key.id, ResponseError::InvalidRequest);
     }
     match key.name {
@@ -267,7 +268,8 @@ fn named_row(
     }
 }
 
-/// An id says nothing of the name, so there may be one of a topic that the client does not see.
+/// Builds the row for a topic requested by id. An id does not reveal the name, so the response may confirm
+/// that the id exists even if the client may not describe the topic.
 fn row_by_id(snapshot: &Snapshot, query: &MetadataQuery<'_>, id: Uuid) -> TopicRow {
     match snapshot.topic_by_id(&id) {
         None => refused_row(None, id, ResponseError::UnknownTopicId),
@@ -315,7 +317,7 @@ fn row_by_name(
     }
 }
 
-/// A row that says nothing but the error.
+/// Builds a row that contains only the error.
 fn refused_row(name: Option<&str>, id: Uuid, code: ResponseError) -> TopicRow {
     TopicRow {
         error_code: code.code(),

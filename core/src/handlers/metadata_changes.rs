@@ -1,7 +1,8 @@
-//! Metadata and its changes: answers from the snapshot, and requests that go to the metadata leader.
+//! Metadata APIs: reads that are served from the metadata snapshot, and changes that go to the active
+//! controller.
 //!
-//! Runs on the connection's shard. Only a change waits, for its commit; a Metadata request that makes topics
-//! waits for these and answers anew.
+//! Runs on the connection's shard. A change waits until it is committed. A Metadata request that auto-creates
+//! topics waits for them and then rebuilds its response.
 
 use std::rc::Rc;
 
@@ -33,20 +34,21 @@ use crate::security::access::Access;
 use crate::shard::controller::{ControllerReply, ControllerRequest, quorum};
 use crate::shard::message::{Reply, Request as Question};
 
-/// How long a request waits for topics that are made for it.
+/// Maximum time that a request waits for auto-created topics.
 pub(super) const AUTO_CREATE_MS: u32 = 5_000;
 
-/// How long a change of configs may take; its request names no time.
+/// Timeout for changes whose request has no timeout field, such as config changes.
 pub(super) const ALTER_MS: u32 = 30_000;
 
-/// How long DescribeQuorum looks for a leader of the metadata group.
+/// Maximum time that DescribeQuorum waits for an active controller.
 const QUORUM_MS: u32 = 2_000;
 
 /// First versions whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const DELETION_QUOTA_FROM: i16 = 5;
 const PARTITIONS_QUOTA_FROM: i16 = 3;
 
-/// Answers; none when the protocol has no answer and the connection is to be closed.
+/// Handles a metadata request. Returns `None` if the protocol has no suitable response and the connection
+/// must be closed.
 pub async fn answer(
     context: Rc<HandlerContext>,
     header: &RequestHeader,
@@ -89,7 +91,7 @@ pub async fn answer(
     })
 }
 
-/// What the metadata leader decides.
+/// Sends a metadata change to the active controller.
 async fn change(
     context: &Rc<HandlerContext>,
     version: i16,
@@ -133,7 +135,8 @@ async fn change(
     })
 }
 
-/// The same for the places of replicas and voters; each of these answers fails as a whole.
+/// Sends a request about replica assignments, cluster membership or features to the active controller. Each
+/// of these responses has a top-level error.
 async fn change_cluster(context: &Rc<HandlerContext>, version: i16, request: Request) -> Option<Response> {
     let timeout = |timeout_ms: i32| u32::try_from(timeout_ms).unwrap_or(0);
     let (asked, timeout_ms) = match request.clone() {
@@ -169,7 +172,7 @@ async fn change_cluster(context: &Rc<HandlerContext>, version: i16, request: Req
     Some(response)
 }
 
-/// The answer of an API that fails as a whole, when no metadata leader could decide.
+/// Builds the response for an API with a top-level error when no active controller handled the request.
 fn refused_whole(context: &Rc<HandlerContext>, request: &Request, code: ResponseError) -> Option<Response> {
     Some(match request {
         Request::AlterPartitionReassignments(request) => {
@@ -212,14 +215,15 @@ pub(super) async fn ask(
     }
 }
 
-/// Waits until this node has every change that has been answered anywhere: tools change through one node, and look at
-/// once through another. Without a metadata leader it gives up after a moment, and they see what is known here.
+/// Waits until this node has applied every change that any node has acknowledged. Tools often write through
+/// one node and immediately read through another. If there is no active controller, this times out shortly
+/// and the client sees this node's current state.
 pub(super) async fn catch_up(context: &Rc<HandlerContext>) {
     const CATCH_UP_MS: u32 = 2_000;
     ask(context, ControllerRequest::CATCH_UP, CATCH_UP_MS).await;
 }
 
-/// The answer where this node may not decide: each row of the request with this error.
+/// Builds a response in which every entry of the request has the given error.
 fn refused(request: &Request, code: ResponseError) -> Option<Response> {
     let code = code.code();
     Some(match request {
@@ -262,8 +266,8 @@ fn refused(request: &Request, code: ResponseError) -> Option<Response> {
     })
 }
 
-/// FindCoordinator; the first one for a group makes `__consumer_offsets`, the first one for a transactional
-/// id `__transaction_state`.
+/// Handles a FindCoordinator request. The first lookup of a group creates `__consumer_offsets`, and the first
+/// lookup of a transactional id creates `__transaction_state`.
 async fn find(
     context: &Rc<HandlerContext>,
     request: FindCoordinatorRequest,
@@ -313,7 +317,7 @@ async fn answer_metadata(
     write_metadata(header, &answer)
 }
 
-/// Writes the answer straight from the snapshot: no name is copied twice.
+/// Encodes the response directly from the snapshot, so that each name is copied only once.
 fn write_metadata(header: &RequestHeader, answer: &MetadataAnswer) -> Option<Response> {
     let brokers: Vec<MetadataBroker<'_>> = answer
         .brokers()

@@ -1,11 +1,11 @@
-//! What one request costs its client of its quotas, and how long the client is to wait for that.
+//! Charges a request to its client's quotas and computes the throttle time.
 //!
-//! Made when a request starts, on the connection's shard; its handler counts bytes and tells the client the
-//! wait, and the connection starts nothing more until it is over. Where the client has no quotas it is empty,
-//! and all of it costs a comparison.
+//! A meter is created on the connection's shard when a request starts. The handler records bytes and reports
+//! the throttle time to the client, and the connection starts no further request until that time has passed.
+//! If the client has no quotas, the meter is empty and costs only a comparison.
 //!
-//! The time that counts is this shard's, from the frame to the answer: decoding, planning, writing. What the
-//! owners of partitions do for a request is not in it.
+//! Request time is the time spent on this shard between frame and response: decoding, planning and encoding.
+//! It excludes work on the shards that own the partitions.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -23,23 +23,23 @@ use crate::metadata::requests::{ControllerRequest, Mutator};
 use crate::metrics::ShardMetrics;
 use crate::security::quotas::Limits;
 
-/// The meter of one request; clones are the same.
+/// The quota meter of one request. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Meter(Option<Rc<Running>>);
 
 struct Running {
     limits: Arc<Limits>,
     metrics: Arc<ShardMetrics>,
-    /// Nanoseconds of work that are not counted yet.
+    /// Nanoseconds of work that have not been charged yet.
     unpaid_ns: Cell<u64>,
-    /// Since when the shard has been at it; none while the request waits.
+    /// Start of the current period of work; `None` while the request is waiting.
     since: Cell<Option<Instant>>,
-    /// The longest wait of all its quotas.
+    /// The quota with the longest throttle time, and that time in milliseconds.
     wait: Cell<Option<(QuotaKey, u64)>>,
 }
 
 impl Meter {
-    /// Begins to count for a request that has been worked on since `started`.
+    /// Starts metering a request whose processing began at `started`.
     pub fn start(
         context: &HandlerContext,
         connection: &mut Connection,
@@ -62,7 +62,7 @@ impl Meter {
         }))
     }
 
-    /// Counts a Produce of this size.
+    /// Charges a Produce request of `bytes` bytes.
     pub fn produced(&self, bytes: usize) {
         if let Some(running) = &self.0 {
             let wait_ms = running.limits.produced(bytes as u64, clock::monotonic_ms());
@@ -70,14 +70,15 @@ impl Meter {
         }
     }
 
-    /// The most bytes that a fetch may ask for.
+    /// Returns the maximum number of bytes that a fetch may request.
     #[must_use]
     pub fn fetch_bytes_max(&self) -> u32 {
         let bytes = self.0.as_ref().map_or(u64::MAX, |running| running.limits.fetch_bytes_max());
         u32::try_from(bytes).unwrap_or(u32::MAX)
     }
 
-    /// Counts so many bytes of records, unless they come too soon: then they are not to be sent.
+    /// Charges the record bytes of a fetch and returns true. If the client must be throttled instead, charges
+    /// nothing and returns false, and the records must not be sent.
     #[must_use]
     pub fn may_send(&self, bytes: impl FnOnce() -> usize) -> bool {
         let Some(running) = &self.0 else { return true };
@@ -86,7 +87,8 @@ impl Meter {
         wait_ms == 0
     }
 
-    /// Counts so many bytes of records that are sent in any case: they are locked for this client.
+    /// Charges record bytes that are sent regardless of the quota, because they are already locked for this
+    /// client.
     pub fn delivered(&self, bytes: usize) {
         if let Some(running) = &self.0 {
             let wait_ms = running.limits.delivered(bytes as u64, clock::monotonic_ms());
@@ -94,8 +96,8 @@ impl Meter {
         }
     }
 
-    /// A change that the metadata leader is to count, where the client has a quota for it. `knows_refusal` says
-    /// whether it may be answered with THROTTLING_QUOTA_EXCEEDED.
+    /// Wraps a controller request so that the active controller charges it to the client's mutation quota, if
+    /// there is one. `knows_refusal` is whether the client understands THROTTLING_QUOTA_EXCEEDED.
     #[must_use]
     pub fn limited(&self, request: ControllerRequest, knows_refusal: bool) -> ControllerRequest {
         match self.0.as_ref().and_then(|running| running.limits.mutator()) {
@@ -107,7 +109,8 @@ impl Meter {
         }
     }
 
-    /// Tells the client how long to wait. The metadata leader may have told it to already.
+    /// Sets the throttle time in the response, taking into account any that the active controller has already
+    /// set.
     pub fn tell(&self, response: &mut Response) {
         let Some(running) = &self.0 else { return };
         let asked_ms = match response {
@@ -123,7 +126,7 @@ impl Meter {
         }
     }
 
-    /// The `throttle_time_ms` of an answer that is written now.
+    /// Returns the `throttle_time_ms` for a response that is encoded now.
     #[must_use]
     pub fn throttle_ms(&self) -> i32 {
         let Some(running) = &self.0 else { return 0 };
@@ -131,7 +134,8 @@ impl Meter {
         i32::try_from(running.wait_ms()).unwrap_or(i32::MAX)
     }
 
-    /// How long the connection is to be silent. Asked once, when the request has started or ended.
+    /// Returns how long to mute the connection. Called once, when the request has either started or
+    /// completed.
     #[must_use]
     pub fn end(&self) -> u64 {
         let Some(running) = &self.0 else { return 0 };
@@ -143,7 +147,8 @@ impl Meter {
         running.wait_ms()
     }
 
-    /// The same answer, with its work counted; the connection then waits as long as it has to.
+    /// Wraps the future so that the time spent polling it is charged, and the connection is muted for the
+    /// throttle time afterwards.
     #[must_use]
     pub fn watch(self, mut answer: Later) -> Later {
         let Some(running) = self.0.clone() else { return answer };
@@ -182,7 +187,7 @@ impl Running {
         }
     }
 
-    /// Counts the work so far.
+    /// Charges the work done so far.
     fn settle(&self) {
         if self.since.get().is_some() {
             self.pause();

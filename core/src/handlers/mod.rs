@@ -1,9 +1,12 @@
-//! Request handlers, a file an API family.
+//! Kafka request handlers, one file per API family. They run on the shard that owns the connection.
 //!
-//! The ones here answer from the metadata snapshot alone, on whichever shard the connection is: pure
-//! functions `(snapshot, request, context) -> response`. None of them waits, and none asks another shard or
-//! node for its answer (field report 000); `settle` only looks, for a moment, whether the leaders that are
-//! about to be named are still there. Changes of the metadata are planned by `metadata::controller`.
+//! Responses that need only the metadata snapshot (Metadata, FindCoordinator, DescribeConfigs and similar)
+//! are built by pure functions `(snapshot, request, context) -> response`, so that they do not depend on
+//! another shard or node. Before leaders are reported to a client, `settle` may wait briefly to check that
+//! they are still reachable.
+//!
+//! The other handlers wait for a reply: Produce, Fetch, and the offset, group and transaction APIs from the
+//! shard that owns the partition, and metadata changes from the active controller (`metadata::controller`).
 
 mod acls;
 pub mod affinity;
@@ -51,9 +54,9 @@ use smallvec::SmallVec;
 use crate::metadata::snapshot::{PartitionView, Snapshot};
 use crate::security::access::Access;
 
-/// No error.
+/// Kafka's error code for success.
 pub const NONE: i16 = 0;
-/// What stands for "not asked for" among authorized operations.
+/// Value of an authorized-operations field when the client did not request it.
 pub const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
 
 /// Broker ids of one partition; four replicas fit without an allocation.
@@ -62,25 +65,27 @@ pub type NodeIds = SmallVec<[i32; 4]>;
 /// One partition as clients of one listener see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionRow {
-    /// Kafka's error; 0 for none.
+    /// Kafka error code; 0 for none.
     pub error_code: i16,
-    /// Its number.
+    /// Partition index.
     pub partition: i32,
-    /// Its leader; −1 for none.
+    /// Broker id of the leader; −1 for none.
     pub leader_id: i32,
-    /// The leader's epoch; −1 before the first election.
+    /// Leader epoch; −1 before the first election.
     pub leader_epoch: i32,
-    /// Its replicas, the preferred leader first.
+    /// Replicas, with the preferred leader first.
     pub replicas: NodeIds,
-    /// The replicas in sync.
+    /// In-sync replicas (ISR).
     pub in_sync: NodeIds,
     /// Replicas whose broker cannot be reached.
     pub offline: NodeIds,
 }
 
 impl PartitionRow {
-    /// The row of a partition. `version` is that of Metadata: below 6 a missing listener is told as a missing
-    /// leader. A known leader that is in `lost` is told as a missing leader too.
+    /// Builds the response row for a partition.
+    ///
+    /// `version` is the Metadata API version: below 6, a leader that lacks the listener is reported as
+    /// LEADER_NOT_AVAILABLE. A leader that is in `lost` is reported as not available in every version.
     #[must_use]
     pub fn new(
         snapshot: &Snapshot,
@@ -113,7 +118,8 @@ impl PartitionRow {
     }
 }
 
-/// `cluster_authorized_operations`: as bits, and none for a client that may not describe the cluster.
+/// Returns the `cluster_authorized_operations` bit field, which is empty if the client may not describe the
+/// cluster.
 #[must_use]
 pub fn cluster_operations(access: &Access, is_asked: bool) -> i32 {
     if !is_asked {

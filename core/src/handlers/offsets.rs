@@ -1,4 +1,5 @@
-//! ListOffsets, OffsetForLeaderEpoch, DeleteRecords: split by owning shard, answered in the request's order.
+//! ListOffsets, OffsetForLeaderEpoch and DeleteRecords. A request is split by owning shard, and the response
+//! keeps the request's order.
 //!
 //! Runs on the connection's shard.
 
@@ -26,8 +27,8 @@ use crate::shard::message::{
     DeleteItem, EpochAnswer, EpochQuery, Isolation, OffsetAnswer, OffsetQuery, Reply, Request as Question,
 };
 
-/// Asks each owning shard about its items. Gives the answer for each item's place in the response, none where
-/// a shard has none.
+/// Sends each owning shard its items. Returns each item's position in the response with its result, which is
+/// `None` if the shard did not return one.
 pub(super) async fn scatter<P, I: Copy, A>(
     context: &Rc<HandlerContext>,
     items: Vec<(P, RaftGroupId, I)>,
@@ -57,10 +58,10 @@ pub(super) async fn scatter<P, I: Copy, A>(
     items.into_iter().map(|(place, ..)| place).zip(answers)
 }
 
-/// First ListOffsets version whose answer has a leader epoch.
+/// First ListOffsets version whose response has a leader epoch.
 const LIST_EPOCH_FROM: i16 = 4;
 
-/// ListOffsets.
+/// Handles a ListOffsets request.
 pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffsetsRequest) -> Response {
     let snapshot = context.router.snapshot();
     let isolation =
@@ -118,7 +119,7 @@ pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffset
     Response::ListOffsets(response)
 }
 
-/// OffsetForLeaderEpoch.
+/// Handles an OffsetForLeaderEpoch request.
 pub async fn epoch_ends(context: Rc<HandlerContext>, request: OffsetForLeaderEpochRequest) -> Response {
     let snapshot = context.router.snapshot();
     let mut response = OffsetForLeaderEpochResponse::default();
@@ -166,7 +167,7 @@ pub async fn epoch_ends(context: Rc<HandlerContext>, request: OffsetForLeaderEpo
     Response::OffsetForLeaderEpoch(response)
 }
 
-/// DeleteRecords.
+/// Handles a DeleteRecords request.
 pub async fn delete_records(context: Rc<HandlerContext>, request: DeleteRecordsRequest) -> Response {
     let snapshot = context.router.snapshot();
     let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0);

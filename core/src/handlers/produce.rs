@@ -1,11 +1,11 @@
-//! Produce: one request cut into a slice for each owning shard, gathered into one response.
+//! Produce: splits a request by owning shard and merges the results into one response.
 //!
-//! Runs on the connection's shard. [`start`] is synchronous up to the point where every slice is on its way,
-//! so that the batches of one connection reach each partition in the order in which they came. Record bytes
-//! are split out of the frame by the codec and move on uncopied.
+//! Runs on the connection's shard. [`start`] sends every part before it returns, so the batches of one
+//! connection reach each partition in arrival order. The codec splits the record bytes off the frame, and
+//! they are passed on without copying.
 //!
-//! Invariant: nothing that a client may not write is looked up for it: whether there is such a topic does not
-//! show in the answer.
+//! Invariant: a topic that the client may not write to is not looked up, so the response does not reveal
+//! whether it exists.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -43,40 +43,41 @@ const ABORTABLE_FROM: i16 = 11;
 /// First version whose clients leave it to the leaders to add partitions to a transaction (KIP-890).
 const ADDED_BY_LEADERS_FROM: i16 = 12;
 
-/// Where an item's outcome belongs in the response.
+/// The position of an item's result in the response.
 #[derive(Clone, Copy)]
 struct Place {
     topic: usize,
     partition: usize,
 }
 
-/// A slice being filled for one shard.
+/// The part of a request that is being collected for one shard.
 #[derive(Default)]
 struct Filling {
     items: Vec<ProduceItem>,
     places: Vec<Place>,
 }
 
-/// A produce request whose slices are on their way.
+/// A produce request that is waiting for the replies of the owning shards.
 struct Gather {
     context: Rc<HandlerContext>,
     snapshot: Rc<LocalSnapshot>,
     listener: Arc<str>,
     header: RequestHeader,
     silent: bool,
-    /// What is known of the headers that this client writes.
+    /// How far the batch headers from this client can be trusted.
     trust: HeaderTrust,
-    /// The transaction of the batches that are in one.
+    /// The transaction that the request's transactional batches belong to.
     transaction: Option<Arc<ProduceTransaction>>,
     response: ProduceResponse,
-    /// A partition has had no leader that is known here for a while.
+    /// Whether this node has known no leader for one of the partitions for a while.
     is_orphaned: bool,
     missing: usize,
     meter: Meter,
     done: Option<Done>,
 }
 
-/// Sends the batches on their way; `done` is called with the answer, perhaps at once.
+/// Sends the batches to their owning shards. `done` is called with the outcome, possibly before this function
+/// returns.
 pub fn start(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
@@ -134,8 +135,8 @@ pub fn start(
 }
 
 impl Gather {
-    /// Cuts the request into a slice for each shard; partitions that are refused at once are in the response
-    /// already.
+    /// Splits the request by owning shard. Partitions that are rejected immediately get their error in the
+    /// response.
     fn cut(&mut self, request: ProduceRequest, judge: &mut TopicJudge<'_>) -> Vec<(ShardId, Filling)> {
         let internal_allowed = self.header.client_id.as_deref() == Some(ADMIN_CLIENT_ID);
         let router = &self.context.router;
@@ -171,7 +172,7 @@ impl Gather {
         slices
     }
 
-    /// Takes a slice's outcomes in; the last one completes the request.
+    /// Records the results from one shard. The last reply completes the request.
     fn take_in(&mut self, places: &[Place], reply: Reply) {
         let outcomes = match reply {
             Reply::Produce(outcomes) => outcomes,
@@ -192,7 +193,8 @@ impl Gather {
         let refused = refused_count(&self.response);
         self.context.metrics.produce_failed.add(refused);
         if self.silent {
-            // No answer can tell the client, so the closed connection makes it look for the leader again.
+            // With acks=0 there is no response for an error. Closing the connection makes the client look up
+            // the leader again.
             return done(if refused == 0 { Outcome::NoReply } else { Outcome::Close });
         }
         name_leaders(&mut self.response, &self.snapshot, &self.listener);
@@ -201,9 +203,9 @@ impl Gather {
     }
 }
 
-/// The transaction of a request; none when no batch is in one, whatever the request says of itself. As Kafka
-/// does, the whole request is refused when it names no transactional id that the client may write to, or has
-/// batches of several producers.
+/// Returns the transaction of a request, or `None` if no batch is transactional, even if the request has a
+/// transactional id. As in Kafka, the whole request is rejected if it has no transactional id that the client
+/// may write to, or if its transactional batches come from several producers.
 fn transaction_of(
     request: &ProduceRequest,
     version: i16,
@@ -255,7 +257,7 @@ fn name_leaders(response: &mut ProduceResponse, snapshot: &Snapshot, listener: &
     response.node_endpoints = endpoints(leaders, snapshot, listener);
 }
 
-/// The addresses of these nodes on a listener, each once.
+/// Returns the addresses of the given nodes on a listener, without duplicates.
 pub fn endpoints(nodes: impl Iterator<Item = i32>, snapshot: &Snapshot, listener: &str) -> Vec<NodeEndpoint> {
     let mut nodes: Vec<i32> = nodes.filter(|node| *node >= 0).collect();
     nodes.sort_unstable();
@@ -274,13 +276,13 @@ pub fn endpoints(nodes: impl Iterator<Item = i32>, snapshot: &Snapshot, listener
     nodes.into_iter().filter_map(address).collect()
 }
 
-/// Partitions that were not written, for the metrics.
+/// Returns the number of partitions that were not written, for metrics.
 fn refused_count(response: &ProduceResponse) -> u64 {
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     partitions.filter(|partition| partition.error != ErrorCode::None).count() as u64
 }
 
-/// The whole request refused.
+/// Rejects the whole request.
 fn refuse_all(
     context: &HandlerContext,
     header: &RequestHeader,

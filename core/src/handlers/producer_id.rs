@@ -1,8 +1,8 @@
-//! InitProducerId: a producer gets its id and epoch.
+//! InitProducerId: assigns a producer its id and epoch.
 //!
-//! Runs on the connection's shard. An idempotent producer gets an id that no producer had before, from the
-//! blocks of the metadata group, handed out on shard 0. That of a transactional id is its coordinator's to
-//! say.
+//! Runs on the connection's shard. An idempotent producer gets a previously unused id, which shard 0
+//! allocates from blocks reserved through the metadata quorum. A transactional producer gets its id from its
+//! transaction coordinator.
 
 use std::rc::Rc;
 
@@ -18,11 +18,11 @@ use crate::shard::message::{Reply, Request as Question};
 /// First version whose clients know PRODUCER_FENCED.
 const FENCED_FROM: i16 = 4;
 
-/// Answers InitProducerId.
+/// Handles an InitProducerId request.
 pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProducerIdRequest) -> Response {
     let begun = match (former(&request), &request.transactional_id) {
         (Err(error), _) => Err(error),
-        // KIP-360: a producer may name the id it had; without transactions a new id serves as well.
+        // KIP-360: a producer may send its previous id. Without transactions, a new id works just as well.
         (Ok(_), None) => new_id(&context).await.map(|id| ProducerEpoch { id, epoch: 0 }),
         (Ok(former), Some(id)) => {
             let timeout_ms = request.transaction_timeout_ms;
@@ -48,7 +48,7 @@ pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProduc
     )
 }
 
-/// A producer id that was never used.
+/// Allocates a previously unused producer id.
 pub(super) async fn new_id(context: &HandlerContext) -> Result<i64, ErrorCode> {
     let (_, answer) = context.router.ask(ShardId(0), Question::ProducerId);
     match answer.await {
@@ -57,7 +57,8 @@ pub(super) async fn new_id(context: &HandlerContext) -> Result<i64, ErrorCode> {
     }
 }
 
-/// What the producer says that it was; half of it is no answer, and clients do not retry INVALID_REQUEST.
+/// Returns the previous id and epoch that the producer sent. Sending only one of the two is INVALID_REQUEST,
+/// which clients do not retry.
 fn former(request: &InitProducerIdRequest) -> Result<Option<ProducerEpoch>, ErrorCode> {
     let (id, epoch) = (request.producer_id.0, request.producer_epoch);
     match (id < 0, epoch < 0) {
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_named_producers_are_refused() {
+    fn rejects_request_with_only_producer_id_or_only_epoch() {
         let request = |id, epoch| {
             InitProducerIdRequest::default().with_producer_id(ProducerId(id)).with_producer_epoch(epoch)
         };

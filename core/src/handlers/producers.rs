@@ -1,4 +1,5 @@
-//! DescribeProducers: who writes to a partition, as its leader knows. Runs on the connection's shard.
+//! DescribeProducers: the active producers of a partition, as known to its leader. Runs on the connection's
+//! shard.
 
 use std::rc::Rc;
 
@@ -13,7 +14,7 @@ use super::offsets::scatter;
 use super::service::{HandlerContext, resolve_name};
 use crate::shard::message::{Reply, Request as Question};
 
-/// Answers DescribeProducers.
+/// Handles a DescribeProducers request.
 pub async fn describe(context: Rc<HandlerContext>, request: DescribeProducersRequest) -> Response {
     let snapshot = context.router.snapshot();
     let mut response = DescribeProducersResponse::default();

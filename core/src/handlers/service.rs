@@ -1,7 +1,8 @@
-//! One shard's service: what its connections have in common, and how frames come in and answers go out.
+//! The per-shard Kafka service: the state that a shard's connections share, and the path from request frames
+//! to responses.
 //!
-//! The bridge between `chronik_net::connection`, which knows no Kafka message, and the handlers, which know
-//! no socket.
+//! It connects `chronik_net::connection`, which knows nothing about Kafka messages, with the handlers, which
+//! know nothing about sockets.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -42,48 +43,50 @@ use crate::shard::message::HeaderTrust;
 
 /// The state that the handlers of one shard share.
 pub struct HandlerContext {
-    /// The way to the shards.
+    /// Routes requests to the shards.
     pub router: Rc<Router>,
-    /// The shard of this thread, for [`Shard::renew`] alone: all else goes by the router.
+    /// This thread's shard. Used only for [`Shard::renew`]; everything else goes through the router.
     pub own_shard: Weak<RefCell<Shard>>,
-    /// Tells whether other nodes are there.
+    /// Checks whether other nodes are reachable.
     pub node_probe: Box<dyn NodeProbe>,
-    /// Where requests are counted.
+    /// This shard's metrics.
     pub metrics: Arc<ShardMetrics>,
-    /// What every shard of the node counts, in order.
+    /// The metrics of all shards of the node, indexed by shard.
     pub of_all: Vec<Arc<ShardMetrics>>,
     /// The fetch sessions of the connections that are on this shard.
     pub sessions: RefCell<SessionCache>,
-    /// The memory for the unsent responses of these connections.
+    /// Memory budget for the unsent responses of this shard's connections.
     pub responses: Rc<ResponseBudget>,
     /// The share sessions of the node.
     pub share_sessions: Arc<ShareSessions>,
-    /// Who may come in, and what each may do.
+    /// The node's authentication and authorization state.
     pub security: Arc<NodeSecurity>,
-    /// Hashes passwords, where some listener takes them as they are or tokens are made.
+    /// Thread that hashes passwords. Present if a listener accepts plaintext passwords or delegation tokens
+    /// are enabled.
     pub password_thread: Option<Rc<PasswordThread>>,
     /// The data directory, for DescribeLogDirs.
     pub data_dir: PathBuf,
 }
 
-/// No connection moves to a shard that is busier than this (in thousandths of its core): any shard can do the
-/// work for clients, which is reading, checking and answering.
+/// Maximum load, in thousandths of a core, of a shard that connections may move to. Any shard can do the
+/// client-facing work of reading, validating and responding.
 const JOIN_LOAD_MAX_PERMILLE: u64 = 700;
 
 impl HandlerContext {
-    /// Whether another shard is to take in one more connection.
+    /// Returns whether the load of `shard` is low enough for one more connection.
     fn may_join(&self, shard: ShardId) -> bool {
         let metrics = self.of_all.get(usize::from(shard.0));
         metrics.is_some_and(|metrics| metrics.load_permille.get() <= JOIN_LOAD_MAX_PERMILLE)
     }
 
-    /// Bytes of records that a response may carry now, within the memory budget; with 0 it must carry none.
+    /// Returns how many record bytes the memory budget currently allows in a response. With 0, the response
+    /// must contain no records.
     #[must_use]
     pub fn response_allowance(&self) -> u32 {
         u32::try_from(self.responses.allowance()).unwrap_or(u32::MAX)
     }
 
-    /// Tells the metrics how many fetch sessions there are.
+    /// Updates the fetch session metrics.
     pub fn count_sessions(&self) {
         let mut sessions = self.sessions.borrow_mut();
         self.metrics.fetch_sessions.set(sessions.sizes().0 as u64);
@@ -97,42 +100,42 @@ impl HandlerContext {
 /// The state of a connection. It moves from shard to shard with the connection.
 #[derive(Debug)]
 pub struct Connection {
-    /// Its number.
+    /// Connection id.
     pub id: u64,
     /// The client's address.
     pub peer: SocketAddr,
-    /// Its host, as groups show it.
+    /// The client's host as shown in group descriptions.
     pub host: StrBytes,
-    /// The listener that it came by.
+    /// The listener that accepted the connection.
     pub listener: Arc<str>,
-    /// Its place in the figures of that listener.
+    /// The connection's entry in that listener's statistics.
     visit: Visit,
-    /// Who it is.
+    /// The client's authentication state.
     pub client: Client,
-    /// What the client says it is (ApiVersions v3 and up).
+    /// Client software name and version (ApiVersions v3 and later).
     pub software: String,
-    /// What it was allowed to do with topics.
+    /// Cached topic permissions.
     pub rights: TopicRights,
-    /// Whether it is known to write batch headers rightly.
+    /// Whether the client is known to write correct batch headers.
     pub trust: HeaderTrust,
-    /// The fetch session that its client uses; 0 for none.
+    /// Id of the client's fetch session; 0 for none.
     pub session_id: i32,
-    /// That session while the connection moves: it goes along.
+    /// Holds the fetch session while the connection moves to another shard.
     session: Option<SessionParcel>,
-    /// The share sessions that its client uses.
+    /// The client's share sessions.
     pub share_sessions: UsedSessions,
-    /// How much it may ask for.
+    /// The client's quotas.
     pub quotas: ClientQuotas,
-    /// For how long it is to start nothing more, as its last request has shown; taken when that has started.
+    /// Time to mute the connection. Set while a request is dispatched and consumed immediately afterwards.
     pub mute_ms: u64,
     affinity: Affinity,
-    /// The shard that the connection should move to, as its last request has shown; taken when that request
-    /// has started.
+    /// The shard that the connection should move to. Set while a request is dispatched and consumed
+    /// immediately afterwards.
     destination: Option<ShardId>,
 }
 
 impl Connection {
-    /// The state of a new connection.
+    /// Creates the state for a new connection.
     #[must_use]
     pub fn new(info: &ConnectionInfo, security: &NodeSecurity) -> Self {
         Self {
@@ -155,8 +158,8 @@ impl Connection {
         }
     }
 
-    /// What the client may do now; `api` is the request that asks. A client that is not known may do nothing
-    /// that anybody could forbid.
+    /// Returns the client's current permissions for a request of `api`. An unauthenticated client is treated
+    /// as the anonymous principal.
     #[must_use]
     pub fn access(&self, context: &HandlerContext, api: &'static str) -> Access {
         let stranger;
@@ -171,7 +174,7 @@ impl Connection {
         Access::new(&context.security, &snapshot.security, identity, self.peer.ip(), api)
     }
 
-    /// Notes which shards a Produce, a Fetch or a heartbeat at rest is for.
+    /// Records which shards a Produce, a Fetch or a stable group's heartbeat targets.
     pub fn note_owners(&mut self, router: &Router, owners: impl Iterator<Item = ShardId>) {
         if router.has_other_shards() {
             let owner = affinity::sole(owners);
@@ -214,7 +217,7 @@ impl Service for BrokerService {
             .map(|end_s| end_s.unsigned_abs() * 1_000);
         let principal = gate.and_then(|gate| principal(certificates.as_deref(), &gate.mapping));
         let Some(principal) = principal else {
-            let why = "no rule gives the name in the client's certificate a user";
+            let why = "no principal mapping rule matches the name in the client's certificate";
             self.0.security.audit.failed_login(connection.peer.ip(), &connection.listener, &why);
             return Err(CloseReason::Service(why));
         };
@@ -302,8 +305,8 @@ impl Service for BrokerService {
 }
 
 impl BrokerService {
-    /// Takes in the session that came with a connection. If there is no room for the session, the client is
-    /// told that it does not exist.
+    /// Caches the fetch session that moved with a connection. If the cache is full, the client's next fetch
+    /// gets FETCH_SESSION_ID_NOT_FOUND.
     fn keep_session(&self, connection: &mut Connection) {
         if let Some(session) = connection.session.take() {
             self.0.sessions.borrow_mut().put(session, clock::monotonic_ms());
@@ -325,16 +328,16 @@ impl From<Outcome> for connection::Outcome {
             },
             Outcome::Refuse(reason) => Self::Close(CloseReason::Service(reason)),
             Outcome::NoReply => Self::NoReply,
-            Outcome::Close => Self::Close(CloseReason::Service("the request has no answer in the protocol")),
+            Outcome::Close => Self::Close(CloseReason::Service("the protocol has no response for this request")),
         }
     }
 }
 
-/// The group of a partition that a request names.
+/// Returns the Raft group of a partition that a request names.
 ///
 /// # Errors
-/// UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, or INVALID_TOPIC_EXCEPTION for internal topics where they
-/// are not allowed.
+/// UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, or INVALID_TOPIC_EXCEPTION for an internal topic unless
+/// `internal_allowed` is set.
 pub fn resolve(
     snapshot: &Snapshot,
     topic: &TopicRef,
@@ -369,7 +372,7 @@ pub fn resolve_key(snapshot: &Snapshot, key: &PartitionKey) -> Result<RaftGroupI
     }
 }
 
-/// The group of a partition by its topic's name.
+/// Returns the Raft group of a partition, given its topic's name.
 ///
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION.

@@ -1,13 +1,14 @@
-//! The last look before an answer names a leader on another node: is that node still there?
+//! Checks that leaders on other nodes are still reachable before a response reports them.
 //!
-//! A client whose leader was killed asks another node for metadata within a millisecond, often before that
-//! node's own links have told it that the leader is gone; librdkafka, told of the old leader then, does not
-//! ask again for a whole second, while the new leader is there after five milliseconds. So the nodes that an
-//! answer is about to name are asked for a sign of life (one round trip of the link between the nodes), and
-//! if one goes down instead of answering, the answer waits a moment for its successor. A node that merely is
-//! slow changes nothing: the answer is that of the snapshot, [`WAIT_MS`] later at the most.
+//! When a leader is killed, its clients request metadata from another node within a millisecond, often before
+//! that node's peer connections have detected the failure. If librdkafka is given the old leader, it waits a
+//! whole second before asking again, although a new leader is elected within five milliseconds.
 //!
-//! [`Look`] decides, [`settle`] carries it out on the connection's shard.
+//! Each leader is therefore probed first, which takes one round trip on the peer connection. If a node turns
+//! out to be down, the response waits briefly for the new leader. If a node is merely slow, the response is
+//! built from the snapshot as usual, at most [`WAIT_MS`] later.
+//!
+//! [`Look`] makes the decisions, and [`settle`] executes them on the connection's shard.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,27 +21,27 @@ use futures_lite::future::or;
 use super::service::HandlerContext;
 use crate::metadata::snapshot::{Leader, Snapshot};
 
-/// An answer is held back so long at the most.
+/// Maximum time that a response is delayed.
 const WAIT_MS: u64 = 50;
 
-/// Interval between looks for a successor.
+/// Interval between checks for a new leader.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// Leaders that are looked at: a client that names more partitions has other sources of delay.
+/// Maximum number of leaders to check. A client that requests more partitions has other sources of delay.
 pub const LEADERS_MAX: usize = 256;
 
-/// What is to be done next.
+/// The next action of a leader check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Ask whether this node is there.
+    /// Probe this node.
     Ask(NodeId),
-    /// Look again in a moment.
+    /// Check again shortly.
     Wait,
-    /// Answer.
+    /// Send the response.
     Answer,
 }
 
-/// What is known of the leaders that an answer is to name.
+/// The state of one leader check: which nodes were found reachable or unreachable.
 #[derive(Debug)]
 pub struct Look {
     deadline_ms: u64,
@@ -49,13 +50,13 @@ pub struct Look {
 }
 
 impl Look {
-    /// A look by `own` node that begins now.
+    /// Starts a check on node `own`.
     #[must_use]
     pub fn new(own: NodeId, now_ms: u64) -> Self {
         Self { deadline_ms: now_ms + WAIT_MS, there: BTreeSet::from([own]), lost: BTreeSet::new() }
     }
 
-    /// What to do next, given the leaders as they are known now.
+    /// Returns the next action, given the currently known leaders.
     #[must_use]
     pub fn step(&self, leaders: &[Leader], now_ms: u64) -> Step {
         if now_ms >= self.deadline_ms {
@@ -65,12 +66,12 @@ impl Look {
         if let Some(node) = leaders.iter().map(|leader| leader.node).find(is_open) {
             return Step::Ask(node);
         }
-        // Its successor comes with the next snapshots.
+        // The new leader will appear in one of the next snapshots.
         let waits = leaders.iter().any(|leader| self.lost.contains(&leader.node));
         if waits { Step::Wait } else { Step::Answer }
     }
 
-    /// The result of [`Step::Ask`].
+    /// Records the result of [`Step::Ask`].
     pub fn heard(&mut self, node: NodeId, is_there: bool) {
         if is_there {
             self.there.insert(node)
@@ -79,15 +80,15 @@ impl Look {
         };
     }
 
-    /// The nodes that went while they were asked.
+    /// Returns the nodes that were found to be down.
     #[must_use]
     pub fn into_lost(self) -> BTreeSet<NodeId> {
         self.lost
     }
 }
 
-/// Waits until the leaders that `leaders` finds in the newest snapshot are known to be there, a moment at the
-/// most. Gives the nodes that have just gone.
+/// Waits, for at most `WAIT_MS`, until the leaders that `leaders` finds in the latest snapshot are known to
+/// be reachable. Returns the nodes that were found to be down.
 pub async fn settle(
     context: &HandlerContext,
     leaders: impl Fn(&Snapshot) -> Vec<Leader>,
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn each_other_leader_is_asked_once_and_this_node_never() {
+    fn probes_each_remote_leader_once_and_never_this_node() {
         let mut look = Look::new(NodeId(1), 0);
         let leaders = [leader(1, 1), leader(2, 1), leader(3, 1), leader(2, 7)];
         assert_eq!(look.step(&leaders, 1), Step::Ask(NodeId(2)));
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_successor_of_a_node_that_went_is_waited_for_and_asked_as_well() {
+    fn waits_for_and_probes_the_successor_of_a_lost_leader() {
         let mut look = Look::new(NodeId(1), 0);
         assert_eq!(look.step(&[leader(2, 1)], 0), Step::Ask(NodeId(2)));
         look.heard(NodeId(2), false);
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_in_time_whatever_comes() {
+    fn always_responds_by_the_deadline() {
         let mut look = Look::new(NodeId(1), 100);
         look.heard(NodeId(2), false);
         assert_eq!(look.step(&[leader(2, 1)], 100 + WAIT_MS - 1), Step::Wait);

@@ -1,24 +1,23 @@
-//! Client libraries by the name that they give in ApiVersions: which ones write batch headers that need no
-//! second look.
+//! Identifies client libraries that write correct batch headers, by the name that they send in ApiVersions.
 //!
-//! A header names the greatest timestamp of the batch's records. Retention and searches by time rely on it,
-//! and a compressed batch has to be opened to check it. kafkajs writes the last record's, sarama before
-//! 1.45.1 none. The batches of a library that is not on this list are opened, so a missing name costs only
-//! time.
+//! A batch header contains the maximum timestamp of its records. Retention and timestamp lookups rely on it,
+//! and checking it requires decompressing a compressed batch. kafkajs writes the last record's timestamp
+//! there, and sarama before 1.45.1 writes none. Batches from libraries that are not listed here are
+//! decompressed and validated, so a missing name costs only time.
 
 use crate::shard::message::HeaderTrust;
 
-/// Libraries that write the greatest timestamp there: by their source, and by the tests of the clients under
-/// `tests/`.
+/// Libraries that write the correct maximum timestamp, according to their source code and the client tests
+/// under `tests/`.
 const EXACT: [&str; 3] = ["apache-kafka-java", "librdkafka", "kgo"];
 
-/// Names under which wrappers of librdkafka go.
+/// Name prefix of librdkafka wrappers.
 const LIBRDKAFKA_WRAPPERS: &str = "confluent-kafka-";
 
-/// What is known of the headers that this client writes.
+/// Returns how far the batch headers from this client can be trusted.
 #[must_use]
 pub fn header_trust(name: &str, version: &str) -> HeaderTrust {
-    // Other wrappers name it in their version: `0.36.2-librdkafka-2.3.0`.
+    // Other wrappers mention librdkafka in their version: `0.36.2-librdkafka-2.3.0`.
     let is_librdkafka = name.starts_with(LIBRDKAFKA_WRAPPERS) || version.contains("librdkafka");
     match is_librdkafka || EXACT.contains(&name) {
         true => HeaderTrust::Known,

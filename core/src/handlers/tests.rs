@@ -1,5 +1,5 @@
-//! Tests of the handlers that answer from the snapshot: metadata, leaders and configs; and field
-//! reports 000, 001 and 004 as far as they concern answers.
+//! Tests of the handlers that respond from the metadata snapshot: metadata, leaders and configs. They include
+//! the response-related cases of field reports 000, 001 and 004.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -39,7 +39,7 @@ static ACCESS: LazyLock<Access> = LazyLock::new(Access::to_everything);
 
 pub(super) const LISTENER: &str = "PLAINTEXT";
 
-/// Three brokers; broker 3 has no INTERNAL listener. Topics made by `topic`.
+/// A cluster of three brokers, of which broker 3 has no INTERNAL listener. `topic` creates topics.
 pub(super) struct World {
     pub(super) state: MetadataState,
     pub(super) builder: SnapshotBuilder,
@@ -164,21 +164,21 @@ fn behaviour_13_and_14_leaders_and_epochs_are_rafts() {
     world.topic(1, "a", 1);
     let none = partitions(&world.ask(13, None)).remove(0);
     assert_eq!((none.error_code, none.leader_id, none.leader_epoch), (5, -1, -1));
-    assert_eq!(none.replicas.as_slice(), [1, 2, 3], "replicas are listed all the same");
-    // Field report 001: the placement's first replica is not taken for the leader.
+    assert_eq!(none.replicas.as_slice(), [1, 2, 3], "replicas are listed even without a leader");
+    // Field report 001: the first replica in the assignment must not be reported as the leader.
     world.lead(1, 0, 7, 2);
     let led = partitions(&world.ask(13, None)).remove(0);
     assert_eq!((led.error_code, led.leader_id, led.leader_epoch), (0, 2, 7));
     world.lead(1, 0, 6, 3);
     assert_eq!(partitions(&world.ask(13, None)).remove(0), led, "the epoch never goes down");
-    // The leader's node is gone: there truly is none until the next election.
+    // The leader's node is down, so there is no leader until the next election.
     world.builder.broker_reachable(NodeId(2), false);
     let gone = partitions(&world.ask(13, None)).remove(0);
     assert_eq!((gone.error_code, gone.leader_id, gone.leader_epoch), (5, -1, 7));
     assert_eq!(gone.offline.as_slice(), [2]);
     world.lead(1, 0, 8, 3);
     assert_eq!(partitions(&world.ask(13, None)).remove(0).leader_id, 3);
-    // Its process has just gone, and nothing else is known yet.
+    // The new leader's process has just exited, and the metadata does not reflect that yet.
     let mut without = world.ask(13, None);
     without.lost.insert(NodeId(3));
     let lost = partitions(&without).remove(0);
@@ -218,14 +218,14 @@ fn behaviour_15_the_controller_is_any_broker_that_can_be_reached() {
     world.builder.broker_reachable(NodeId(1), false);
     assert_eq!(controller(&world), 2);
     assert_eq!(world.ask(13, None).cluster_id(), Some("the-cluster"));
-    // Field report 000: before anything is known there is an answer, too.
+    // Field report 000: a node responds even before it has any metadata.
     let fresh = SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new());
     let answer = metadata(&Arc::new(fresh.current().clone()), &query(13, None));
     assert_eq!((answer.controller_id(), answer.brokers().count(), answer.cluster_id()), (-1, 0, None));
 }
 
 #[test]
-fn behaviour_17_a_topic_made_again_has_another_id() {
+fn behaviour_17_recreated_topic_has_a_new_id() {
     let mut world = World::new();
     world.topic(1, "a", 1);
     world.apply(&Command::DeleteTopic { id: Uuid::from_u128(1) });
@@ -234,7 +234,7 @@ fn behaviour_17_a_topic_made_again_has_another_id() {
 }
 
 #[test]
-fn behaviour_18_names_are_checked_before_anything_is_made() {
+fn behaviour_18_names_are_validated_before_auto_creation() {
     let world = World::new();
     let ask = |allow, names: &[&'static str]| {
         let keys = names.iter().map(|name| by_name(name)).collect();
@@ -255,7 +255,7 @@ fn behaviour_18_names_are_checked_before_anything_is_made() {
 }
 
 #[test]
-fn authorized_operations_are_told_when_asked_for() {
+fn authorized_operations_are_returned_when_requested() {
     let mut world = World::new();
     world.topic(1, "a", 1);
     let ask = |version| {
@@ -352,7 +352,8 @@ fn keys_go_to_the_partitions_that_kafka_gives_them() {
     assert_eq!(partition_for_group("group", 50), 98_629_247 % 50);
     assert_eq!(partition_for_group("", 50), 0);
     assert_eq!(partition_for_group("polygenelubricants", 50), 0);
-    // Outside the basic plane Java sees two units: "\uD83D\uDE00".hashCode() = 1772899.
+    // Outside the Basic Multilingual Plane, Java hashes two UTF-16 units: "\uD83D\uDE00".hashCode() =
+    // 1772899.
     assert_eq!(partition_for_group("😀", 50), 1_772_899 % 50);
 }
 

@@ -1,10 +1,10 @@
 //! CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken and DescribeDelegationToken.
 //!
-//! Runs on the connection's shard. Tokens are described from the snapshot; a change is the metadata leader's.
-//! Rights are asked for here, since they depend on whose a token is.
+//! Runs on the connection's shard. Tokens are described from the metadata snapshot; changes go to the active
+//! controller. Authorization happens here, because it depends on the token's owner.
 //!
-//! Invariants: neither a client without a name nor the bearer of a token gets, keeps or sees any token; the HMAC
-//! of a request ends here.
+//! Invariants: anonymous clients, and clients that authenticated with a delegation token, cannot create,
+//! renew, expire or describe tokens. The HMAC in a request is never forwarded.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -31,27 +31,27 @@ use crate::security::access::Access;
 use crate::security::identity::Identity;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
-/// Most renewers of a token: each node has them in memory.
+/// Maximum number of renewers per token. Every node keeps them in memory.
 const RENEWERS_MAX: usize = 32;
-/// The first version whose answers say who has asked for a token.
+/// First version whose responses include the token requester.
 const REQUESTER_FROM: i16 = 3;
 
-/// A client that asks about tokens.
+/// The client that sent a delegation token request.
 pub struct Asker<'a> {
-    /// Its shard's.
+    /// Handler context of the connection's shard.
     pub context: &'a Rc<HandlerContext>,
-    /// What it may do.
+    /// The client's permissions.
     pub access: &'a Access,
-    /// Who it is.
+    /// The client's identity.
     pub identity: Arc<Identity>,
-    /// Where it is.
+    /// The client's IP address.
     pub from: IpAddr,
-    /// The version of its request.
+    /// API version of the request.
     pub version: i16,
 }
 
 impl Asker<'_> {
-    /// Answers the four; none for any other request.
+    /// Handles the four delegation token APIs. Returns `None` for any other request.
     pub async fn answer(&self, request: Request) -> Option<Response> {
         let in_answer = |end: Result<u64, ResponseError>| match end {
             Ok(end_ms) => (0, signed(end_ms)),
@@ -87,7 +87,7 @@ impl Asker<'_> {
         })
     }
 
-    /// The node's secret, if this client may have to do with tokens.
+    /// Returns the node's token secret if this client may use the delegation token APIs.
     fn secret(&self) -> Result<&Secret, ResponseError> {
         if self.identity.token.is_some() || self.identity.principal == Principal::anonymous() {
             return Err(ResponseError::DelegationTokenRequestNotAllowed);
@@ -106,7 +106,7 @@ impl Asker<'_> {
         let token =
             thread.run(self.from, move || issuer.issue(grant)).await.ok_or(ResponseError::RequestTimedOut)?;
         self.change(TokenChange::Issue { token: Box::new(token.clone()) }).await?;
-        self.tell(&format_args!("delegation token made: {:?} for {:?}", token.id, token.grant.owner));
+        self.tell(&format_args!("delegation token created: {:?} for {:?}", token.id, token.grant.owner));
         let row = self.row(&token, secret.hmac(&token).unwrap_or_default());
         Ok(CreateDelegationTokenResponse::default()
             .with_principal_type(row.principal_type)
@@ -147,7 +147,7 @@ impl Asker<'_> {
         })
     }
 
-    /// Lets a token end after so long, or at once. Gives its end.
+    /// Sets a token to expire after `after_ms`, or immediately for `None`. Returns the new expiry time.
     async fn end(&self, hmac: &[u8], after_ms: Option<u64>) -> Result<u64, ResponseError> {
         self.secret()?;
         let (fingerprint, now_ms) = (fingerprint(hmac), clock::wall_ms().unsigned_abs());
@@ -157,7 +157,7 @@ impl Asker<'_> {
         let after = stored();
         let end_ms = after.as_ref().map_or(now_ms, |token| token.grant.expires_at_ms);
         let id = after.or(before).map(|token| token.id).unwrap_or_default();
-        self.tell(&format_args!("delegation token ends in {} ms: {id:?}", end_ms.saturating_sub(now_ms)));
+        self.tell(&format_args!("delegation token expires in {} ms: {id:?}", end_ms.saturating_sub(now_ms)));
         Ok(end_ms)
     }
 
@@ -165,7 +165,7 @@ impl Asker<'_> {
         match ask(self.context, ControllerRequest::AlterToken(change), ALTER_MS).await {
             ControllerReply::Done => Ok(()),
             ControllerReply::Refused(code, why) => {
-                // The answers have no room for the reason.
+                // The responses have no field for the reason, so log it.
                 if self.context.security.audit.may_log(&self.identity.principal) {
                     self.tell(&format_args!("delegation token not changed: {why}"));
                 }
@@ -193,7 +193,8 @@ impl Asker<'_> {
             let mut users = [&grant.owner, &grant.requester].into_iter().chain(&grant.renewers);
             named.as_ref().is_none_or(|named| users.any(|user| named.contains(user.as_str())))
         };
-        // By the lists even where they are not enforced yet: the answer holds passwords.
+        // Apply the ACLs even if they are not enforced yet, because the response contains the HMACs, which
+        // are passwords.
         let is_seen = |token: &Token| {
             let owner = Principal::user(&token.grant.owner).to_string();
             token.grant.concerns(self.identity.principal.name())
@@ -231,7 +232,7 @@ impl Asker<'_> {
     }
 }
 
-/// The name of a principal that is a user.
+/// Validates a principal of type `User` and returns its name.
 fn user(kind: &str, name: &str) -> Result<String, ResponseError> {
     if kind != USER {
         return Err(ResponseError::InvalidPrincipalType);
@@ -240,7 +241,7 @@ fn user(kind: &str, name: &str) -> Result<String, ResponseError> {
     Ok(name.to_owned())
 }
 
-/// A time that a client has asked for; one that is not positive means as long as may be.
+/// Caps a requested duration at `most_ms`. A value that is not positive selects the maximum.
 fn at_most(asked_ms: i64, most_ms: i64) -> u64 {
     (if asked_ms > 0 { asked_ms.min(most_ms) } else { most_ms }).unsigned_abs()
 }

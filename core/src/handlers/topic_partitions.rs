@@ -1,4 +1,4 @@
-//! DescribeTopicPartitions 0 (KIP-966): topics in the order of their names, a page at a time.
+//! DescribeTopicPartitions, version 0 (KIP-966): lists topics in name order, one page at a time.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +17,15 @@ use crate::metadata::names::{check_topic_name, is_internal};
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::security::access::Access;
 
-/// Metadata's version in which a missing listener has an error of its own; this API is newer.
+/// The Metadata version whose rules this API follows. It is recent enough that a missing listener has its own
+/// error code.
 const AS_METADATA_VERSION: i16 = 13;
 
-/// Answers a DescribeTopicPartitions request.
+/// Handles a DescribeTopicPartitions request.
 ///
 /// # Errors
-/// INVALID_REQUEST for a cursor that points before the first partition: every topic asked for gets it, or,
-/// when none is named, the connection is closed.
+/// INVALID_REQUEST if the cursor has a negative partition index. The caller returns this error for every
+/// requested topic, or closes the connection if the request names none.
 pub fn describe_topic_partitions(
     snapshot: &Snapshot,
     request: &DescribeTopicPartitionsRequest,
@@ -67,7 +68,7 @@ pub fn describe_topic_partitions(
     Ok(page.response)
 }
 
-/// The answer to a request as a whole refused: every topic that it names has the error.
+/// Builds a response in which every requested topic has the given error.
 #[must_use]
 pub fn refused(
     request: &DescribeTopicPartitionsRequest,
@@ -77,7 +78,7 @@ pub fn refused(
     DescribeTopicPartitionsResponse::default().with_topics(topics.collect()).with_next_cursor(None)
 }
 
-/// A row that says nothing but the error, whether the topic exists or not.
+/// Builds a row that contains only the error and does not reveal whether the topic exists.
 fn refused_row(name: &str, code: ResponseError) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name.to_owned()))))
@@ -93,7 +94,7 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// Adds a topic from a partition on. Gives false when the page is full; then the cursor is set.
+    /// Adds a topic, starting at partition `from`. If the page is full, sets the cursor and returns false.
     fn add(&mut self, name: &str, view: Option<&TopicView>, from: i32) -> bool {
         let topic_name = TopicName(StrBytes::from_string(name.to_owned()));
         let row = DescribeTopicPartitionsResponseTopic::default()

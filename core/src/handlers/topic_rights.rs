@@ -1,11 +1,11 @@
-//! What clients may do with the topics that they write and read. Asked with every Produce and every Fetch, so
-//! each connection remembers what it was allowed.
+//! Topic authorization for Produce and Fetch. Every such request is checked, so each connection caches the
+//! operations that it was allowed.
 //!
-//! Belongs to a connection and moves with it. A question costs one branch where no access control lists are
-//! used, and one look at what is remembered where they are.
+//! The cache belongs to a connection and moves with it. A check costs one branch if ACLs are disabled, and
+//! one cache lookup otherwise.
 //!
-//! Invariants: nothing remembered outlives a change of the lists; a refusal is never remembered, so that each
-//! one is judged and logged. A connection keeps its principal and its address for life.
+//! Invariants: any ACL change invalidates the cache. Denials are never cached, so each one is evaluated and
+//! logged. A connection's principal and address never change.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,14 +22,14 @@ use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
 use crate::security::identity::Identity;
 
-/// Topics that a connection remembers, at some 50 bytes each. A client of more has the others judged each
-/// time, in less than a microsecond.
+/// Maximum number of cached topics per connection, at about 50 bytes each. Further topics are authorized on
+/// every request, which takes less than a microsecond.
 const TOPICS_MAX: usize = 1_000;
 
-/// What a request names, as it names it.
+/// A resource as identified in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject<'a> {
-    /// A topic by id. One that does not exist is nobody's secret: the answer is UNKNOWN_TOPIC_ID.
+    /// A topic by id. An id that does not exist needs no authorization; the response is UNKNOWN_TOPIC_ID.
     TopicId(Uuid),
     /// A topic by name, whether it exists or not.
     TopicName(&'a str),
@@ -38,7 +38,7 @@ pub enum Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// What the lists know it by; none for a topic that is not there.
+    /// Returns the resource type and name used in ACLs, or `None` for an unknown topic id.
     #[must_use]
     pub fn resource(self, snapshot: &'a Snapshot) -> Option<(ResourceType, &'a str)> {
         match self {
@@ -61,27 +61,27 @@ impl<'a> From<&'a TopicRef> for Subject<'a> {
 impl<'a> From<&'a TopicKey> for Subject<'a> {
     fn from(topic: &'a TopicKey) -> Self {
         match topic {
-            // It came in as a string, so it still is one.
+            // The name was decoded from a string, so it is valid UTF-8.
             TopicKey::Name(name) => Self::TopicName(std::str::from_utf8(name).unwrap_or_default()),
             TopicKey::Id(id) => Self::TopicId(*id),
         }
     }
 }
 
-/// What a connection was allowed by one state of the access control lists.
+/// The operations that a connection was allowed under one version of the ACLs.
 #[derive(Debug, Default)]
 pub struct TopicRights {
-    /// The state's number.
+    /// The version of the ACLs.
     changes: u64,
-    /// Operations as bits.
+    /// Allowed operations, as a bit field per topic.
     by_id: BTreeMap<Uuid, i32>,
     by_name: BTreeMap<Box<str>, i32>,
-    /// The last one that was written to: a producer has no other.
+    /// The transactional id that was last written to. A producer uses only one.
     transactional_id: Option<Box<str>>,
 }
 
 impl TopicRights {
-    /// Forgets what another state has allowed.
+    /// Clears the cache if the ACL version has changed.
     fn renew(&mut self, changes: u64) {
         if self.changes != changes {
             *self = Self { changes, ..Self::default() };
@@ -110,22 +110,22 @@ impl TopicRights {
     }
 }
 
-/// Judges what one request names.
+/// Authorizes the resources of one request.
 pub struct TopicJudge<'a> {
-    /// The connection's shard.
+    /// Handler context of the connection's shard.
     pub context: &'a HandlerContext,
-    /// Where the request came from.
+    /// The connection that sent the request.
     pub connection: &'a mut Connection,
-    /// The metadata by which it is served.
+    /// The metadata snapshot that the request is served from.
     pub snapshot: &'a Snapshot,
-    /// Its API, for the log.
+    /// API name, for the audit log.
     pub api: &'static str,
-    /// What it does.
+    /// The operation to authorize.
     pub operation: Operation,
 }
 
 impl TopicJudge<'_> {
-    /// Whether the client may do it to this.
+    /// Returns whether the client may perform the operation on `subject`.
     pub fn may<'a>(&mut self, subject: impl Into<Subject<'a>>) -> bool {
         let Some(config) = &self.context.security.authorization else { return true };
         let subject = subject.into();
@@ -135,7 +135,7 @@ impl TopicJudge<'_> {
         }
         let Some((resource, name)) = subject.resource(self.snapshot) else { return true };
         let is_allowed = self.connection.access(self.context, self.api).may(self.operation, resource, name);
-        // Where nothing is enforced yet, this may be a refusal that is only logged.
+        // If ACLs are not enforced yet, "allowed" may be a denial that was only logged.
         if is_allowed && config.enforce {
             self.connection.rights.remember(self.operation, subject);
         }
@@ -143,16 +143,16 @@ impl TopicJudge<'_> {
     }
 }
 
-/// A client whose request waits. What it was allowed at first may be forbidden by the time of the answer.
+/// A client whose request is waiting. Its permissions may be revoked before the response is sent.
 pub struct Waiting {
     identity: Arc<Identity>,
     from: IpAddr,
-    /// The state of the lists by which the request was judged.
+    /// The version of the ACLs that authorized the request.
     changes: u64,
 }
 
 impl Waiting {
-    /// A client that begins to wait; none where no lists are used.
+    /// Captures a client whose request starts to wait. Returns `None` if ACLs are disabled.
     #[must_use]
     pub fn new(context: &HandlerContext, connection: &Connection, snapshot: &Snapshot) -> Option<Self> {
         context.security.authorization.as_ref()?;
@@ -160,13 +160,13 @@ impl Waiting {
         Some(Self { identity, from: connection.peer.ip(), changes: snapshot.security.changes })
     }
 
-    /// Whether the client would be turned away by now, as a new request is.
+    /// Returns whether a new request from this client would be rejected because the node's ACLs may be stale.
     #[must_use]
     pub fn is_turned_away(&self, context: &HandlerContext) -> bool {
         context.security.turns_away(&self.identity, self.from, clock::boottime_ms)
     }
 
-    /// What the client may do now; none when that is what it was.
+    /// Returns the client's current permissions, or `None` if the ACLs have not changed.
     #[must_use]
     pub fn changed_access(&self, context: &HandlerContext, api: &'static str) -> Option<Access> {
         let snapshot = context.router.snapshot();
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_remembered_is_the_operation_and_the_subject_until_the_lists_change() {
+    fn caches_operation_and_subject_until_the_acls_change() {
         let mut rights = TopicRights::default();
         let id = Subject::TopicId(Uuid::from_u128(7));
         let (name, transaction) = (Subject::TopicName("a"), Subject::TransactionalId("a"));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_remembers_so_many_topics() {
+    fn cache_holds_at_most_topics_max_entries() {
         let mut rights = TopicRights::default();
         for number in 0..2 * TOPICS_MAX as u128 {
             rights.remember(Operation::Read, Subject::TopicId(Uuid::from_u128(number)));

@@ -1,5 +1,5 @@
-//! What administrators ask about transactions: ListTransactions, DescribeTransactions, and WriteTxnMarkers to
-//! end one that hangs. Runs on the connection's shard.
+//! Transaction admin APIs: ListTransactions, DescribeTransactions, and WriteTxnMarkers for ending a hanging
+//! transaction. Runs on the connection's shard.
 
 use std::rc::Rc;
 
@@ -25,14 +25,15 @@ use crate::coordinator::transaction::{
 };
 use crate::shard::message::{MarkerItem, Reply, Request as Question};
 
-/// States of Kafka's that no transaction has here for others to see: they are known, and choose nothing.
+/// Kafka transaction states that are never visible in chronik. They are valid in a state filter, but match
+/// nothing.
 const PASSING_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// DescribeTransactions.
+/// Handles a DescribeTransactions request.
 pub async fn describe(context: Rc<HandlerContext>, request: DescribeTransactionsRequest) -> Response {
     let mut response = DescribeTransactionsResponse::default();
     for id in request.transactional_ids {
@@ -48,7 +49,7 @@ pub async fn describe(context: Rc<HandlerContext>, request: DescribeTransactions
 
 fn described(view: &TransactionView) -> TransactionState {
     let mut topics: Vec<TopicData> = Vec::new();
-    // By topic, in the order of the names.
+    // The partitions are sorted by topic name.
     for partition in &view.partitions {
         match topics.last_mut().filter(|last| **last.topic == *partition.topic) {
             Some(last) => last.partitions.push(partition.partition),
@@ -68,7 +69,7 @@ fn described(view: &TransactionView) -> TransactionState {
         .with_topics(topics)
 }
 
-/// ListTransactions, of the coordinators on this node.
+/// Handles a ListTransactions request, covering the coordinators on this node.
 pub async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest) -> Response {
     let mut response = ListTransactionsResponse::default();
     let is_known = |name: &&StrBytes| State::from_name(name).is_some() || PASSING_STATES.contains(&&***name);
@@ -79,7 +80,7 @@ pub async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest)
     let pattern = match pattern.map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose() {
         Ok(pattern) => pattern,
         Err(error) => {
-            tracing::debug!(%error, "ListTransactions with a pattern that is no regular expression");
+            tracing::debug!(%error, "the ListTransactions pattern is not a valid regular expression");
             response.error_code = ErrorCode::InvalidRegularExpression.code();
             return Response::ListTransactions(response);
         }
@@ -121,7 +122,7 @@ pub async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest)
     Response::ListTransactions(response)
 }
 
-/// WriteTxnMarkers, to the leaders of partitions on this node.
+/// Handles a WriteTxnMarkers request for partitions that this node leads.
 pub async fn write_markers(context: Rc<HandlerContext>, request: WriteTxnMarkersRequest) -> Response {
     let snapshot = context.router.snapshot();
     let mut response = WriteTxnMarkersResponse::default();

@@ -1,8 +1,8 @@
-//! What producers, and the brokers of Kafka's protocol, ask of transaction coordinators: AddPartitionsToTxn,
-//! AddOffsetsToTxn, EndTxn.
+//! Requests to transaction coordinators from producers and, in Kafka's protocol, from brokers:
+//! AddPartitionsToTxn, AddOffsetsToTxn and EndTxn.
 //!
-//! Runs on the connection's shard. A transactional id belongs to the partition of `__transaction_state` that
-//! the hash of its name picks; its coordinator lives with that partition.
+//! Runs on the connection's shard. The hash of a transactional id selects its partition of
+//! `__transaction_state`, and its coordinator runs on the shard that owns that partition.
 
 use std::rc::Rc;
 
@@ -34,12 +34,12 @@ use crate::shard::message::{Reply, Request as Question};
 pub(super) const MANY_FROM: i16 = 4;
 /// First version of AddPartitionsToTxn whose senders know TRANSACTION_ABORTABLE.
 const ABORTABLE_FROM: i16 = 5;
-/// First version of the three whose clients know PRODUCER_FENCED.
+/// First version of these three APIs whose clients know PRODUCER_FENCED.
 const FENCED_FROM: i16 = 2;
-/// First version of EndTxn that gives a new epoch (KIP-890).
+/// First version of EndTxn that returns a new epoch (KIP-890).
 const BUMPS_FROM: i16 = 5;
 
-/// Asks the coordinator of a transactional id that lives on this node.
+/// Sends a request to the coordinator of a transactional id, which must be on this node.
 pub(super) async fn ask(
     context: &HandlerContext,
     id: &str,
@@ -58,7 +58,7 @@ pub(super) async fn ask(
     }
 }
 
-/// As [`ask`]; the question is asked again with a new producer id if the coordinator needs one.
+/// Like [`ask`], but repeats the request with a new producer id if the coordinator needs one.
 pub(super) async fn ask_with_id(
     context: &HandlerContext,
     id: &str,
@@ -73,7 +73,7 @@ pub(super) async fn ask_with_id(
     }
 }
 
-/// Clients that do not know PRODUCER_FENCED know INVALID_PRODUCER_EPOCH.
+/// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for clients that do not know the former.
 pub(super) fn known_to(knows_fenced: bool, error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced if !knows_fenced => ErrorCode::InvalidProducerEpoch,
@@ -81,7 +81,8 @@ pub(super) fn known_to(knows_fenced: bool, error: ErrorCode) -> ErrorCode {
     }
 }
 
-/// AddPartitionsToTxn: up to version 3 one transaction, of a client; from 4 on several.
+/// Handles an AddPartitionsToTxn request: one transaction from a client up to version 3, and several from
+/// version 4.
 pub async fn add_partitions(
     context: Rc<HandlerContext>,
     version: i16,
@@ -119,7 +120,7 @@ async fn add_to(
     let partitions: Vec<(Name, i32)> =
         named.map(|(topic, partition)| (Name::from(topic), partition)).collect();
     if partitions.iter().any(|(topic, partition)| refusal(topic, *partition).is_some()) {
-        // All or none: the others are told that they were not tried.
+        // The request is atomic: the valid partitions get OPERATION_NOT_ATTEMPTED.
         return results(&transaction.topics, |_, topic, partition| {
             refusal(topic, partition).unwrap_or(ErrorCode::OperationNotAttempted)
         });
@@ -146,8 +147,8 @@ async fn add_to(
     }
 }
 
-/// Why a partition cannot take part, whoever asks. No client writes to the topics in which the broker keeps
-/// state: only coordinators do, which ask in newer versions.
+/// Returns the error if a partition cannot join a transaction, regardless of ACLs. Clients may not write to
+/// internal topics; only coordinators may, and they use the newer versions.
 pub(super) fn refuse_partition(
     snapshot: &Snapshot,
     version: i16,
@@ -160,7 +161,8 @@ pub(super) fn refuse_partition(
     }
 }
 
-/// A row for each partition; `error` is told its place among all, its topic and its number.
+/// Builds a result row for each partition. `error` receives the partition's position in the whole request,
+/// its topic and its index.
 pub(super) fn results(
     topics: &[AddPartitionsToTxnTopic],
     error: impl Fn(usize, &str, i32) -> ErrorCode,
@@ -182,7 +184,8 @@ pub(super) fn results(
     topics.iter().map(topic).collect()
 }
 
-/// AddOffsetsToTxn: the partition that keeps the group's offsets takes part.
+/// Handles an AddOffsetsToTxn request by adding the group's `__consumer_offsets` partition to the
+/// transaction.
 pub async fn add_offsets(
     context: Rc<HandlerContext>,
     version: i16,
@@ -212,7 +215,7 @@ pub async fn add_offsets(
     Response::AddOffsetsToTxn(AddOffsetsToTxnResponse::default().with_error_code(error.code()))
 }
 
-/// EndTxn: commits or aborts.
+/// Handles an EndTxn request, which commits or aborts the transaction.
 pub async fn end(context: Rc<HandlerContext>, version: i16, request: EndTxnRequest) -> Response {
     let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
     let bumps = version >= BUMPS_FROM;

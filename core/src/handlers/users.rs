@@ -1,10 +1,10 @@
-//! DescribeUserScramCredentials and AlterUserScramCredentials 0: the passwords of users.
+//! DescribeUserScramCredentials and AlterUserScramCredentials, version 0: user passwords.
 //!
-//! Runs on the connection's shard. What is known of passwords is described from the snapshot, without
-//! anything that could help to log in; a change is the metadata leader's.
+//! Runs on the connection's shard. Credentials are described from the metadata snapshot, omitting anything
+//! that could help someone authenticate. Changes go to the active controller.
 //!
-//! Invariant: the salted password of a request, which is as good as the password, ends here. What goes on is
-//! what is stored of it.
+//! Invariant: the salted password in a request is as sensitive as the password and is never forwarded. Only
+//! the stored credential derived from it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -33,10 +33,10 @@ use crate::metadata::controller::users::result_of;
 use crate::metadata::security::{PasswordChange, SecurityState, UserKey, UserResult};
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
-const WITHOUT_TLS: &str = "Whoever has read this request on its way could use its passwords: choose others, and send \
-    them over a listener with TLS or from the node's own machine, or set users.set_without_tls";
+const WITHOUT_TLS: &str = "This request was sent unencrypted, so its passwords may have been intercepted. Choose new passwords \
+     and send them over a listener with TLS or from the node's own machine, or set users.set_without_tls";
 
-/// Answers the two, which came by this listener; none for any other request.
+/// Handles the two SCRAM credential APIs, received on `listener`. Returns `None` for any other request.
 pub async fn answer(
     context: &Rc<HandlerContext>,
     listener: &str,
@@ -67,7 +67,7 @@ pub async fn answer(
     })
 }
 
-/// Mechanisms and iterations of the users that are named, or of all.
+/// Lists the mechanisms and iteration counts of the named users, or of all users if none is named.
 fn describe(
     state: &SecurityState,
     request: &DescribeUserScramCredentialsRequest,
@@ -122,7 +122,8 @@ async fn alter(
     response(results)
 }
 
-/// The changes that can be asked for, and the users whose changes cannot: all of a user's are made, or none.
+/// Splits a request into valid changes and error results. If any change for a user is invalid, all changes
+/// for that user are rejected.
 fn sort_out(request: &AlterUserScramCredentialsRequest) -> (Vec<PasswordChange>, Vec<UserResult>) {
     let deletions =
         request.deletions.iter().map(|row| (&row.name, key(&row.name, row.mechanism).map(|key| (key, None))));
@@ -137,7 +138,7 @@ fn sort_out(request: &AlterUserScramCredentialsRequest) -> (Vec<PasswordChange>,
     for (user, change) in deletions.chain(upsertions) {
         match change {
             Ok((key, credential)) => changes.push(PasswordChange { key, credential }),
-            // The first one counts.
+            // Report only the user's first error.
             Err(why) => _ = refused.entry(user.as_str()).or_insert(why),
         }
     }
@@ -150,7 +151,7 @@ fn key(user: &StrBytes, mechanism: i8) -> Result<UserKey, RowError> {
     if user.is_empty() {
         return Err(RowError::new(ResponseError::UnacceptableCredential, "Username must not be empty"));
     }
-    // A user that no access control list could name. Kafka takes it.
+    // Unlike Kafka, reject a user name that could not appear in an ACL.
     check_principal(&Principal::user(user).to_string())
         .map_err(|why| RowError::new(ResponseError::UnacceptableCredential, why))?;
     let known = Mechanism::ALL.into_iter().find(|known| known.code() == Some(mechanism));
@@ -159,7 +160,7 @@ fn key(user: &StrBytes, mechanism: i8) -> Result<UserKey, RowError> {
 }
 
 fn credential(mechanism: Mechanism, row: &ScramCredentialUpsertion) -> Result<Credential, RowError> {
-    // Less than none is too few.
+    // A negative count is rejected as too few iterations.
     let iterations = u32::try_from(row.iterations).unwrap_or(0);
     Credential::of_salted_password(mechanism, row.salt.to_vec(), iterations, &row.salted_password)
         .map(Credential::with_decoy_secret)
@@ -176,7 +177,7 @@ fn response(results: Vec<UserResult>) -> AlterUserScramCredentialsResponse {
     AlterUserScramCredentialsResponse::default().with_results(results.into_iter().map(row).collect())
 }
 
-/// Every user of an AlterUserScramCredentials refused.
+/// Builds an AlterUserScramCredentials response in which every user has the given error.
 pub(super) fn refused(
     request: &AlterUserScramCredentialsRequest,
     code: ResponseError,
@@ -228,9 +229,9 @@ mod tests {
         (changes.collect(), refused.into_iter().map(|row| (row.user, row.code)).collect())
     }
 
-    /// Codes and their order are Kafka's (`ScramControlManager`).
+    /// The error codes and their precedence are Kafka's (`ScramControlManager`).
     #[test]
-    fn a_user_whose_change_cannot_be_made_holds_up_no_other() {
+    fn invalid_change_for_one_user_does_not_block_other_users() {
         let (changes, refused) = sorted(
             vec![forget("a", 1), forget("b", 3), forget("", 1)],
             vec![
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_on_does_not_show_the_salted_password() {
+    fn forwarded_change_does_not_contain_the_salted_password() {
         let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![set("a", 1, 4096)]);
         let (changes, _) = sort_out(&request);
         let forwarded = serde_json::to_string(&changes).unwrap();
@@ -258,7 +259,7 @@ mod tests {
         assert!(forwarded.contains(stored.trim_end_matches('}')));
         let secret =
             |changes: &[PasswordChange]| changes[0].credential.as_ref().unwrap().as_decoy().secret.to_vec();
-        assert_ne!(secret(&changes), secret(&sort_out(&request).0), "decoys follow from no password");
+        assert_ne!(secret(&changes), secret(&sort_out(&request).0), "the decoy secret is not derived from the password");
         assert!(forwarded.contains("stored_key") && !forwarded.contains("BwcHBwcH"), "{forwarded}");
     }
 

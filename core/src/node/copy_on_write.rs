@@ -1,11 +1,10 @@
-//! File systems that write new data for old blocks elsewhere, and so may meet a full disk where others
-//! cannot.
+//! Handling of copy-on-write file systems, on which even an overwrite can fail because the disk is full.
 //!
-//! The write-ahead log writes over blocks that it has filled before, so that a full disk is met when a
-//! segment is made and not when a record waits for its acknowledgement. btrfs writes in place where it is
-//! asked to; ZFS and bcachefs cannot. They are served all the same: a turn that the disk does not take is
-//! written as soon as there is room, and meanwhile produce is refused (`runtime::pump`). The same goes for
-//! XFS whose files share blocks with a copy, which cannot be seen beforehand, and for a btrfs snapshot.
+//! The WAL overwrites preallocated, zero-filled blocks, so that a full disk is detected when a segment is
+//! created rather than while a record waits for its acknowledgement. btrfs can be told to overwrite in place;
+//! ZFS and bcachefs cannot. They are still supported: a WAL write that fails for lack of space is retried as
+//! soon as space is free, and produce requests are rejected until then (`runtime::pump`). The same applies to
+//! btrfs snapshots, and to XFS files that share blocks with a copy, which cannot be detected in advance.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,18 +16,18 @@ const BTRFS: FsWord = 0x9123_683E;
 const ZFS: FsWord = 0x2FC1_2FC1;
 const BCACHEFS: FsWord = 0xCA45_1A4E;
 
-/// How a file system writes over old blocks.
+/// How a file system overwrites existing blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Overwrites {
     /// In place.
     InPlace,
-    /// In place in files that were made in a directory with the flag `C` (`chattr +C`).
+    /// In place, for files created in a directory with the `C` attribute (`chattr +C`).
     InPlaceIfAsked,
-    /// Elsewhere, always.
+    /// Always copy-on-write. Contains the file system's name.
     Elsewhere(&'static str),
 }
 
-/// By the number that `statfs` gives for its type.
+/// Classifies a file system by its `statfs` type number.
 fn overwrites(file_system: FsWord) -> Overwrites {
     match file_system {
         BTRFS => Overwrites::InPlaceIfAsked,
@@ -38,28 +37,30 @@ fn overwrites(file_system: FsWord) -> Overwrites {
     }
 }
 
-/// Has the log's segments written in place if the file system can do it, and says so in the log if it cannot.
+/// Disables copy-on-write for the WAL segments if the file system allows it, and logs a warning if it does
+/// not.
 ///
 /// # Errors
-/// When the log's directory cannot be made.
+/// If the WAL directory cannot be created.
 pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
     let file_system = rustix::fs::statfs(data_dir)?.f_type;
     let why = match overwrites(file_system) {
         Overwrites::InPlace => return Ok(()),
-        Overwrites::Elsewhere(name) => format!("it is on {name}"),
+        Overwrites::Elsewhere(name) => format!("the file system is {name}"),
         Overwrites::InPlaceIfAsked => {
             let log = data_dir.join("wal");
             create_dirs_durably(&OsDisk, &log)?;
             match ask_in_place(&log) {
                 Ok(true) => return Ok(()),
-                Ok(false) => "it is on btrfs, with a log that was begun without `chattr +C`".to_owned(),
-                Err(error) => format!("it is on btrfs, which refuses `chattr +C` ({error})"),
+                Ok(false) => "the file system is btrfs and the WAL was created without `chattr +C`".to_owned(),
+                Err(error) => format!("the file system is btrfs and `chattr +C` failed ({error})"),
             }
         }
     };
     tracing::warn!(
         path = %data_dir.display(),
-        "this file system does not write the log in place: {why}; keep some space free, on a full disk produce is refused at once"
+        "the WAL is not overwritten in place because {why}; keep some disk space free, since produce \
+         requests are rejected as soon as the disk is full"
     );
     Ok(())
 }
@@ -69,15 +70,17 @@ pub(super) fn writes_in_place(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|system| overwrites(system.f_type) == Overwrites::InPlace)
 }
 
-/// Whether large batches may go straight to partitions' files here (core/docs/large-batches.md): blocks that
-/// are allocated are written in place, and past the page cache. `known` is a file in the directory.
+/// Returns whether large batches can be written directly to partition files (core/docs/large-batches.md).
+/// This requires in-place overwrites of allocated blocks and `O_DIRECT`. `known` is an existing file in the
+/// directory.
 pub(super) fn takes_placed_batches(known: &Path) -> bool {
     writes_in_place(known)
         && rustix::fs::open(known, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).is_ok()
 }
 
-/// Sets the flag on the log's directory and on those of the shards, which new files in them inherit. False
-/// when there are files already: these keep their old flags.
+/// Sets the `C` attribute on the WAL directory and its per-shard directories, so that new files inherit it.
+/// Returns false if a directory without the attribute already has files, because those keep their old
+/// attributes.
 fn ask_in_place(log: &Path) -> io::Result<bool> {
     let mut all_new = true;
     let shards = OsDisk.list_dir(log)?.into_iter().filter(|entry| entry.is_dir);
@@ -99,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_file_system_is_known_for_how_it_overwrites() {
+    fn classifies_file_systems_by_how_they_overwrite() {
         assert_eq!(overwrites(0x9123_683E), Overwrites::InPlaceIfAsked);
         assert_eq!(overwrites(0x2FC1_2FC1), Overwrites::Elsewhere("ZFS"));
         assert_eq!(overwrites(0xEF53), Overwrites::InPlace, "ext4");

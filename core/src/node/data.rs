@@ -1,8 +1,8 @@
-//! Opens a node's data, from the files of the last run to shards that are ready to be opened: identity, shard
-//! count, recovery of the WALs and of the metadata log, tidying.
+//! Turns the files of the previous run into shards that are ready to open: identity, shard count, recovery of
+//! the WALs and the metadata log, and cleanup.
 //!
-//! Blocking, through [`Disk`] alone, with nothing drawn from the machine: clock, randomness and sizes come in
-//! with [`DataSetup`]. So the simulator of `tests/` starts nodes with this very code.
+//! Blocking. All I/O goes through [`Disk`], and the clock, randomness and sizes come from [`DataSetup`]
+//! rather than from the machine. This lets the simulator in `tests/` start nodes with the same code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -31,58 +31,59 @@ use crate::shard::replication::Budgets;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 use crate::shard::{Shard, ShardLimits};
 
-/// What the data of a node are opened with.
+/// Parameters for opening a node's data.
 #[derive(Clone, Debug)]
 pub struct DataSetup {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// The nodes that are to form a cluster, this one included; empty for a node on its own.
+    /// The nodes that form the cluster, including this one; empty for a standalone node.
     pub peers: BTreeMap<NodeId, Peer>,
-    /// Its data directory.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// How many shards it is to have.
+    /// The desired number of shards.
     pub shards: u16,
-    /// The sizes of the WALs; directory and identity are put in for each shard.
+    /// WAL sizes. The directory and identity are filled in per shard.
     pub wal: WalConfig,
-    /// The bounds of each shard.
+    /// Per-shard limits.
     pub limits: ShardLimits,
     /// The broker configs that the node was started with, by Kafka's names.
     pub configs: BTreeMap<String, String>,
-    /// Whom a new cluster knows.
+    /// Initial users of a new cluster.
     pub first_users: Vec<PasswordChange>,
-    /// How long clients are judged by what this node knows of them: shard 0 sees to it.
+    /// Metadata freshness, which limits how long this node may authorize clients with stale ACLs. Shard 0
+    /// maintains it.
     pub recency: Arc<Recency>,
-    /// The partition files that are kept open.
+    /// Cache of open partition files.
     pub files: Arc<FileCache>,
-    /// WALs that are read at the same time.
+    /// Number of WALs to recover in parallel.
     pub recovery_threads: usize,
-    /// For election timeouts, ids and member names; another one at each start.
+    /// Random seed for election timeouts, ids and member names. Differs on each start.
     pub seed: u64,
-    /// Unix time at the start.
+    /// Unix time at startup.
     pub wall_ms: i64,
 }
 
 /// A shard about to start: its seed and what was recovered.
 pub struct ShardStart {
-    /// What it is started with.
+    /// The shard's startup parameters.
     pub seed: ShardSeed,
-    /// What its WAL holds.
+    /// The state recovered from the shard's WAL.
     pub recovered: Recovered,
-    /// The first snapshot.
+    /// The initial metadata snapshot.
     pub snapshot: Arc<Snapshot>,
-    /// On shard 0, the metadata.
+    /// The metadata log and controller; present only on shard 0.
     pub metadata: Option<MetadataPart>,
-    /// The nodes that are to form a cluster.
+    /// The nodes that form the cluster.
     peers: Vec<NodeId>,
 }
 
 impl ShardStart {
-    /// Opens the shard. Shard 0 sets out to form a cluster, or join one, if it has no metadata yet.
+    /// Opens the shard. If shard 0 has no metadata yet, it starts to form or join a cluster.
     ///
     /// # Errors
-    /// When the disk fails or a group's state does not hold together.
+    /// If the disk fails or the state of a Raft group is inconsistent.
     pub fn open(self, disk: &dyn Disk) -> Result<Shard, OpenError> {
-        // A lack of descriptors is no damage.
+        // Running out of file descriptors must not be mistaken for corruption.
         let disk = &Patient(disk);
         let mut shard = Shard::open(disk, &self.seed, self.recovered, self.snapshot, self.metadata)?;
         shard.begin_cluster(&self.peers)?;
@@ -90,18 +91,19 @@ impl ShardStart {
     }
 }
 
-/// Brings the WALs of a data directory to the shard count of the setup.
+/// Reshards the WALs of a data directory to the shard count in `setup`.
 ///
 /// # Errors
-/// When something is damaged, or of the disk. Nothing is lost; the next start tries again.
+/// On corruption or an I/O error. No data is lost, and the next start retries.
 pub fn fit_shards(disk: &dyn Disk, setup: &DataSetup, identity: Identity) -> Result<Identity, StartError> {
     Ok(reshard(&Patient(disk), &setup.data_dir, identity, setup.shards, &setup.wal)?)
 }
 
-/// Recovers the WALs and the metadata log and tidies the data directory. `own` is how the node registers.
+/// Recovers the WALs and the metadata log, and cleans up the data directory. `own` is this node's broker
+/// registration.
 ///
 /// # Errors
-/// The first thing that is in the way. Nothing is served yet, so a refusal loses nothing.
+/// The first problem found. Nothing is being served yet, so failing loses no data.
 pub fn open_shards(
     disk: &dyn Disk,
     setup: &DataSetup,
@@ -121,11 +123,11 @@ pub fn open_shards(
     if log.is_missing()
         && let Some(id) = &identity.cluster_id
     {
-        // It may have voted: as the same replica, without its log, it must not do so again
+        // The node may have voted. Having lost its Raft log, it must not vote again as the same replica
         // (core/docs/safety.md, rule 8).
         return Err(OpenError::Metadata(format!(
-            "it is missing, though meta.properties names the cluster {id}: restore the data directory, or empty it \
-             wholly, so that the other nodes fill it anew"
+            "it is missing, although meta.properties names the cluster {id}: restore the data directory, or \
+             empty it completely so that the node replicates from the other nodes again"
         ))
         .into());
     }
@@ -148,7 +150,7 @@ pub fn open_shards(
     Ok(starts.collect())
 }
 
-/// Recovers the WALs of all shards, in their order, several at a time.
+/// Recovers the WALs of all shards, `threads` at a time, and returns the results in shard order.
 fn recover_wals(disk: &dyn Disk, seeds: &[ShardSeed], threads: usize) -> Result<Vec<Recovered>, OpenError> {
     if threads <= 1 || seeds.len() == 1 {
         return seeds.iter().map(|seed| recover_wal(disk, seed)).collect();
@@ -180,7 +182,7 @@ fn seeds(setup: &DataSetup, identity: &Identity) -> Vec<ShardSeed> {
             wal: setup.wal.of_shard(&setup.data_dir, identity, shard),
             files: setup.files.clone(),
             budgets: budgets.clone(),
-            // Another one for each shard, all from the one of this start.
+            // Derive a different seed for each shard from the node's seed.
             seed: setup.seed.wrapping_add(u64::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             wall_ms: setup.wall_ms,
             metrics: Arc::new(ShardMetrics::default()),
@@ -189,9 +191,9 @@ fn seeds(setup: &DataSetup, identity: &Identity) -> Vec<ShardSeed> {
     (0..identity.shards).map(seed).collect()
 }
 
-/// Finishes deletions and moves what is no replica of this node aside. The metadata may be older than the
-/// cluster's, but never older than the node's own actions: no part of the node acts on an entry before this
-/// disk knows that it is committed.
+/// Completes pending deletions, and moves aside any directory that is not a replica of this node. This is
+/// safe because the local metadata, while possibly behind the cluster's, is never behind the node's own
+/// actions: the node acts on an entry only after its disk records the entry as committed.
 fn tidy(disk: &dyn Disk, setup: &DataSetup, snapshot: &Snapshot) -> Result<(), StartError> {
     let mut known = BTreeSet::from([metadata_identity()]);
     for topic in snapshot.topics.values() {

@@ -1,45 +1,45 @@
-//! How the file descriptors that the system lets this process have are shared out. Pure; asked once, at the
-//! start.
+//! Divides the process's file descriptor limit among its uses. Pure; computed once at startup.
 //!
 //! ```text
-//! limit = the node's own (rings, mailboxes, WAL, jobs) + links with other nodes + files of partitions + connections of clients
+//! limit = the node's own (rings, mailboxes, WAL, jobs) + peer connections + partition files + client connections
 //! ```
-//! The files of partitions are a cache ([`chronik_wal::partition::FileCache`]): a few are enough for any
-//! number of partitions. A client beyond its share is refused, so that nothing on the disk ever waits for a
-//! descriptor.
+//! Open partition files are a cache ([`chronik_wal::partition::FileCache`]), so a few descriptors are enough
+//! for any number of partitions. Client connections beyond their share are rejected, so that disk I/O never
+//! waits for a descriptor.
 
-/// Descriptors of a node without a shard: standard streams, lock, listeners, signals, the admin endpoint with
-/// its connections.
+/// Descriptors that a node needs apart from its shards: standard streams, lock, listeners, signals, and the
+/// admin endpoint with its connections.
 const NODE: usize = 64;
-/// Of a shard: three rings with their bells, mailboxes, the WAL, and what its two helper threads have open at
-/// a moment.
+/// Descriptors per shard: three rings with their wake-up descriptors, mailboxes, the WAL, and the files that
+/// its two helper threads have open at one time.
 const SHARD: usize = 24;
-/// Partition files that a node keeps open at least, and at most: more gain nothing.
+/// Minimum and maximum number of partition files that a node keeps open. More than the maximum brings no
+/// benefit.
 const FILES_MIN: usize = 32;
 const FILES_MAX: usize = 8_192;
-/// Connections that a node takes at least, or it does not start.
+/// Minimum number of client connections that the limit must allow for the node to start.
 const CONNECTIONS_MIN: usize = 64;
-/// Links that other nodes may have with this one: sixteen nodes of 256 shards.
+/// Maximum number of inbound peer connections: enough for sixteen nodes of 256 shards.
 const LINKS_MAX: usize = 4_096;
 
-/// The share of each use of descriptors.
+/// The number of descriptors assigned to each use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Descriptors {
-    /// What the system allows.
+    /// The process's open file limit.
     pub(super) limit: usize,
-    /// Connections of clients.
+    /// Client connections.
     pub(super) connections: usize,
-    /// Files of partitions that stay open.
+    /// Open partition files.
     pub(super) files: usize,
-    /// Connections on the port for other nodes.
+    /// Inbound peer connections.
     pub(super) links: usize,
 }
 
 /// The limit is too low for the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the limit of open files is {limit}, this node with {shards} shard(s) needs {needed} at least: `ulimit -n 65536`, or \
-     LimitNOFILE=65536 in the unit file"
+    "the open file limit is {limit}, but this node with {shards} shard(s) needs at least {needed}: run \
+     `ulimit -n 65536`, or set LimitNOFILE=65536 in the unit file"
 )]
 pub struct TooFewDescriptors {
     limit: usize,
@@ -48,11 +48,11 @@ pub struct TooFewDescriptors {
 }
 
 impl Descriptors {
-    /// Shares out a limit. Of a node with others a quarter is for links, half of it for those that others
-    /// make.
+    /// Divides `limit` among the uses. On a node with peers, up to a quarter goes to peer connections, half
+    /// of that to inbound ones.
     ///
     /// # Errors
-    /// When it is too low.
+    /// If the limit is too low.
     pub(super) fn share(limit: u64, shards: u16, has_peers: bool) -> Result<Self, TooFewDescriptors> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let own = NODE + SHARD * usize::from(shards);
@@ -67,12 +67,13 @@ impl Descriptors {
         Ok(Self { limit, connections, files, links })
     }
 
-    /// Says in one line what the limit allows.
+    /// Logs what the limit allows.
     pub(super) fn tell(&self) {
         let Self { limit, connections, files, .. } = *self;
         tracing::info!(
-            "open files: the limit of {limit} allows {connections} connections, and {files} partition files open at once, of any \
-             number of partitions; `ulimit -n` or LimitNOFILE= raises it"
+            "open files: the limit of {limit} allows {connections} connections and {files} open partition \
+             files (the number of partitions is not limited by this); raise it with `ulimit -n` or \
+             LimitNOFILE="
         );
     }
 }
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_low_limit_serves_a_small_node_and_names_the_remedy_to_a_large_one() {
+    fn low_limit_suits_a_small_node_and_gives_a_large_node_a_helpful_error() {
         let shared = Descriptors::share(1_024, 2, false).unwrap();
         assert!(shared.connections > 500 && shared.files > 200, "{shared:?}");
         assert!(Descriptors::share(256, 2, false).is_ok());
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn no_limit_is_a_large_one() {
+    fn unlimited_descriptors_give_the_maximum_shares() {
         let shared = Descriptors::share(u64::MAX, 4, true).unwrap();
         assert_eq!((shared.files, shared.links), (FILES_MAX, LINKS_MAX));
     }

@@ -11,13 +11,13 @@ use chronik_wal::shard_wal::WalConfig;
 const RESERVE_SHARD_BYTES: u64 = 64 << 20;
 const RESERVE_SHARDS_MIN: u16 = 4;
 
-/// Shortest full WAL segment.
+/// Minimum size of a full-size WAL segment.
 const SEGMENT_BYTES_MIN: u64 = 16 << 20;
 
-/// Most disk space that the WALs of an idle node take for segments that are prepared before any load.
+/// Maximum disk space that the WALs of an idle node use for segments prepared in advance.
 const IDLE_BYTES_MAX: u64 = 288 << 20;
 
-/// The first segment of a WAL that prepares a full one at once.
+/// Size of the first segment of a WAL that prepares a full-size segment at startup.
 const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The size of the file system that holds `path`; unlimited if it does not report one.
@@ -26,7 +26,7 @@ pub(super) fn size_bytes(path: &Path) -> u64 {
     if size == 0 { u64::MAX } else { size }
 }
 
-/// The default of `disk_reserve`; none on a file system that does not report its space.
+/// Returns the default `disk_reserve`, which is 0 on a file system that does not report its size.
 pub(super) fn default_reserve(disk_bytes: u64, shards: u16) -> u64 {
     match disk_bytes {
         u64::MAX => 0,
@@ -34,8 +34,8 @@ pub(super) fn default_reserve(disk_bytes: u64, shards: u16) -> u64 {
     }
 }
 
-/// Shortens the segments for a small disk. With few shards, full ones are prepared at the start: filling them
-/// later slows the first load down.
+/// Reduces the WAL segment size on a small disk. With few shards, full-size segments are prepared at startup,
+/// because zero-filling them later would slow down the first traffic.
 pub(super) fn fit_wal(wal: &mut WalConfig, disk_bytes: u64, shards: u16) {
     while wal.segment_bytes > SEGMENT_BYTES_MIN && 4 * wal.segment_bytes * u64::from(shards) > disk_bytes / 8
     {

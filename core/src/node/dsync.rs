@@ -1,9 +1,9 @@
-//! Decides at the start how WAL writes become durable: by one write with `RWF_DSYNC`, or by a write and an
-//! `fdatasync`. Both are equally durable. Blocks; runs on the main thread.
+//! Decides at startup how WAL writes are made durable: by one write with `RWF_DSYNC`, or by a write followed
+//! by `fdatasync`. Both are equally durable. Blocking; runs on the main thread.
 //!
-//! `RWF_DSYNC` can gain only on a device with forced unit access (FUA) or without a volatile cache. Elsewhere its
-//! flush waits for a kernel worker, for milliseconds on a busy machine (`chronik_wal::disk::uring`). Some drives are
-//! slow with FUA, so both ways are timed.
+//! `RWF_DSYNC` can be faster only on a device that has forced unit access (FUA) or no volatile cache. On
+//! other devices its flush waits for a kernel worker, which takes milliseconds on a busy machine
+//! (`chronik_wal::disk::uring`). Some drives are slow with FUA, so both methods are timed.
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice};
@@ -15,10 +15,10 @@ use chronik_wal::disk::{AlignedBuffer, BLOCK_BYTES};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::ReadWriteFlags;
 
-/// Timed writes of each kind.
+/// Number of timed writes per method.
 const ROUNDS: usize = 15;
 
-/// Whether the WAL in `directory` is faster with `RWF_DSYNC`. Any error means no.
+/// Returns whether the WAL in `directory` is faster with `RWF_DSYNC`. Returns false on any error.
 pub(super) fn is_faster(directory: &Path) -> bool {
     if !device_of(directory).is_some_and(|device| needs_no_flush(&device)) {
         return false;
@@ -41,7 +41,7 @@ fn device_of(path: &Path) -> Option<PathBuf> {
 }
 
 fn needs_no_flush(device: &Path) -> bool {
-    // A disk partition has the queue of its disk.
+    // A disk partition uses the queue of its parent disk.
     let says = |name: &str, value: &str| {
         let read = |queue: &str| fs::read_to_string(device.join(queue).join(name));
         read("queue").or_else(|_| read("../queue")).is_ok_and(|text| text.trim() == value)
@@ -49,7 +49,8 @@ fn needs_no_flush(device: &Path) -> bool {
     says("fua", "1") || says("write_cache", "write through")
 }
 
-/// The median time of a block written with `RWF_DSYNC`, and of one written and synced. The file has no name.
+/// Returns the median time to write a block with `RWF_DSYNC`, and with a separate sync. Uses an unnamed
+/// temporary file.
 fn time_writes(directory: &Path) -> io::Result<[Duration; 2]> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR)?);
@@ -92,7 +93,7 @@ mod tests {
 
     #[test]
     fn the_timing_leaves_no_file() {
-        // Beside this program, which lies on a real disk, as O_DIRECT needs.
+        // Use the test binary's directory, which is on a real disk, as O_DIRECT requires.
         let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         assert!(time_writes(root.path()).unwrap().iter().all(|time| !time.is_zero()));
         assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);

@@ -1,6 +1,7 @@
-//! `log dump`: every segment at a path, of the WAL and of partitions, printed one after the other.
+//! `log dump`: prints every WAL segment and partition log segment under a path.
 //!
-//! Reads only, on the main thread. A file that cannot be read to its end is named, and the next one follows.
+//! Read-only; runs on the main thread. A file that cannot be read completely is reported, and the dump
+//! continues with the next file.
 
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -11,10 +12,11 @@ use chronik_wal::records::Detail;
 use chronik_wal::recovery::{dump_segment, is_segment};
 use chronik_wal::write_cache::{cache_path, dump_cache};
 
-/// Prints to standard output. A reader that has seen enough and closed it, as `head` does, is no failure.
+/// Prints the dump to standard output. It is not an error if the reader closes the pipe early, as `head`
+/// does.
 ///
 /// # Errors
-/// One line: what could not be read.
+/// One line for each file that could not be read.
 pub fn to_stdout(path: &Path, detail: Detail) -> Result<(), String> {
     let mut out = Output { out: BufWriter::new(io::stdout().lock()), is_closed: false };
     let outcome = dump(&OsDisk, path, detail, &mut out)
@@ -22,16 +24,16 @@ pub fn to_stdout(path: &Path, detail: Detail) -> Result<(), String> {
     if out.is_closed { Ok(()) } else { outcome }
 }
 
-/// Writes what the file, or every segment below the directory, holds.
+/// Dumps a file, or every segment below a directory.
 fn dump(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut Output<impl Write>) -> Result<(), String> {
     if disk.exists(path).is_ok_and(|is_there| !is_there) {
-        return Err(format!("there is no {}", path.display()));
+        return Err(format!("{} does not exist", path.display()));
     }
     let Ok(_) = disk.list_dir(path) else { return one(disk, path, detail, out) };
     let mut files = Vec::new();
     find(disk, path, &mut files)?;
     if files.is_empty() {
-        return Err(format!("{} holds no segment, neither *.log nor *.wal", path.display()));
+        return Err(format!("{} contains no segment files (*.log or *.wal)", path.display()));
     }
     let mut failed = Vec::new();
     for file in files {
@@ -56,7 +58,7 @@ fn one(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> Res
     }
 }
 
-/// The segments below a directory, by name.
+/// Collects the segments below a directory, sorted by name.
 fn find(disk: &dyn Disk, directory: &Path, files: &mut Vec<PathBuf>) -> Result<(), String> {
     let entries = disk.list_dir(directory);
     let mut entries = entries.map_err(|error| format!("{}: {error}", directory.display()))?;
@@ -72,7 +74,7 @@ fn find(disk: &dyn Disk, directory: &Path, files: &mut Vec<PathBuf>) -> Result<(
     Ok(())
 }
 
-/// Remembers that the reader of the output has gone: the errors above do not tell this.
+/// A writer that records a broken pipe, which the string errors above do not preserve.
 struct Output<W> {
     out: W,
     is_closed: bool,

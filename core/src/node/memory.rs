@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::shard::ShardLimits;
 
-/// Memory of one connection with its buffers in the kernel, and of one idempotent producer; about.
+/// Approximate memory use of one connection, including its kernel buffers, and of one idempotent producer.
 const CONNECTION_BYTES: u64 = 6 << 10;
 const PRODUCER_BYTES: u64 = 300;
 
@@ -25,7 +25,7 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// The budget of a node with this `memory` setting. Logs it.
+    /// Creates and logs the budget for the configured `memory` setting.
     pub(super) fn choose(configured: Option<u64>, shards: u16) -> Self {
         let available = available_bytes();
         let budget = Self::new(configured.unwrap_or(available), shards);
@@ -50,35 +50,35 @@ impl MemoryBudget {
         Self { total_bytes, shard_bytes: (total_bytes / u64::from(shards)).max(SHARD_BYTES_MIN) }
     }
 
-    /// `limits`, lowered to the shares of one shard.
+    /// Returns `limits`, lowered to fit the budget of one shard.
     pub(super) fn limit(&self, limits: ShardLimits) -> ShardLimits {
         ShardLimits {
             tail_bytes_max: limits.tail_bytes_max.min(self.shard_bytes / 5),
             fetch_bytes_max: self.response_bytes() as u64,
             compaction_bytes_max: self.shard_bytes / 16,
-            // Nothing else holds memory yet.
+            // During recovery nothing else uses memory yet.
             recovery_bytes_max: self.shard_bytes / 4,
             producers_max: limits.producers_max.min(self.shard_bytes / 8 / PRODUCER_BYTES),
             ..limits
         }
     }
 
-    /// Bytes of the requests of one shard.
+    /// Returns the per-shard budget for requests.
     pub(super) fn request_bytes(&self) -> usize {
         (self.shard_bytes / 10).min(256 << 20) as usize
     }
 
-    /// Bytes of the write cache of one shard: whole MiB.
+    /// Returns the per-shard size of the write cache, rounded down to whole MiB.
     pub(super) fn write_cache_bytes(&self) -> usize {
         ((self.shard_bytes / 32) >> 20 << 20) as usize
     }
 
-    /// Bytes of the unsent responses of one shard.
+    /// Returns the per-shard budget for unsent responses.
     pub(super) fn response_bytes(&self) -> usize {
         (self.shard_bytes / 12).min(128 << 20) as usize
     }
 
-    /// Connections of the node.
+    /// Returns the maximum number of connections to the node.
     pub(super) fn connections(&self) -> usize {
         usize::try_from(self.total_bytes / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX)
     }
@@ -89,13 +89,13 @@ fn available_bytes() -> u64 {
     let info = rustix::system::sysinfo();
     let machine = (info.totalram as usize as u64).saturating_mul(info.mem_unit.into());
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    // "max", the word for no limit, is not a number.
+    // "max" means no limit and does not parse as a number.
     let read = |path| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
     limit_files(&cgroups).into_iter().filter_map(read).fold(machine, u64::min)
 }
 
-/// The files that may limit a process with this `/proc/self/cgroup`: of its cgroup and of all above it. In a
-/// container without a cgroup namespace only the topmost one exists.
+/// Returns the memory limit files of the cgroups in `/proc/self/cgroup` and of all their ancestors. In a
+/// container without a cgroup namespace, only the topmost one exists.
 fn limit_files(cgroups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in cgroups.lines() {
@@ -120,14 +120,14 @@ fn limit_files(cgroups: &str) -> Vec<PathBuf> {
 /// Returns free heap pages to the system after the node's load has shrunk. The allocator would keep most.
 #[derive(Debug)]
 pub(super) struct Trimmer {
-    /// The most connections and partitions since the last trim.
+    /// Peak numbers of connections and partitions since the last trim.
     peaks: [u64; 2],
     /// Deletions finish in the background, so a trim is repeated once.
     is_repeat_due: bool,
 }
 
 impl Trimmer {
-    /// A trimmer whose first check returns the memory of recovery.
+    /// Creates a trimmer whose first check releases the memory that recovery used.
     pub(super) fn new() -> Self {
         Self { peaks: [0; 2], is_repeat_due: true }
     }
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_start_and_a_shrinking_load_trim() {
+    fn trims_only_at_startup_and_when_load_shrinks() {
         let mut trimmer = Trimmer::new();
         let counts = [[0, 0], [100, 8], [90, 8], [70, 8], [70, 8], [70, 8], [70, 2]];
         assert_eq!(

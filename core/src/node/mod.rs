@@ -1,11 +1,11 @@
-//! A node: from its configuration to running shards, and back to nothing in flight.
+//! The life cycle of a node: from its configuration to running shards, and then a graceful shutdown.
 //!
 //! ```text
 //! start::open  checks, lock, identity, shard count, ports, recovery of the WALs and of the metadata log
-//!      └─▶ run  one executor a shard ─▶ registered ─▶ acceptor ─▶ serving … signal ─▶ connections drained ─▶ end
+//!      └─▶ run  one executor per shard ─▶ registered ─▶ acceptor ─▶ serving … signal ─▶ connections drained ─▶ exit
 //! ```
-//! Everything that can refuse the start does so before the first port answers; each refusal is one line that
-//! says how to mend it.
+//! Every check that can fail startup runs before the first port serves requests. Each failure is reported in
+//! one line that says how to fix it.
 
 mod copy_on_write;
 pub mod data;
@@ -47,22 +47,23 @@ use crate::runtime::links::Notice;
 use crate::runtime::pump::{Mail, Remaining};
 use crate::security::arrivals::ArrivalRates;
 
-/// Pieces of mail that a shard's mailbox holds; senders keep the rest in order.
+/// Maximum number of cross-shard messages in a shard's mailbox. Senders queue any excess in order.
 const MAILBOX_CAPACITY: usize = 2_048;
 
-/// Sockets on their way to a shard.
+/// Maximum number of accepted sockets queued for a shard.
 const SOCKETS_CAPACITY: usize = 1_024;
 
-/// Connections on their way from other shards to a shard; one that finds no room stays where it is.
+/// Maximum number of connections queued to move to a shard. If the queue is full, a connection stays on its
+/// current shard.
 const MOVED_CAPACITY: usize = 256;
 
-/// Where the connections that move to a shard come in.
+/// Receiver for the connections that move to a shard.
 type MovedInbox = Option<Unbound<Moved<Connection>>>;
 
-/// Runs a node until it is told to stop.
+/// Runs a node until it receives a stop signal.
 ///
 /// # Errors
-/// Why it cannot start, in one line.
+/// A one-line reason why the node cannot start.
 pub fn run(config: &ServerConfig) -> Result<(), StartError> {
     let opened = start::open(config)?;
     serve(config, opened)
@@ -152,7 +153,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     let named = |listener: &ReservedPort| (listener.name().to_owned(), listener.address());
     let bound: Vec<(String, SocketAddr)> = listeners.iter().map(named).collect();
     let addresses: Vec<String> = bound.iter().map(|(name, address)| format!("{name}://{address}")).collect();
-    // ORDER: other nodes are let in once every shard is there to take their messages.
+    // ORDER: accept peer connections only after every shard is ready to receive their messages.
     let raft_acceptor =
         raft_listener.map(|listener| serve_port(listener, peer_sockets, descriptors.links)).transpose();
     let raft_acceptor = raft_acceptor.map_err(StartError::Acceptor)?;
@@ -190,20 +191,21 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     });
     tracing::info!(
         signal = ended.as_ref().ok().copied(),
-        "stopping: no new connections, answering what is in flight"
+        "stopping: accepting no new connections and completing in-flight requests"
     );
     admin.stops();
     drop(acceptor);
     mail.iter().for_each(stop_shard);
     running.join();
-    // The WALs hold everything now. A cache that stayed would be reported as lost after a reboot.
+    // Everything is in the WALs now. A leftover write cache would be reported as lost after a reboot.
     for directory in wal_directories {
         if let Err(error) = remove_cache(&*disk, &directory) {
             tracing::warn!(path = %directory.display(), %error, "cannot remove the write cache");
         }
     }
     debug_assert_eq!(remaining.serving.load(Ordering::Acquire), 0, "every shard drained its connections");
-    // ORDER: the port for other nodes closes last: a refused connection tells them that this process is gone.
+    // ORDER: close the peer port last, because other nodes take a refused connection to mean that this
+    // process has exited.
     drop(raft_acceptor);
     drop((signposts, admin));
     drop(locks);
@@ -211,8 +213,8 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     ended.map(|_| ())
 }
 
-/// The ways by which connections move between shards, and where each ends; none for a shard that has no
-/// other.
+/// Creates the channels over which connections move between shards, and each shard's receiver. A node with
+/// one shard has none.
 fn ways(shard_count: usize) -> Result<(Ways<Connection>, Vec<MovedInbox>), StartError> {
     if shard_count == 1 {
         return Ok((Vec::new(), vec![None]));
@@ -223,7 +225,7 @@ fn ways(shard_count: usize) -> Result<(Ways<Connection>, Vec<MovedInbox>), Start
 }
 
 fn stop_shard(mail: &Sender<Mail>) {
-    // A full mailbox empties within a turn or two.
+    // A full mailbox drains within one or two shard steps.
     while let Err(chronik_net::rt::mailbox::Full(_)) = mail.try_send(Mail::Stop) {
         std::thread::yield_now();
     }

@@ -1,15 +1,15 @@
-//! Lets clients in once this node is registered in a formed cluster, and not before.
+//! Starts accepting clients only once this node is registered in a formed cluster.
 //!
 //! ```text
 //! ports reserved ─▶ shards run ─▶ registered ─▶ ports listen ─▶ leaders known ─▶ connections are served
-//! └─ a port in use is told ─┘└─ connections are refused ─┘└─ they wait in the backlog ─┘
+//! └─ port conflicts reported ─┘└─ connections are refused ─┘└─ they wait in the backlog ─┘
 //! ```
-//! Clients try a refused connection again, and the other addresses that they were given. An answer that knows
-//! no brokers, no controller, or only the part of the cluster that this node can see, is worse: clients
-//! believe it.
+//! Clients retry a refused connection and try their other bootstrap addresses. A response with no brokers, no
+//! controller, or only the part of the cluster that this node can see would be worse, because clients trust
+//! it.
 //!
-//! Runs on the main thread, which takes its notices meanwhile: a node that waits can be stopped, and learns
-//! its cluster's id.
+//! Runs on the main thread, which keeps handling notices, so a waiting node can be stopped and can learn its
+//! cluster id.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -34,27 +34,28 @@ use crate::runtime::links::Notice;
 use crate::runtime::links::PeerNetwork;
 use crate::security::keepers::Keepers;
 
-/// How long a fresh node waits for the others of its list to be registered as well, so that its first client
-/// finds all of them: they are there when a cluster forms, but one may go in the very next moment.
+/// Maximum time that a new node waits for its configured peers to register too, so that its first client sees
+/// all of them. The wait is bounded because a peer that helped form the cluster may go down immediately
+/// afterwards.
 const OTHERS_WAIT: Duration = Duration::from_secs(3);
 
-/// How long a start waits for the leaders of its groups before it serves clients, with or without them.
+/// Maximum time that startup waits for Raft groups to have leaders before serving clients anyway.
 const LEADERS_WAIT: Duration = Duration::from_millis(500);
 
-/// Between two looks whether the files of certificates have changed.
+/// Interval between checks for changed certificate files.
 const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
 
-/// Interval of the checks for memory that can go back to the system.
+/// Interval between checks for memory that can be returned to the system.
 const TRIM_CHECK_EVERY: Duration = Duration::from_secs(5);
 
-/// Between two looks at the metadata: at first, and at most.
+/// Initial and maximum interval between polls of the metadata.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 
-/// What the main thread does with its notices. It notes the cluster's id in `meta.properties` when it is
-/// committed, so that the data can never be used in another one.
+/// Handles the notices sent to the main thread. Once the cluster id is committed, it is written to
+/// `meta.properties`, so that the data can never be used in another cluster.
 ///
-/// Nothing waits for that: the node votes and acknowledges before, in groups that only this cluster has. A
-/// node that ends in between learns the id again from its own metadata log.
+/// Nothing waits for that write: the node may already vote and acknowledge entries, in Raft groups that exist
+/// only in this cluster. A node that exits before the write recovers the id from its own metadata log.
 pub(super) struct Notices<'a> {
     pub(super) identity: Identity,
     pub(super) network: Option<&'a PeerNetwork>,
@@ -64,12 +65,12 @@ pub(super) struct Notices<'a> {
     pub(super) inbox: mpsc::Receiver<Notice>,
 }
 
-/// The name of the signal that asked for the end.
+/// The name of the signal that requested the shutdown.
 pub(super) type AskedBy = &'static str;
 
 impl Notices<'_> {
-    /// Waits until this start of the node is registered in a formed cluster: then all that was committed
-    /// before is known here. Gives the signal that asked for the end if it came first.
+    /// Waits until this incarnation of the node is registered in a formed cluster. At that point the node has
+    /// applied all metadata committed earlier. Returns the signal's name if a stop signal arrives first.
     pub(super) fn until_registered(
         &mut self,
         published: &ArcSwap<Snapshot>,
@@ -96,7 +97,7 @@ impl Notices<'_> {
         })
     }
 
-    /// Takes notices until this holds; gives the signal that asked for the end if it came first.
+    /// Handles notices until `holds` returns true. Returns the signal's name if a stop signal arrives first.
     fn until(&mut self, holds: impl Fn() -> bool) -> Result<Option<AskedBy>, StartError> {
         let begun = Instant::now();
         while !holds() {
@@ -112,7 +113,7 @@ impl Notices<'_> {
         Ok(None)
     }
 
-    /// Takes notices until a signal asks for the end, and gives its name.
+    /// Handles notices until a stop signal arrives, and returns its name.
     pub(super) fn until_stop(
         &mut self,
         published: &ArcSwap<Snapshot>,
@@ -139,7 +140,7 @@ impl Notices<'_> {
         }
     }
 
-    /// Takes over certificates that have changed, or all of them `by_hand`.
+    /// Reloads the certificates that have changed, or all of them if `by_hand` is set.
     fn look_at_certificates(&mut self, by_hand: bool) {
         self.keepers.look(by_hand);
         if let (Some(network), Some(tls)) = (self.network, self.keepers.links()) {
@@ -154,7 +155,7 @@ impl Notices<'_> {
             self.identity.store(&Patient(self.disk), &self.config.data_dir)?;
             tracing::info!(cluster = id, "this node belongs to the cluster");
         }
-        // ORDER: durable before other nodes are told.
+        // ORDER: the cluster id must be durable before it is sent to other nodes.
         if let Some(network) = self.network {
             network.set_cluster(id);
         }
@@ -162,7 +163,7 @@ impl Notices<'_> {
     }
 }
 
-/// The ports for clients, and what they need to be served.
+/// The client ports, and everything needed to serve them.
 pub(super) struct Doors {
     pub(super) ports: Vec<ReservedPort>,
     pub(super) sockets: Vec<Sender<Accepted>>,
@@ -173,7 +174,7 @@ pub(super) struct Doors {
 }
 
 impl Doors {
-    /// Lets clients in.
+    /// Starts accepting clients.
     pub(super) fn open(self, published: &ArcSwap<Snapshot>) -> Result<Acceptor, StartError> {
         let Self { ports, sockets, limits, arrivals, stats, recency } = self;
         let listeners = ports.into_iter().map(ReservedPort::listen).collect::<Result<Vec<_>, _>>()?;
@@ -182,10 +183,9 @@ impl Doors {
     }
 }
 
-/// Waits a moment: on a sole node until its groups have elected their leaders, on one of several until it
-/// knows the leaders, and on each until it knows that it has missed no change of the clients' rights. So a
-/// client that comes at once (the ports listen, and it waits in their backlog) is not sent away with a
-/// retriable error.
+/// Waits up to `LEADERS_WAIT` until all partition leaders are known and the node has confirmed that its ACLs
+/// are current. The ports are already listening, so a client that connects immediately waits in the backlog
+/// instead of getting a retriable error.
 fn wait_for_leaders(published: &ArcSwap<Snapshot>, recency: &Recency) {
     let begun = Instant::now();
     let are_led = |snapshot: &Snapshot| {
@@ -194,7 +194,7 @@ fn wait_for_leaders(published: &ArcSwap<Snapshot>, recency: &Recency) {
             && partitions.all(|partition| partition.leader.is_some())
             && recency.holds(clock::boottime_ms())
     };
-    // Damaged partitions never have a leader: the wait ends all the same.
+    // Corrupt partitions never get a leader, so the wait needs a timeout.
     while begun.elapsed() < LEADERS_WAIT && !are_led(&published.load()) {
         std::thread::park_timeout(LOOK_EVERY.0);
     }

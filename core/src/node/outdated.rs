@@ -21,10 +21,10 @@ const FILE_NAME: &str = "outdated";
 )]
 pub struct Outdated(pub PathBuf);
 
-/// Marks a data directory, durably.
+/// Durably marks a data directory as outdated.
 ///
 /// # Errors
-/// Those of the disk.
+/// Any I/O error.
 pub fn mark(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
     disk.open(&data_dir.join(FILE_NAME), OpenMode::ReadWrite)?;
     disk.sync_dir(data_dir)
@@ -34,7 +34,7 @@ pub fn mark(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
 pub(super) fn check(disk: &dyn Disk, data_dir: &Path) -> Result<(), Outdated> {
     match disk.exists(&data_dir.join(FILE_NAME)) {
         Ok(true) => Err(Outdated(data_dir.to_owned())),
-        // A directory that cannot be read fails the start at its next step.
+        // An unreadable directory makes the next startup step fail.
         Ok(false) | Err(_) => Ok(()),
     }
 }

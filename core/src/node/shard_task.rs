@@ -1,4 +1,5 @@
-//! One shard's executor: opens the shard, then runs its pump, its mail and its connections.
+//! The executor of one shard: opens the shard, then runs its pump, its cross-shard messaging and its
+//! connections.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -35,41 +36,41 @@ use crate::runtime::router::post_mail;
 use crate::security::NodeSecurity;
 use crate::security::passwords::PasswordThread;
 
-/// Threads for blocking work of one shard.
+/// Number of helper threads per shard, for blocking work.
 const HELPER_THREADS: usize = 2;
 
-/// Jobs that wait for a helper thread.
+/// Maximum number of jobs waiting for a helper thread.
 const HELPER_QUEUE: usize = 512;
 
-/// How long a stop waits for the answers in flight before it cuts connections off. Few take long by then: no
-/// request waits for records or for a group any more, but a change of the metadata waits for the new metadata
-/// leader.
+/// Maximum time that shutdown waits for in-flight responses before it closes connections. By then no request
+/// is waiting for records or for a consumer group, but a metadata change may still be waiting for the new
+/// active controller.
 const DRAIN_GRACE: Duration = Duration::from_secs(5);
 
-/// A stop looks this often whether the other shards have handed over what they led.
+/// Interval at which shutdown checks whether all shards have transferred their leaderships.
 const HANDOVER_LOOK: Duration = Duration::from_millis(5);
 
-/// What one shard's thread is given.
+/// The inputs of one shard's thread.
 pub struct ShardTask {
-    /// What it is started with.
+    /// The shard's startup parameters and recovered state.
     pub start: ShardStart,
-    /// Its mailbox.
+    /// The shard's mailbox for cross-shard messages.
     pub mail: Unbound<Mail>,
-    /// Its sockets.
+    /// Receiver for accepted client sockets.
     pub sockets: Unbound<Accepted>,
-    /// The connections that other shards send; none for the only shard.
+    /// Receiver for connections that move here from other shards; `None` on a node with one shard.
     pub moved: Option<Unbound<Moved<Connection>>>,
-    /// The ways to send connections to every shard, in order; empty for the only shard.
+    /// Senders for moving connections, indexed by shard; empty on a node with one shard.
     pub ways: Ways<Connection>,
-    /// What every shard counts, in order.
+    /// The metrics of all shards, indexed by shard.
     pub of_all: Vec<Arc<ShardMetrics>>,
     /// The share sessions of the node.
     pub share_sessions: Arc<ShareSessions>,
-    /// Every shard's mailbox, in order.
+    /// Senders to the mailboxes of all shards, indexed by shard.
     pub senders: Vec<Sender<Mail>>,
     /// The published metadata.
     pub snapshot: Arc<ArcSwap<Snapshot>>,
-    /// Who may come in, and what each may do.
+    /// The node's authentication and authorization state.
     pub security: Arc<NodeSecurity>,
     /// The node's memory budget.
     pub memory: MemoryBudget,
@@ -77,22 +78,22 @@ pub struct ShardTask {
     pub disk: Arc<dyn Disk>,
     /// Whether WAL writes use `RWF_DSYNC` instead of a sync.
     pub uses_dsync: bool,
-    /// The links with other nodes and the sockets of nodes that dial this one; none for a node on its own.
+    /// The peer network and the receiver for inbound peer sockets; `None` on a standalone node.
     pub network: Option<(Arc<PeerNetwork>, Unbound<Accepted>)>,
-    /// The main thread, to be told what it has to do.
+    /// Sender for notices to the main thread.
     pub notices: mpsc::Sender<Notice>,
-    /// What the node waits for at its end.
+    /// Counters of the shards that have not yet finished each shutdown phase.
     pub remaining: Remaining,
-    /// Told once the shard serves, or why it cannot.
+    /// Reports that the shard is ready, or why it failed to start.
     pub ready: mpsc::Sender<Result<(), String>>,
 }
 
 impl ShardTask {
-    /// Runs the shard to its end.
+    /// Runs the shard until it stops.
     pub async fn run(self) {
         let ready = self.ready.clone();
         if let Err(error) = Box::pin(self.serve()).await {
-            // The main thread ends the process with this line.
+            // The main thread exits the process with this message.
             let _ = ready.send(Err(error));
         }
     }
@@ -169,8 +170,8 @@ impl ShardTask {
         let Remaining { leading, serving: drained, .. } = remaining.clone();
         spawn(async move {
             stop.wait().await;
-            // Until other nodes lead, clients are served as ever; then they are told of the new leaders,
-            // before their connections end.
+            // Keep serving clients until leadership has moved to other nodes. Clients then learn the new
+            // leaders before their connections close.
             while leading.load(Ordering::Acquire) > 0 {
                 sleep(HANDOVER_LOOK).await;
             }
@@ -187,12 +188,12 @@ impl ShardTask {
     }
 }
 
-/// Marks the data directory as an outdated copy and ends the process, with the remedy as its last log line.
+/// Marks the data directory as an outdated copy and exits the process. The last log line explains the fix.
 fn end_outdated(disk: &dyn Disk, data_dir: &Path, evidence: &str) -> ! {
     if let Err(error) = outdated::mark(disk, data_dir) {
         tracing::error!(%error, "cannot mark the data directory as outdated; do not start the node on it again");
     }
-    // Held to the end, so that no other thread logs after it.
+    // Hold the lock until exit, so that no other thread logs after this line.
     let _stderr = std::io::stderr().lock();
     tracing::error!("{evidence}: {}", Outdated(data_dir.to_owned()));
     std::process::exit(1)
@@ -205,7 +206,7 @@ fn text(error: impl std::fmt::Display) -> String {
 fn sessions(config: &BrokerConfig, seed: &crate::shard::open::ShardSeed) -> SessionCache {
     let slots = usize::try_from(config.max_incremental_fetch_session_cache_slots).unwrap_or(0);
     let own = slots.div_ceil(usize::from(seed.shard_count).max(1));
-    // The low half of the seed: session ids of this start differ from those of the last one.
+    // Use the low half of the seed, so that session ids differ between restarts.
     SessionCache::new(own, seed.shard.0, seed.shard_count, (seed.seed & 0xffff_ffff) as u32)
 }
 

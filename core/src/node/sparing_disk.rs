@@ -1,9 +1,9 @@
-//! The disk of a running node where file descriptors run short: another process may have taken the machine's
-//! last one, or the limit of this process may have been lowered. Idle partition files are closed to free
-//! descriptors, a call waits a moment for one, and the log says what to do.
+//! The [`Disk`] of a running node, which copes with a shortage of file descriptors. A shortage occurs if
+//! another process takes the machine's last descriptor, or if this process's limit is lowered. Idle partition
+//! files are then closed, the call waits briefly for a descriptor, and the server log explains the fix.
 //!
-//! Within the budget (`descriptors.rs`) none of this happens. Blocks, as every [`Disk`] does. Calls that must
-//! not fail go through [`chronik_wal::disk::Patient`], which tries them here again and again.
+//! None of this happens while the descriptor budget (`descriptors.rs`) holds. Like every [`Disk`], it blocks.
+//! Calls that must not fail go through [`chronik_wal::disk::Patient`], which keeps retrying them.
 
 use std::io;
 use std::path::Path;
@@ -17,18 +17,18 @@ use chronik_wal::partition::FileCache;
 
 use crate::runtime::DESCRIPTORS_REMEDY;
 
-/// How long a call waits for a descriptor, in so many steps.
+/// Delay between attempts to get a descriptor, and the number of attempts.
 const WAIT: Duration = Duration::from_millis(20);
 const WAITS: usize = 10;
 
-/// The operating system's disk, sparing with descriptors.
+/// The operating system's disk, with retries when file descriptors run out.
 pub struct SparingDisk {
     files: Arc<FileCache>,
     warning: Seldom,
 }
 
 impl SparingDisk {
-    /// The disk whose partition files are kept open here.
+    /// Creates a disk that frees descriptors by closing idle files in `files`.
     #[must_use]
     pub fn new(files: Arc<FileCache>) -> Self {
         Self { files, warning: Seldom::default() }
@@ -39,7 +39,8 @@ impl SparingDisk {
             match call() {
                 Err(error) if lacks_descriptor(&error) => {
                     if self.warning.is_due() {
-                        tracing::warn!(path = %path.display(), %error, "partition files wait for a descriptor, reads are refused: {DESCRIPTORS_REMEDY}");
+                        tracing::warn!(path = %path.display(), %error, "out of file descriptors; partition files cannot be opened and reads are \
+                             rejected: {DESCRIPTORS_REMEDY}");
                     }
                     self.files.make_room();
                     if waits > 0 {

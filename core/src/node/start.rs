@@ -1,7 +1,7 @@
-//! Everything between reading the configuration and the first executor: checks, lock, identity, ports,
-//! recovery.
+//! The startup steps between reading the configuration and starting the first executor: checks, lock,
+//! identity, ports and recovery.
 //!
-//! Runs on the main thread and blocks. Nothing is served yet, so a refusal here loses nothing.
+//! Blocking; runs on the main thread. Nothing is being served yet, so failing here loses no data.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -51,16 +51,16 @@ use crate::security::keepers::{Keepers, SecurityError};
 use crate::shard::ShardLimits;
 use crate::shard::open::OpenError;
 
-/// The name of the port for other nodes in messages.
+/// Name of the peer port in messages.
 const RAFT_LISTENER: &str = "raft";
 
-/// WALs read at the same time. More gain nothing: the disk is the bottleneck.
+/// Maximum number of WALs recovered in parallel. More brings no benefit, because the disk is the bottleneck.
 const RECOVERY_THREADS_MAX: usize = 8;
 
 /// The name of the admin port in messages.
 const ADMIN_LISTENER: &str = "admin";
 
-/// Why a node does not start. Each is one line with the remedy in it.
+/// The reason why a node cannot start. Each message is one line and includes the fix.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum StartError {
@@ -81,7 +81,8 @@ pub enum StartError {
     #[error(transparent)]
     Bind(#[from] BindError),
     #[error(
-        "listener {name}: '{host}:{port}' is no address: give an IP address or a host name that resolves ({source})"
+        "listener {name}: '{host}:{port}' is not a valid address: use an IP address or a host name that \
+         resolves ({source})"
     )]
     Address { name: String, host: String, port: u16, source: io::Error },
     #[error(transparent)]
@@ -90,66 +91,66 @@ pub enum StartError {
     FirstUsers { path: PathBuf, why: String },
     #[error("cannot read the data: {0}")]
     Open(#[from] OpenError),
-    #[error("cannot tidy the data directory: {0}")]
+    #[error("cannot clean up the data directory: {0}")]
     Sweep(#[from] FilesError),
     #[error("cannot start the shards: {0}")]
     Shards(ShardsError),
     #[error("a shard cannot start: {0}")]
     Shard(String),
-    #[error("a shard ended before it was ready; the log says why")]
+    #[error("a shard exited before it was ready; see the server log for the reason")]
     ShardEnded,
-    #[error("cannot make a mailbox: {0}; raise the limit of open files (ulimit -n)")]
+    #[error("cannot create a shard mailbox: {0}; raise the open file limit (ulimit -n)")]
     Mailbox(io::Error),
     #[error("cannot start the admin endpoint: {0}")]
     Admin(io::Error),
     #[error("cannot start the acceptor: {0}")]
     Acceptor(io::Error),
-    #[error("cannot listen to signals: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(io::Error),
-    #[error("the metadata log names another cluster than meta.properties: {0}")]
+    #[error("the metadata log and meta.properties have different cluster ids: {0}")]
     Cluster(String),
 }
 
-/// A node that may be run.
+/// A node that has been opened and is ready to run.
 pub struct Opened {
-    /// Whose data it is.
+    /// The identity of the data directory.
     pub identity: Identity,
-    /// What this start is registered by.
+    /// The incarnation id with which this start of the node registers.
     pub incarnation: Uuid,
-    /// The metadata as of the start.
+    /// The metadata at startup.
     pub snapshot: Arc<Snapshot>,
-    /// Who may come in.
+    /// The node's authentication and authorization state.
     pub security: Arc<NodeSecurity>,
-    /// The certificates' files.
+    /// The certificate reloaders.
     pub keepers: Keepers,
     /// The shards.
     pub shards: Vec<ShardStart>,
-    /// Its Kafka ports: no other process can take them, and they do not listen yet.
+    /// The Kafka ports. They are reserved against other processes, but not listening yet.
     pub listeners: Vec<ReservedPort>,
-    /// The port for other nodes, bound, and what there is to know of them; none for a node on its own.
+    /// The bound peer port and the peer network; `None` on a standalone node.
     pub network: Option<(BoundListener, Arc<PeerNetwork>)>,
-    /// Its admin endpoint, which answers already.
+    /// The admin endpoint, which is already serving requests.
     pub admin: AdminEndpoint,
-    /// The `cluster` commands find the admin endpoint by them.
+    /// Pointers that let the `cluster` commands find the admin endpoint.
     pub signposts: Signposts,
-    /// What its shards run on.
+    /// The I/O runtime of the shards.
     pub runtime: Runtime,
-    /// Its disk.
+    /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// How many descriptors are for what.
+    /// The file descriptor budget.
     pub(super) descriptors: Descriptors,
-    /// How much memory is for what.
+    /// The memory budget.
     pub(super) memory: MemoryBudget,
-    /// On its directories, held as long as the node runs.
+    /// Locks on the node's directories, held for as long as the node runs.
     pub locks: Vec<DirectoryLock>,
-    /// What the shards count.
+    /// The metrics of each shard.
     pub metrics: Vec<Arc<ShardMetrics>>,
 }
 
 /// Opens a node's data and ports.
 ///
 /// # Errors
-/// The first thing that is in the way.
+/// The first problem that prevents startup.
 pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let runtime = choose_runtime(config)?;
     let (keepers, mut security) = Keepers::open(&config.security)?;
@@ -160,7 +161,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let open_directories = super::privacy::make_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
-    // Two nodes may have been given the same one.
+    // Two nodes may have been configured with the same `wal_dir`.
     if let Some(wal_dir) = config.wal_dir.as_ref().filter(|wal_dir| **wal_dir != config.data_dir) {
         locks.push(DirectoryLock::acquire(wal_dir)?);
         preflight::check_data_directory(wal_dir)?;
@@ -218,7 +219,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     })
 }
 
-/// Whom a new cluster is to know.
+/// Reads the initial users of a new cluster.
 fn first_users(config: &SecurityConfig) -> Result<Vec<PasswordChange>, StartError> {
     let Some(path) = &config.first_users else { return Ok(Vec::new()) };
     let text = file::read(path, Latin1::InComments).map_err(|error| error.to_string());
@@ -226,7 +227,7 @@ fn first_users(config: &SecurityConfig) -> Result<Vec<PasswordChange>, StartErro
     users.map_err(|why| StartError::FirstUsers { path: path.clone(), why })
 }
 
-/// What the shards run on, as configured or as the machine allows.
+/// Returns the configured I/O runtime, or the best one that the machine supports.
 fn choose_runtime(config: &ServerConfig) -> Result<Runtime, StartError> {
     if let Some(runtime) = config.runtime {
         preflight::check_machine(runtime)?;
@@ -234,12 +235,12 @@ fn choose_runtime(config: &ServerConfig) -> Result<Runtime, StartError> {
     }
     let (runtime, why) = preflight::choose_runtime()?;
     if let Some(why) = why {
-        tracing::info!("shards run on epoll, which is as safe and a little slower: {why}");
+        tracing::info!("using the epoll runtime, which is as safe as io_uring but slightly slower: {why}");
     }
     Ok(runtime)
 }
 
-/// Reads the identity of the data directory, or mints one.
+/// Reads the identity of the data directory, or creates a new one.
 fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, StartError> {
     let loaded = Identity::load(disk, &config.data_dir, config.node_id)?;
     let is_new = loaded.is_none();
@@ -247,13 +248,13 @@ fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, Sta
         let shards = config.shards.unwrap_or_else(|| usual_shards(usable_cpu_count()));
         Identity::new(config.node_id, new_directory_id(), shards)
     });
-    // ORDER: durable before anything is written under it (core/docs/safety.md, rule 8).
+    // ORDER: the identity must be durable before any data is written under it (core/docs/safety.md, rule 8).
     Ok(wal_place::settle(disk, &config.data_dir, identity, is_new, config.wal_dir.as_deref())?)
 }
 
-/// Shards of a fresh directory: one for each core. On two cores a second shard gains nothing, as the kernel's
-/// share of the work and the helper threads take one core, but the way between the two shards costs up to a
-/// third of the CPU.
+/// Returns the default shard count for a new data directory: one per core, but only one on two cores. With
+/// two cores, kernel work and the helper threads already use one core, so a second shard gains nothing, while
+/// cross-shard messages cost up to a third of the CPU.
 fn usual_shards(cores: usize) -> u16 {
     if cores <= 2 { 1 } else { u16::try_from(cores.min(SHARDS_MAX)).unwrap_or(1) }
 }
@@ -292,14 +293,15 @@ fn setup(
     }
 }
 
-/// Where partitions' files cannot take them, large batches go through the WAL as all others do.
+/// Builds the WAL configuration. If the file system does not support direct writes, large batches go through
+/// the WAL like all others.
 fn wal_config(config: &ServerConfig, identity: &Identity, shards: u16, memory: &MemoryBudget) -> WalConfig {
     let mut wal = WalConfig::new(&config.data_dir, identity.wal(ShardId(0)));
     disk_budget::fit_wal(&mut wal, disk_budget::size_bytes(identity.wal_root(&config.data_dir)), shards);
     if !copy_on_write::takes_placed_batches(&identity_path(&config.data_dir)) {
         wal.placed_bytes_min = usize::MAX;
     }
-    // A store to a mapped file that finds the disk full ends the process.
+    // Writing to a memory-mapped file on a full disk would kill the process.
     let is_in_place = copy_on_write::writes_in_place(identity.wal_root(&config.data_dir));
     wal.cache_bytes = if is_in_place { wal.cache_bytes.min(memory.write_cache_bytes()) } else { 0 };
     wal
@@ -313,14 +315,14 @@ fn reserve_all(config: &ServerConfig) -> Result<Vec<ReservedPort>, StartError> {
     config.listeners.iter().map(reserve).collect()
 }
 
-/// The port for other nodes, where there is to be one.
+/// Binds the peer port, if one is configured.
 fn bind_raft(config: &ServerConfig) -> Result<Option<BoundListener>, StartError> {
     let Some(raft) = &config.raft else { return Ok(None) };
     let address = resolve(RAFT_LISTENER, &raft.bind)?;
     Ok(Some(acceptor::bind(&ListenerConfig { name: RAFT_LISTENER.to_owned(), address })?))
 }
 
-/// The links with other nodes: this node's greeting, and the nodes that it looks for.
+/// Creates the peer network from this node's handshake identity and the configured peers.
 fn peer_network(
     config: &ServerConfig,
     identity: &Identity,
@@ -351,15 +353,15 @@ fn link_security(mode: LinksMode, keepers: &Keepers) -> LinkSecurity {
     keepers.links().map_or_else(LinkSecurity::default, |tls| LinkSecurity::new(mode, tls, is_for_host))
 }
 
-/// The admin endpoint answers from here on: it tells the watchers of a long recovery that the node is alive.
+/// Starts the admin endpoint early, so that health checks see the node as alive during a long recovery.
 fn open_admin(config: &ServerConfig, protection: Protection) -> Result<AdminEndpoint, StartError> {
     let address = resolve(ADMIN_LISTENER, &config.admin)?;
     let listener = acceptor::bind(&ListenerConfig { name: ADMIN_LISTENER.to_owned(), address })?;
     AdminEndpoint::start(listener, protection).map_err(StartError::Admin)
 }
 
-/// The first lines of the log: what runs here, on which data, and where it is to be reached. A refusal before
-/// them is one line.
+/// Writes the first lines of the server log: version, data directory and addresses. A startup failure before
+/// this point prints only its one-line error.
 fn introduce(
     config: &ServerConfig,
     listeners: &[ReservedPort],
@@ -381,10 +383,10 @@ fn introduce(
     tracing::info!(address = %admin, "admin endpoint listens");
 }
 
-/// The first address of a host.
+/// Resolves an endpoint to its first socket address.
 ///
 /// # Errors
-/// When it has none.
+/// If the host does not resolve.
 pub fn resolve(name: &str, endpoint: &Endpoint) -> Result<SocketAddr, StartError> {
     let Endpoint { host, port } = endpoint;
     let fail =
@@ -393,7 +395,8 @@ pub fn resolve(name: &str, endpoint: &Endpoint) -> Result<SocketAddr, StartError
     addresses.next().ok_or_else(|| fail(io::Error::from(io::ErrorKind::NotFound)))
 }
 
-/// How this node registers: port 0 stands for the port that the system chose.
+/// Builds this node's broker registration. An advertised port of 0 is replaced by the port that the system
+/// chose.
 fn own_registration(
     config: &ServerConfig,
     identity: &Identity,
@@ -458,9 +461,9 @@ mod tests {
     use crate::config::cli::StartArgs;
     use crate::config::server::resolve;
 
-    /// From the node file to the first answer, before any shard runs.
+    /// Covers the path from the node file to the first response, before any shard runs.
     #[test]
-    fn the_admin_endpoint_speaks_https_where_the_node_file_says_so() {
+    fn admin_endpoint_uses_https_when_configured() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::new("Test CA", 10).unwrap();
         let node = authority.node(&["127.0.0.1".to_owned()], 10).unwrap();
@@ -495,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn small_machines_have_one_shard_and_others_one_a_core() {
+    fn default_is_one_shard_per_core_except_on_small_machines() {
         let shards = [0, 1, 2, 3, 16, 5_000].map(super::usual_shards);
         assert_eq!(shards, [1, 1, 1, 3, 16, 256]);
     }

@@ -1,8 +1,8 @@
-//! Where a node's write-ahead log lies: in its data directory, or in `wal_dir`, on a disk of its own.
+//! The location of a node's WAL: in the data directory, or on a separate disk in `wal_dir`.
 //!
-//! `meta.properties` remembers the place. When the settings name another one, the log must have been moved
-//! there: a node that began a new log would forget its votes and what it has acknowledged (core/docs/safety.md,
-//! rule 8).
+//! `meta.properties` records the location. If the configuration names a different one, the WAL must already
+//! have been moved there, because a node that started a new WAL would forget its votes and the entries that
+//! it has acknowledged (core/docs/safety.md, rule 8).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,60 +10,61 @@ use std::path::{Path, PathBuf};
 use chronik_wal::disk::{Disk, OpenMode, create_dirs_durably};
 use chronik_wal::identity::{Identity, IdentityError};
 
-/// Why the log cannot be where it is wanted.
+/// The reason why the configured WAL location cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WalPlaceError {
-    /// The log is where it was.
+    /// The WAL is still in its previous location.
     #[error(
         "the write-ahead log of this node is {0}, and wal_dir is {1}: move it there (mv '{0}' '{1}/'), then start again",
         .from.display(), .to.display()
     )]
     NotMoved {
-        /// The directory `wal`.
+        /// The existing `wal` directory.
         from: PathBuf,
-        /// The `wal_dir` of the settings.
+        /// The configured `wal_dir`.
         to: PathBuf,
     },
-    /// There are two.
+    /// There is a WAL in both the previous and the configured location.
     #[error(
-        "{0} and {1} are both there, as after a move that was interrupted: remove {1}, move {0} again, then start",
+        "{0} and {1} both exist, probably after an interrupted move: remove {1}, move {0} again, then start \
+         the node",
         .from.display(), .to.display()
     )]
     Twice {
-        /// The log that counts.
+        /// The authoritative WAL.
         from: PathBuf,
-        /// The other one.
+        /// The WAL in the configured location.
         to: PathBuf,
     },
-    /// Another node's, or that of a data directory that is gone.
+    /// The location contains the WAL of another node, or of a deleted data directory.
     #[error(
         "this node has never run, but there is a write-ahead log in {}; give it a wal_dir of its own, or remove that log if no node needs it",
         .0.display()
     )]
     Taken(PathBuf),
-    /// Not where it was.
+    /// The WAL is not in its expected location.
     #[error(
-        "the write-ahead log of this node is missing: there is no {}; is its disk mounted?", .0.display()
+        "the write-ahead log of this node is missing: {} does not exist; is its disk mounted?", .0.display()
     )]
     Missing(PathBuf),
-    /// Of the disk.
+    /// An I/O error.
     #[error("cannot look for the write-ahead log in {}: {source}", path.display())]
     Io {
-        /// Where.
+        /// The directory that was accessed.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Of `meta.properties`.
+    /// An error reading or writing `meta.properties`.
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
-/// Finds the log, and remembers its place if the settings name a new one. `is_new` says that the node has never
-/// run with this data directory: its identity is stored here for the first time.
+/// Locates the WAL, and records its location if the configuration names a new one. `is_new` means that the
+/// node has never run with this data directory, in which case its identity is stored for the first time.
 ///
 /// # Errors
-/// Why the log is not where it should be. Nothing has been changed.
+/// If the WAL is not where it should be. Nothing has been changed.
 pub(super) fn settle(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -77,7 +78,7 @@ pub(super) fn settle(
         if is_new {
             identity.store(disk, data_dir)?;
         } else if identity.wal_dir.is_some() && !has_log(disk, &known)? {
-            // Where the log of the data directory itself is gone, what else is missing tells of it later.
+            // A missing WAL inside the data directory is detected by later checks.
             return Err(WalPlaceError::Missing(known.join("wal")));
         }
         return Ok(identity);
@@ -87,8 +88,8 @@ pub(super) fn settle(
         (true, true) => {
             return Err(WalPlaceError::Twice { from: known.join("wal"), to: wanted.join("wal") });
         }
-        // ORDER: the directory is there before it is looked for: what ends a first start must not seem to have
-        // lost a log to the next one.
+        // ORDER: create the directory before recording its location, so that an interrupted first start does
+        // not look like a lost WAL to the next start.
         (false, _) if is_new => begin(disk, &wanted)?,
         (false, false) => return Err(WalPlaceError::Missing(wanted.join("wal"))),
         (false, true) => sync(disk, &wanted).map_err(io_error(&wanted))?,
@@ -103,14 +104,14 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> WalPlaceError + '_ {
     |source| WalPlaceError::Io { path: path.to_owned(), source }
 }
 
-/// Whether there is a log; `wal.new` alone is one that a change of the number of shards was about to put in
-/// place.
+/// Returns whether `root` contains a WAL. `wal.new` alone counts: it is a WAL that resharding was about to
+/// rename into place.
 fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, WalPlaceError> {
     let exists = |name| disk.exists(&root.join(name)).map_err(io_error(root));
     Ok(exists("wal")? || exists("wal.new")?)
 }
 
-/// Makes the directory of a new log. One that a first start has left empty is as good.
+/// Creates the directory for a new WAL. An empty one left by an interrupted first start is accepted.
 fn begin(disk: &dyn Disk, root: &Path) -> Result<(), WalPlaceError> {
     let directory = root.join("wal");
     create_dirs_durably(disk, &directory).map_err(io_error(root))?;
@@ -120,7 +121,7 @@ fn begin(disk: &dyn Disk, root: &Path) -> Result<(), WalPlaceError> {
     }
 }
 
-/// Makes a log durable that was copied by a program that does not sync.
+/// Syncs a WAL that may have been copied by a program that does not sync.
 fn sync(disk: &dyn Disk, root: &Path) -> io::Result<()> {
     if !disk.exists(&root.join("wal"))? {
         return Ok(());
@@ -148,7 +149,7 @@ mod tests {
 
     const DATA: &str = "/data";
 
-    /// Has a node's log in these places, the first of which is known, and starts it with `wanted`.
+    /// Creates a WAL in each of `places`, records `known` as its location, and starts the node with `wanted`.
     fn start(places: &[&str], known: &str, is_new: bool, wanted: Option<&str>) -> Result<String, String> {
         let disk = SimDisk::new(1);
         for place in places {
@@ -160,12 +161,12 @@ mod tests {
         let settled = settle(&disk, Path::new(DATA), identity, is_new, wanted.map(Path::new));
         let settled = settled.map_err(|error| error.to_string())?;
         let stored = Identity::load(&disk, Path::new(DATA), NodeId(1)).unwrap();
-        assert_eq!(stored.as_ref(), Some(&settled), "what counts is remembered");
+        assert_eq!(stored.as_ref(), Some(&settled), "the location in use is recorded");
         Ok(settled.wal_root(Path::new(DATA)).display().to_string())
     }
 
     #[test]
-    fn the_log_is_where_it_was_or_where_it_was_moved_to() {
+    fn finds_the_wal_in_its_recorded_or_new_location() {
         assert_eq!(start(&[], DATA, true, None).unwrap(), DATA);
         assert_eq!(start(&[], DATA, true, Some("/fast")).unwrap(), "/fast");
         assert_eq!(start(&["/fast"], "/fast", false, None).unwrap(), "/fast", "the setting may be left out");
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn no_second_log_is_begun() {
+    fn never_starts_a_second_wal() {
         let refused = |places, known, is_new, wanted| start(places, known, is_new, wanted).unwrap_err();
         let text = refused(&[DATA], DATA, false, Some("/fast"));
         assert!(text.contains("mv '/data/wal' '/fast/'"), "{text}");

@@ -1,7 +1,8 @@
-//! What one client may do, by one state of the access control lists.
+//! The permissions of one client under one version of the ACLs.
 //!
-//! Made for a request, on the connection's shard, and handed to its handler; what waits for long makes a new
-//! one before it answers. Where no lists are used, everything may be done, at the cost of one look.
+//! An `Access` is created for each request on the connection's shard and passed to the handler. A handler
+//! that waits for a long time creates a new one before it responds. If ACLs are disabled, everything is
+//! allowed at the cost of a single check.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use super::audit::Audit;
 use super::identity::Identity;
 use super::{NodeSecurity, SecurityState};
 
-/// What a client may do.
+/// A client's permissions.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     rights: Option<Arc<Rights>>,
@@ -25,22 +26,22 @@ struct Rights {
     authorizer: Arc<Authorizer>,
     who: Principal,
     from: IpAddr,
-    /// The API that asks, for the log.
+    /// API name of the request, for the audit log.
     api: &'static str,
-    /// Whether what is not allowed is refused; else it is only logged.
+    /// Whether unauthorized operations are denied, rather than only logged.
     enforce: bool,
     audit: Arc<Audit>,
 }
 
 impl Access {
-    /// A client that may do everything: no lists are used.
+    /// Creates permissions that allow everything, as when ACLs are disabled.
     #[cfg(test)]
     #[must_use]
     pub fn to_everything() -> Self {
         Self::default()
     }
 
-    /// What a client may do now, by this state. `api` is the request that asks.
+    /// Returns the client's current permissions under `state`, for a request of `api`.
     #[must_use]
     pub fn new(
         security: &NodeSecurity,
@@ -52,7 +53,7 @@ impl Access {
         Self::at(clock::boottime_ms, security, state, identity, from, api)
     }
 
-    /// As [`Self::new`], by another clock.
+    /// Like [`Self::new`], with the given clock.
     #[must_use]
     pub fn at(
         now_ms: impl FnOnce() -> u64,
@@ -78,13 +79,13 @@ impl Access {
         Self { rights }
     }
 
-    /// Whether access control lists are used at all.
+    /// Returns whether ACLs are enabled.
     #[must_use]
     pub fn is_limited(&self) -> bool {
         self.rights.is_some()
     }
 
-    /// Whether the client may do this to the resource of this name. A refusal is logged.
+    /// Returns whether the client may perform `operation` on the named resource. A denial is logged.
     #[must_use]
     pub fn may(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let Some(rights) = &self.rights else { return true };
@@ -98,14 +99,15 @@ impl Access {
         self.may(operation, ResourceType::Cluster, CLUSTER_NAME)
     }
 
-    /// As [`Self::may`], where the same right to the whole cluster is enough.
+    /// Like [`Self::may`], but the same permission on the cluster is also sufficient.
     #[must_use]
     pub fn may_here_or_everywhere(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         self.has_on_cluster(operation) || self.may(operation, resource, name)
     }
 
-    /// As [`Self::may`], where another right would do as well: nothing is logged. It tells what the lists say
-    /// even where they are not enforced, so that the right asked for last shows in the log.
+    /// Like [`Self::may`], but without logging, for cases where another permission would also suffice. It
+    /// follows the ACLs even if they are not enforced, so that the caller goes on to check, and log, the last
+    /// alternative.
     #[must_use]
     pub fn has(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let Some(rights) = &self.rights else { return true };
@@ -118,13 +120,14 @@ impl Access {
         self.has(operation, ResourceType::Cluster, CLUSTER_NAME)
     }
 
-    /// As [`Self::may`], where what may not be seen is left out: nothing is logged.
+    /// Like [`Self::may`], but without logging, for filtering the entries that the client may see.
     #[must_use]
     pub fn sees(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         self.rights.as_ref().is_none_or(|rights| !rights.enforce) || self.has(operation, resource, name)
     }
 
-    /// Whether there can be a resource of this type to which the client may do this. A refusal is logged.
+    /// Returns whether the client may perform `operation` on at least one possible resource of this type. A
+    /// denial is logged.
     #[must_use]
     pub fn may_any(&self, operation: Operation, resource: ResourceType) -> bool {
         let Some(rights) = &self.rights else { return true };
@@ -132,7 +135,7 @@ impl Access {
             || rights.refuse(operation, resource, EVERY_NAME)
     }
 
-    /// Everything that the client may do to a resource, as `authorized_operations` has it.
+    /// Returns the `authorized_operations` bit field for a resource.
     #[must_use]
     pub fn operations(&self, resource: ResourceType, name: &str) -> i32 {
         match &self.rights {
@@ -145,7 +148,7 @@ impl Access {
 }
 
 impl Rights {
-    /// Logs what is not allowed; gives whether it may be done all the same.
+    /// Logs a denial. Returns whether the operation may proceed anyway, because ACLs are not enforced.
     fn refuse(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let Self { authorizer, who, from, api, enforce, audit } = self;
         if *enforce { &audit.counts.refused } else { &audit.counts.let_through }.add(1);
@@ -164,7 +167,8 @@ mod tests {
     use super::*;
     use crate::config::server::security::AuthorizationConfig;
 
-    /// What `User:alice` may do who may read topics that begin with "a", from anywhere but 10.0.0.1.
+    /// Returns the permissions of `User:alice`, who may read topics with the prefix "a" from any address
+    /// except 10.0.0.1.
     fn access(enforce: bool, from: &str) -> Access {
         let binding = |permission, host: &str| Binding {
             resource: ResourceType::Topic,
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_lists_say_counts_once_they_are_enforced() {
+    fn acls_deny_only_when_enforced() {
         let (strict, lenient) = (access(true, "10.0.0.2"), access(false, "10.0.0.2"));
         let topic = ResourceType::Topic;
         assert!(strict.may(Operation::Read, topic, "ab") && strict.sees(Operation::Describe, topic, "ab"));
@@ -199,7 +203,7 @@ mod tests {
 
     /// An IPv4 client of a `[::]` socket has a mapped address.
     #[test]
-    fn a_host_is_meant_however_its_address_is_written() {
+    fn host_acl_matches_ipv4_mapped_address() {
         for denied in ["10.0.0.1", "::ffff:10.0.0.1"] {
             assert!(!access(true, denied).may(Operation::Read, ResourceType::Topic, "a"), "{denied}");
         }
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn without_lists_everything_may_be_done() {
+    fn everything_is_allowed_without_acls() {
         let all = Access::to_everything();
         assert!(
             !all.is_limited()

@@ -1,8 +1,8 @@
-//! How fast connections may come: `max.connection.creation.rate` of the node and of listeners, and the quotas
-//! of addresses.
+//! Connection rate limits: `max.connection.creation.rate` for the node and per listener, and per-address
+//! quotas.
 //!
-//! Asked by the acceptor's thread for each connection, by the newest snapshot: a change holds at once. Links
-//! between nodes come by an acceptor of their own, which has no limit.
+//! The acceptor thread checks each new connection against the latest metadata snapshot, so changes take
+//! effect immediately. Peer connections use a separate acceptor, which has no rate limit.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,18 +15,18 @@ use chronik_security::quota::{QuotaKey, Rate};
 use super::NodeSecurity;
 use crate::metadata::snapshot::Snapshot;
 
-/// What the connections of a node have used of its rates.
+/// The measured connection rates of a node.
 pub struct ArrivalRates {
     snapshot: Arc<ArcSwap<Snapshot>>,
     security: Arc<NodeSecurity>,
-    /// Of all listeners together.
+    /// The rate across all listeners.
     all: Rate,
-    /// Of the listeners that have a limit of their own, with that.
+    /// The rate and limit of each listener that has its own limit.
     listeners: BTreeMap<String, (Rate, f64)>,
 }
 
 impl ArrivalRates {
-    /// Nobody has come yet.
+    /// Creates the rates with no connections recorded.
     #[must_use]
     pub fn new(snapshot: Arc<ArcSwap<Snapshot>>, security: Arc<NodeSecurity>) -> Self {
         let rate = || Rate::new(QuotaKey::ConnectionCreationRate);
@@ -37,10 +37,10 @@ impl ArrivalRates {
     }
 }
 
-/// The limit of all listeners together, if there is one.
+/// Returns the node-wide connection rate limit, if there is one.
 fn limit(snapshot: &Snapshot) -> Option<f64> {
     let limit = snapshot.config.max_connection_creation_rate;
-    // With none at all nobody could come to raise it again.
+    // A limit of zero would keep administrators from connecting to raise it.
     (limit != i32::MAX).then(|| f64::from(limit.max(1)))
 }
 
@@ -75,7 +75,7 @@ impl Arrivals for ArrivalRates {
                 return hold_ms;
             }
         }
-        // Who is sent away takes nobody's place.
+        // Only accepted connections count against the listener and node rates.
         if let Some((rate, _)) = self.listeners.get(listener) {
             rate.record(1, now_ms);
         }
@@ -108,7 +108,7 @@ mod tests {
         ArrivalRates::new(Arc::new(ArcSwap::from_pointee(snapshot)), Arc::default())
     }
 
-    /// How many of those who come each millisecond are let in, within ten seconds.
+    /// Attempts one connection per millisecond for ten seconds, and returns how many are accepted.
     fn let_in(rates: &mut ArrivalRates, from: &str) -> usize {
         let from = from.parse().unwrap();
         let comes = |now_ms: &u64| rates.rest_ms("A", *now_ms) == 0 && rates.hold_ms("A", from, *now_ms) == 0;
@@ -116,11 +116,11 @@ mod tests {
     }
 
     #[test]
-    fn all_listeners_together_and_each_address_by_itself() {
+    fn limits_node_rate_and_per_address_rates() {
         let none = i32::MAX.to_string();
         assert_eq!(let_in(&mut rates(&none, &[]), "10.0.0.1"), 10_000);
         assert!((45..=60).contains(&let_in(&mut rates("5", &[]), "10.0.0.1")));
-        assert!((9..=13).contains(&let_in(&mut rates("0", &[]), "10.0.0.1")), "somebody can raise it");
+        assert!((9..=13).contains(&let_in(&mut rates("0", &[]), "10.0.0.1")), "an administrator can still connect to raise the limit");
         let mut of_addresses = rates(&none, &[(None, 5.0), (Some("10.0.0.2"), 20.0)]);
         for (from, expected) in [("10.0.0.1", 45..=60), ("10.0.0.3", 45..=60), ("10.0.0.2", 180..=230)] {
             let count = let_in(&mut of_addresses, from);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_keeps_to_its_own_rate_and_others_go_on() {
+    fn listener_rate_limit_does_not_affect_other_listeners() {
         let limits = crate::config::server::security::ListenerLimits { rate: Some(5), connections: None };
         let security = NodeSecurity { limits: [("A".to_owned(), limits)].into(), ..NodeSecurity::default() };
         let mut rates = ArrivalRates::new(rates("100", &[]).snapshot, Arc::new(security));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_sent_away_takes_nobodys_place() {
+    fn rejected_connections_do_not_count_against_the_node_rate() {
         let mut rates = rates("20", &[(Some("10.0.0.1"), 1.0)]);
         let (greedy, other) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
         let sent_away = (0..1_000).filter(|_| rates.hold_ms("A", greedy, 1_000) > 0).count();

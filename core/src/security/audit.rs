@@ -1,6 +1,8 @@
-//! What is kept of refusals and of changes: log lines of the target `audit`, so many of each principal.
+//! The audit log: lines with the log target `audit` for denials and changes. Denials are rate-limited per
+//! principal.
 //!
-//! Shared by the shards. Names from clients are written as text that cannot be taken for anything else.
+//! Shared by all shards. Names supplied by clients are escaped, so that they cannot be mistaken for another
+//! part of the log.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,23 +16,23 @@ use chronik_text::terminal::printable;
 use crate::metrics::limits::Limit;
 use crate::metrics::security::SecurityMetrics;
 
-/// Refusals of one principal that are logged in [`WINDOW_MS`].
+/// Maximum number of denials logged per principal in [`WINDOW_MS`].
 const LINES_MAX: u32 = 20;
 const WINDOW_MS: u64 = 10_000;
-/// Principals that are counted; when there are more, all begin again.
+/// Maximum number of principals tracked. When it is reached, all counts are reset.
 const PRINCIPALS_MAX: usize = 10_000;
 
-/// The log of refusals and changes.
+/// The log of denials and changes.
 #[derive(Debug, Default)]
 pub struct Audit {
-    /// Since when, and how many.
+    /// Start of the current window and number of denials in it, per principal.
     refusals: Mutex<BTreeMap<Principal, (u64, u32)>>,
-    /// What is counted of all, logged or not.
+    /// Counters for all events, whether logged or not.
     pub counts: SecurityMetrics,
 }
 
 impl Audit {
-    /// Whether one more refusal of this principal is logged.
+    /// Counts a denial for this principal, and returns whether it is within the logging limit.
     pub fn may_log(&self, who: &Principal) -> bool {
         let now_ms = clock::monotonic_ms();
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
@@ -45,7 +47,7 @@ impl Audit {
                     target: "audit",
                     principal = %escaped(who),
                     left_out,
-                    "more was refused than is logged"
+                    "some denials were not logged because of the audit log rate limit"
                 );
             }
             (*since_ms, *count) = (now_ms, 0);
@@ -55,7 +57,7 @@ impl Audit {
         *count <= LINES_MAX
     }
 
-    /// Something was not allowed.
+    /// Logs a denied operation.
     pub fn refused(
         &self,
         who: &Principal,
@@ -79,7 +81,7 @@ impl Audit {
         );
     }
 
-    /// A client was turned away, whatever it wanted.
+    /// Logs a client that was rejected because this node's ACLs may be stale.
     pub fn turned_away(&self, who: &Principal, from: IpAddr) {
         self.counts.refused.add(1);
         if self.may_log(who) {
@@ -88,9 +90,9 @@ impl Audit {
         }
     }
 
-    /// A client did not get in.
+    /// Logs a failed authentication.
     pub fn failed_login(&self, peer: IpAddr, listener: &str, why: &dyn std::fmt::Display) {
-        // All strangers share one count.
+        // All unauthenticated clients share one rate limit.
         if self.may_log(&Principal::anonymous()) {
             tracing::info!(
                 target: "audit",
@@ -102,7 +104,7 @@ impl Audit {
         }
     }
 
-    /// Somebody has changed something: always logged.
+    /// Logs a change. Changes are not rate-limited.
     pub fn changed(&self, who: &Principal, from: IpAddr, what: &dyn std::fmt::Display) {
         tracing::info!(
             target: "audit",
@@ -114,7 +116,8 @@ impl Audit {
     }
 }
 
-/// The log writes a `%` field as it is, so a line break in a principal or an ACL would begin a forged line.
+/// Escapes text for the log. A `%` field is written verbatim, so a line break in a principal or an ACL could
+/// forge a log line.
 fn escaped(text: &dyn std::fmt::Display) -> String {
     printable(&text.to_string()).into_owned()
 }

@@ -1,4 +1,4 @@
-//! Who a client is, once that is known.
+//! The identity of an authenticated client.
 
 use std::sync::Arc;
 
@@ -7,29 +7,29 @@ use chronik_security::sasl::{Credential, Login, Mechanism};
 
 use crate::metadata::security::SecurityState;
 
-/// A client that is known.
+/// An authenticated client.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// By whose rights it acts.
+    /// The principal used for authorization.
     pub principal: Principal,
-    /// How it has said so; none for a certificate, or where nobody asks.
+    /// The SASL mechanism; `None` for a certificate or a listener without authentication.
     pub mechanism: Option<Mechanism>,
-    /// Unix time in milliseconds from which on it is not known any more.
+    /// Unix time in milliseconds at which the authentication expires.
     pub ends_at_ms: Option<u64>,
-    /// The id of the delegation token that it has shown.
+    /// Id of the delegation token that the client authenticated with.
     pub token: Option<String>,
-    /// The password that it has shown, as stored.
+    /// The stored credential of the password that the client authenticated with.
     shown: Option<Credential>,
 }
 
 impl Identity {
-    /// Whoever comes by a listener that does not ask.
+    /// Returns the identity of clients on a listener without authentication.
     #[must_use]
     pub fn anonymous() -> Arc<Self> {
         Self::of_certificate(Principal::anonymous(), None)
     }
 
-    /// The owner of a certificate that is good until `ends_at_ms`.
+    /// Returns the identity for a certificate that is valid until `ends_at_ms`.
     #[must_use]
     pub fn of_certificate(principal: Principal, ends_at_ms: Option<u64>) -> Arc<Self> {
         Arc::new(Self { principal, mechanism: None, ends_at_ms, token: None, shown: None })
@@ -48,7 +48,8 @@ impl Identity {
         })
     }
 
-    /// Whether the user still has the password that it has shown, or its token lasts as long as its session.
+    /// Returns whether the client's credential is still valid: its password is unchanged, or its delegation
+    /// token lasts at least as long as its session.
     #[must_use]
     pub fn is_current(&self, state: &SecurityState) -> bool {
         if let Some(id) = &self.token {
@@ -62,7 +63,8 @@ impl Identity {
     }
 }
 
-/// What a password is checked against: PLAIN has nothing of its own.
+/// Returns the stored credential for a user and mechanism. PLAIN has none of its own and uses a SCRAM
+/// credential.
 fn password<'a>(state: &'a SecurityState, user: &str, mechanism: Mechanism) -> Option<&'a Credential> {
     match mechanism {
         Mechanism::OauthBearer => None,

@@ -1,6 +1,7 @@
-//! The certificates of a node: loaded at its start, and again when their files change.
+//! Loads a node's certificates at startup, and reloads them when their files change.
 //!
-//! Owned by the main thread. The shards see what is current through [`NodeSecurity`] and the links.
+//! Owned by the main thread. Shards get the current certificates through [`NodeSecurity`] and the peer
+//! network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,29 +14,29 @@ use chronik_security::tls::{Keeper, LinkIdentity, MappingRules, Reloaded, Server
 use super::{Gate, NodeSecurity};
 use crate::config::server::security::{LinksMode, SecurityConfig};
 
-/// Why a node does not start. One line.
+/// A security configuration error that prevents startup. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
     /// A certificate cannot be used.
     #[error("{place}: {source}")]
     Certificate {
-        /// What it is for.
+        /// The listener or endpoint that uses the certificate.
         place: String,
-        /// What is wrong.
+        /// The underlying error.
         source: TlsError,
     },
-    /// Names in certificates cannot be turned into users.
+    /// The principal mapping rules are invalid.
     #[error("ssl.principal.mapping.rules: {0}")]
     Mapping(String),
-    /// Tokens cannot be checked.
+    /// OAuth bearer token validation cannot be set up.
     #[error("[oauth]: {0}")]
     Bearer(#[from] bearer::SettingsError),
-    /// Delegation tokens cannot be made.
+    /// The delegation token secret cannot be loaded.
     #[error("users.token_secret: {0}")]
     TokenSecret(String),
 }
 
-/// Looks after the files of a node's certificates.
+/// The reloaders for a node's certificate files.
 pub struct Keepers {
     listeners: Vec<(String, Keeper<ServerIdentity>)>,
     admin: Option<Keeper<ServerIdentity>>,
@@ -43,10 +44,10 @@ pub struct Keepers {
 }
 
 impl Keepers {
-    /// Loads everything that the node is secured with.
+    /// Loads the node's certificates, keys and secrets.
     ///
     /// # Errors
-    /// The first thing that cannot be used.
+    /// The first item that cannot be used.
     pub fn open(config: &SecurityConfig) -> Result<(Self, NodeSecurity), SecurityError> {
         let (mut listeners, mut gates) = (Vec::new(), BTreeMap::new());
         for (name, listener) in &config.listeners {
@@ -70,7 +71,7 @@ impl Keepers {
         let links = files.map(Keeper::for_links).transpose();
         let links =
             links.map_err(|source| SecurityError::Certificate { place: "[tls] links".into(), source })?;
-        // Keys that are fetched come by the authorities that the node trusts, beside the system's.
+        // When fetching keys, trust the node's configured CAs in addition to the system's.
         let trusted = config.trusted.clone();
         let bearer =
             config.bearer.clone().map(|settings| bearer::Keys::start(settings, trusted)).transpose()?;
@@ -88,20 +89,20 @@ impl Keepers {
         self.admin.as_ref().map(Keeper::current)
     }
 
-    /// The identity that this node shows to others.
+    /// Returns the TLS identity that this node presents to peers.
     #[must_use]
     pub fn links_identity(&self) -> Option<Arc<arc_swap::ArcSwap<LinkIdentity>>> {
         self.links.as_ref().map(Keeper::current)
     }
 
-    /// What this node shows to others, and asks of them.
+    /// Returns the TLS server and client configurations for peer connections.
     #[must_use]
     pub fn links(&self) -> Option<LinkTls> {
         let identity = self.links.as_ref()?.current().load_full();
         Some(LinkTls { server: identity.server.clone(), client: identity.client.clone() })
     }
 
-    /// Loads what has changed; all of it where `by_hand`.
+    /// Reloads the certificates whose files have changed, or all of them if `by_hand` is set.
     pub fn look(&mut self, by_hand: bool) {
         for (place, keeper) in &mut self.listeners {
             take_in(place, keeper, by_hand);
@@ -119,7 +120,7 @@ fn take_in<T>(place: &str, keeper: &mut Keeper<T>, by_hand: bool) {
     match if by_hand { Some(keeper.reload()) } else { keeper.look() } {
         None => {}
         Some(Ok(Reloaded { expires_at_s, warnings })) => {
-            tracing::info!(place, expires_at_s, "certificate loaded again: new connections use it");
+            tracing::info!(place, expires_at_s, "certificate reloaded: new connections use it");
             warnings.iter().for_each(|warning| tracing::warn!(place, "{warning}"));
         }
         Some(Err(error)) => {

@@ -1,11 +1,19 @@
-//! Who may come in, and what a client may do. One [`NodeSecurity`] a node, read by every shard.
+//! Client authentication, authorization and quotas. Each node has one [`NodeSecurity`], which all shards
+//! read.
 //!
-//! Reading order: `identity` (who a client is), `login` (how it says so), `verifiers` (what that is checked
-//! against), `passwords` (the costly part of it, off the shard), `access` (what it may do), `quotas` (how much),
-//! `arrivals` (how fast clients come), `audit` (what is kept of that), `keepers` (certificates that are replaced while the node runs).
+//! Reading order:
+//! - `identity`: the identity of an authenticated client.
+//! - `login`: the authentication state machine.
+//! - `verifiers`: the credentials that authentication is checked against.
+//! - `passwords`: password hashing, which runs off the shard.
+//! - `access`: authorization.
+//! - `quotas`: client quotas.
+//! - `arrivals`: connection rate limits.
+//! - `audit`: the audit log.
+//! - `keepers`: certificate reloading at run time.
 //!
-//! Invariants: nothing of a client's requests is decoded before it is known, but for the three that say who
-//! it is; every decision rests on the newest snapshot of the metadata.
+//! Invariants: no request from an unauthenticated client is decoded, except ApiVersions, SaslHandshake and
+//! SaslAuthenticate. Every decision uses the latest metadata snapshot.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -33,23 +41,23 @@ pub mod passwords;
 pub mod quotas;
 pub mod verifiers;
 
-/// What a Kafka listener asks of its clients.
+/// The security settings of a Kafka listener.
 #[derive(Debug)]
 pub struct Gate {
-    /// How it talks to them.
+    /// The security protocol.
     pub protocol: Protocol,
-    /// How they may say who they are.
+    /// The enabled SASL mechanisms.
     pub mechanisms: Vec<Mechanism>,
-    /// Its certificates; some exactly where the protocol has TLS.
+    /// The listener's certificates; `Some` exactly if the protocol uses TLS.
     pub identity: Option<Arc<ArcSwap<ServerIdentity>>>,
-    /// From a certificate's name to a user's.
+    /// Rules that map a certificate's name to a user name.
     pub mapping: MappingRules,
-    /// A client has to say again who it is after so long; 0 for never.
+    /// Time after which a client must reauthenticate; 0 for never.
     pub reauthenticate_ms: u64,
 }
 
 impl Default for Gate {
-    /// Plain text, for everybody.
+    /// Plaintext without authentication.
     fn default() -> Self {
         Self {
             protocol: Protocol::Plaintext,
@@ -61,34 +69,34 @@ impl Default for Gate {
     }
 }
 
-/// The security of a node.
+/// The security settings and state of a node.
 #[derive(Default)]
 pub struct NodeSecurity {
-    /// The listeners that ask for something, by name.
+    /// The listeners that have security settings, by name.
     pub gates: BTreeMap<String, Arc<Gate>>,
-    /// How access control lists are used; none where every client may do everything.
+    /// ACL settings; `None` if every client may do everything.
     pub authorization: Option<AuthorizationConfig>,
-    /// What bearers' tokens are checked with.
+    /// Keys for validating OAuth bearer tokens.
     pub bearer: Option<bearer::Keys>,
-    /// What delegation tokens are made with; none where there are none.
+    /// Secret for issuing delegation tokens; `None` if they are disabled.
     pub token_secret: Option<delegation::Secret>,
-    /// Whether new passwords may cross a network in plain text.
+    /// Whether passwords may be set over an unencrypted network connection.
     pub sets_users_without_tls: bool,
-    /// The limits of listeners that have their own.
+    /// Per-listener connection limits.
     pub limits: BTreeMap<String, ListenerLimits>,
-    /// Passwords that were right a moment ago.
+    /// Cache of recently verified passwords.
     pub passwords: PasswordCache,
-    /// What clients have used of their quotas.
+    /// Quota usage of clients.
     pub counters: Counters,
-    /// What is kept of refusals and changes.
+    /// The audit log.
     pub audit: Arc<audit::Audit>,
-    /// How long the users and lists that this node knows count.
+    /// Metadata freshness: how long this node may rely on its copy of the users and ACLs.
     pub recency: Arc<Recency>,
-    /// The authorizer of the newest state that was asked for.
+    /// Cached authorizer for the most recently used security state.
     authorizer: ArcSwapOption<Judge>,
 }
 
-/// An authorizer, and the state that it was made of.
+/// An authorizer, and the version of the security state that it was built from.
 struct Judge {
     /// [`SecurityState::changes`].
     changes: u64,
@@ -102,7 +110,7 @@ impl std::fmt::Debug for NodeSecurity {
 }
 
 impl NodeSecurity {
-    /// Makes what the shards share.
+    /// Creates the state that the shards share.
     #[must_use]
     pub fn new(
         gates: BTreeMap<String, Arc<Gate>>,
@@ -112,23 +120,24 @@ impl NodeSecurity {
         Self { gates, authorization, bearer, ..Self::default() }
     }
 
-    /// What a listener asks of its clients; none for plain text and everybody.
+    /// Returns a listener's security settings, or `None` for plaintext without authentication.
     #[must_use]
     pub fn gate(&self, listener: &str) -> Option<&Arc<Gate>> {
         self.gates.get(listener)
     }
 
-    /// Whether rights are enforced, and changes of them may be missing here.
+    /// Returns whether ACLs are enforced and this node may have missed changes to them.
     #[must_use]
     pub fn is_behind(&self, now_ms: impl FnOnce() -> u64) -> bool {
         self.authorization.as_ref().is_some_and(|config| config.enforce) && !self.recency.holds(now_ms())
     }
 
-    /// Whether a client is turned away, whatever its rights: by `now_ms` (CLOCK_BOOTTIME) changes of them may be
-    /// missing here, and only super users are served (core/docs/safety.md, rule 30). It is logged.
+    /// Returns whether a client must be rejected regardless of its permissions, and logs the rejection. If
+    /// this node may have missed ACL changes as of `now_ms` (CLOCK_BOOTTIME), it serves only super users
+    /// (core/docs/safety.md, rule 30).
     ///
-    /// The connection is to be closed without an answer: the client comes again, and asks other nodes. Told that
-    /// it may not do something, it would give up.
+    /// The caller must close the connection without a response, so that the client retries with other nodes.
+    /// A client that received an authorization error would not retry.
     #[must_use]
     pub fn turns_away(&self, identity: &Identity, from: IpAddr, now_ms: impl FnOnce() -> u64) -> bool {
         let Some(config) = self.authorization.as_ref().filter(|_| self.is_behind(now_ms)) else {
@@ -142,7 +151,7 @@ impl NodeSecurity {
         !is_super_user
     }
 
-    /// Decides by the access control lists of this state. Made anew when they have changed.
+    /// Returns the authorizer for the ACLs in `state`, rebuilding it if they have changed.
     fn authorizer(&self, state: &SecurityState, config: &AuthorizationConfig) -> Arc<Authorizer> {
         if let Some(judge) = &*self.authorizer.load()
             && judge.changes == state.changes
@@ -168,7 +177,7 @@ mod tests {
     use crate::metadata::recency::RIGHTS_HOLD_MS;
 
     #[test]
-    fn super_users_alone_are_served_while_changes_may_be_missing() {
+    fn serves_only_super_users_while_acls_may_be_stale() {
         let rules =
             AuthorizerRules { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
         let recency = Arc::new(Recency::new(true));

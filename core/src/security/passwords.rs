@@ -1,7 +1,8 @@
-//! Hashes passwords off the shard: one takes milliseconds of CPU, and a shard has none to spare.
+//! Hashes passwords on a separate thread, because one hash takes milliseconds of CPU and would stall the
+//! shard.
 //!
-//! One [`PasswordThread`] a shard. Invariant: so many checks wait, and no more; a client beyond that is told
-//! that it failed, and tries again.
+//! Each shard has one [`PasswordThread`]. Invariant: the number of queued checks is bounded. Beyond the
+//! bound, authentication fails and the client retries.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -19,16 +20,17 @@ use chronik_security::sasl::{Login, PasswordCheck, Refusal};
 
 use super::NodeSecurity;
 
-/// Checks that wait for the thread: at some 3 ms each, a client gets its answer within the time in which it
-/// must have authenticated.
+/// Maximum number of queued checks. At about 3 ms each, a client still gets its response before the
+/// authentication timeout.
 const WAITING_MAX: usize = 1_024;
-/// Of one address: who guesses passwords does not keep the others out.
+/// Maximum number of queued checks per address, so that someone guessing passwords cannot lock out other
+/// clients.
 const WAITING_OF_ADDRESS_MAX: usize = 64;
 
-/// The number of a job, and what has come of it.
+/// A job's id and its result.
 type Checked = (u64, Box<dyn Any + Send>);
 
-/// Where the client of a job is, and where the outcome goes.
+/// The address of a job's client, and the sender for its result.
 type Waiter = (IpAddr, OneShotSender<Box<dyn Any + Send>>);
 
 /// The thread that checks the passwords of a shard's clients.
@@ -40,10 +42,10 @@ pub struct PasswordThread {
 }
 
 impl PasswordThread {
-    /// Starts the thread of the calling shard, whose number is in its name.
+    /// Starts the password thread for the calling shard. The thread's name includes `shard`.
     ///
     /// # Errors
-    /// When there is no descriptor or thread to be had.
+    /// If a file descriptor or thread cannot be created.
     pub fn start(security: Arc<NodeSecurity>, shard: u16) -> io::Result<Rc<Self>> {
         let (sender, inbox) = mailbox::<Checked>(WAITING_MAX)?;
         let inbox = inbox.bind()?;
@@ -53,7 +55,7 @@ impl PasswordThread {
         Ok(thread)
     }
 
-    /// Checks a password; none when too many wait already.
+    /// Checks a password. Returns `None` if too many checks are queued.
     pub async fn check(&self, from: IpAddr, check: PasswordCheck) -> Option<Result<Login, Refusal>> {
         if let Some(login) = check.remembered(&self.security.passwords) {
             return Some(Ok(login));
@@ -62,7 +64,7 @@ impl PasswordThread {
         self.run(from, move || check.run(&security.passwords)).await
     }
 
-    /// Runs a job on the thread; none when too many wait already.
+    /// Runs a job on the thread. Returns `None` if too many jobs are queued.
     pub async fn run<T: Send + 'static>(
         &self,
         from: IpAddr,

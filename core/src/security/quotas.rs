@@ -1,8 +1,8 @@
-//! How much a client may ask for in a second, and how long it waits beyond that.
+//! Client quotas: the per-second limits of a client, and its throttle time when it exceeds them.
 //!
-//! Kept with the connection and moved along with it; the counts themselves are shared by all connections of
-//! the node that have the same quota. Looked up again when the client calls itself otherwise, or when the
-//! quotas have changed. Where there are none, a request costs two comparisons.
+//! The limits are cached in the connection and move with it. The usage counters are shared by all connections
+//! on the node that have the same quota entity. The limits are looked up again when the client id or the
+//! quotas change. If there are no quotas, a request costs two comparisons.
 
 use std::sync::Arc;
 
@@ -14,21 +14,22 @@ use crate::metadata::requests::Mutator;
 use crate::metadata::security::SecurityState;
 use crate::metrics::limits;
 
-/// Seconds of its quota that a fetch may take at once, as in Kafka: the windows that it averages over.
+/// Maximum size of one fetch, in seconds' worth of quota. As in Kafka, this is the length of the windows over
+/// which the rate is averaged.
 const FETCH_SECONDS_MAX: f64 = 11.0;
 
-/// What a connection knows of its quotas.
+/// A connection's cached quotas.
 #[derive(Debug, Default)]
 pub struct ClientQuotas {
-    /// [`SecurityState::changes`] of the state that they were looked up in.
+    /// [`SecurityState::changes`] at the time of the lookup.
     found_in: Option<u64>,
-    /// What the client called itself then; none where nobody has quotas.
+    /// The client id at the time of the lookup; `None` if the cluster has no quotas.
     client_id: Option<Box<str>>,
     limits: Option<Arc<Limits>>,
 }
 
 impl ClientQuotas {
-    /// The quotas for the next request; none where the client has none.
+    /// Returns the quotas for the next request, or `None` if the client has none.
     pub fn look_up(
         &mut self,
         security: &NodeSecurity,
@@ -50,7 +51,7 @@ impl ClientQuotas {
 }
 
 impl NodeSecurity {
-    /// The count that the connections of an entity share.
+    /// Returns the usage counter that the connections of an entity share.
     pub(super) fn rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Arc<Rate> {
         self.counters.own_rate(key, entity, now_ms).unwrap_or_else(|shared| {
             self.audit.counts.limits.hit(limits::Limit::QuotaEntities, 1, now_ms);
@@ -59,15 +60,15 @@ impl NodeSecurity {
     }
 }
 
-/// The quotas of one client: at least one.
+/// The quotas of one client. At least one is set.
 #[derive(Debug)]
 pub struct Limits {
     produce: Option<Limit>,
     fetch: Option<Limit>,
-    /// What a fetch that came too early has reserved of `fetch`.
+    /// The part of the `fetch` quota that a throttled fetch has reserved.
     reserved: Reservation,
     requests: Option<Limit>,
-    /// Who it is to the metadata leader, which counts what is made and deleted.
+    /// The client's identity for the active controller, which enforces the quota on creations and deletions.
     mutator: Option<Mutator>,
 }
 
@@ -115,45 +116,46 @@ impl Limits {
         has_any.then_some(limits)
     }
 
-    /// Counts what a client produces, as soon as it has come; for how long it is to send nothing.
+    /// Charges produced bytes on arrival. Returns the throttle time in milliseconds.
     #[must_use]
     pub fn produced(&self, bytes: u64, now_ms: u64) -> u64 {
         self.produce.as_ref().map_or(0, |limit| limit.record(bytes, now_ms))
     }
 
-    /// Counts an answer that is about to be sent. When that is too soon the client gets an empty one instead,
-    /// and asks again after so many milliseconds.
+    /// Charges a fetch response that is about to be sent, and returns 0. If the client must wait first,
+    /// returns the throttle time in milliseconds instead; the client then gets an empty response and retries
+    /// after that time.
     #[must_use]
     pub fn fetched(&self, bytes: u64, now_ms: u64) -> u64 {
         let Some(limit) = self.fetch.as_ref().filter(|_| bytes > 0) else { return 0 };
         self.reserved.admit(&limit.rate, limit.per_second, bytes, now_ms)
     }
 
-    /// Counts an answer that is sent however soon; the client then waits for so many milliseconds.
+    /// Charges a response that is sent regardless of the quota. Returns the throttle time in milliseconds.
     #[must_use]
     pub fn delivered(&self, bytes: u64, now_ms: u64) -> u64 {
         self.fetch.as_ref().map_or(0, |limit| limit.record(bytes, now_ms))
     }
 
-    /// The most that one fetch should ask for.
+    /// Returns the maximum number of bytes for one fetch.
     #[must_use]
     pub fn fetch_bytes_max(&self) -> u64 {
         self.fetch.as_ref().map_or(u64::MAX, |limit| (limit.per_second * FETCH_SECONDS_MAX) as u64)
     }
 
-    /// Counts the time that the shard has spent on a request.
+    /// Charges the time that the shard has spent on a request. Returns the throttle time in milliseconds.
     #[must_use]
     pub fn worked(&self, nanoseconds: u64, now_ms: u64) -> u64 {
         self.requests.as_ref().map_or(0, |limit| limit.record(nanoseconds, now_ms))
     }
 
-    /// Whether the time of this client's requests is counted.
+    /// Returns whether this client has a request time quota.
     #[must_use]
     pub fn counts_work(&self) -> bool {
         self.requests.is_some()
     }
 
-    /// The client to the metadata leader; none where it may make and delete as much as it likes.
+    /// Returns the client's identity for the controller mutation quota, or `None` if it has no such quota.
     #[must_use]
     pub fn mutator(&self) -> Option<&Mutator> {
         self.mutator.as_ref()

@@ -1,4 +1,4 @@
-//! What logins are checked against, by Kafka's protocol and by HTTP alike.
+//! The credentials that authentication is checked against, for both the Kafka protocol and HTTP.
 
 use chronik_security::sasl::{Credential, Decoy, Mechanism, TokenCredential, Verifiers, bearer};
 
@@ -9,7 +9,7 @@ use crate::metadata::security::SecurityState;
 pub struct Known<'a> {
     /// The settings.
     pub security: &'a NodeSecurity,
-    /// The users, by the newest state that is known.
+    /// The users, from the latest known security state.
     pub state: &'a SecurityState,
 }
 

@@ -1,16 +1,16 @@
-//! Who a peer is, and what it may do. Knows no socket, no shard and no Kafka message.
+//! Authentication, authorization and quotas. Independent of sockets, shards and Kafka messages.
 //!
 //! # Files, in reading order
-//! 1. [`principal`]: the name by which rights are given.
-//! 2. [`tls`]: certificates, what rustls is set up with, names out of certificates.
-//! 3. [`sasl`]: the exchanges of PLAIN, SCRAM and OAUTHBEARER, both sides.
-//! 4. [`acl`]: Kafka's access control lists and the decision.
-//! 5. [`quota`]: whose rate counts, and for how long a client waits.
-//! 6. [`client`]: what a client needs to get in, from the file that Kafka's tools take.
+//! 1. [`principal`]: the name that permissions are granted to.
+//! 2. [`tls`]: certificates, rustls configurations, and extraction of names from certificates.
+//! 3. [`sasl`]: the PLAIN, SCRAM and OAUTHBEARER exchanges, for both client and server.
+//! 4. [`acl`]: Kafka's access control lists and the authorization decision.
+//! 5. [`quota`]: which quota applies to a client, and its throttle time.
+//! 6. [`client`]: a client's security settings, read from the properties file that Kafka's tools use.
 //!
 //! # Invariants
-//! - A secret never shows in `Debug`, an error or a log line.
-//! - No length from a peer is trusted, and no text from one is sliced unchecked.
+//! - A secret never appears in `Debug` output, an error or a log line.
+//! - Lengths received from a peer are never trusted, and text from a peer is never sliced without a check.
 
 pub mod acl;
 pub mod client;

@@ -1,25 +1,25 @@
-//! The name by which rights are given: `User:alice`.
+//! Principals: the names that permissions are granted to, such as `User:alice`.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// The type of every principal that a connection can have; Kafka knows no other of its own.
+/// The type of every connection's principal. Kafka has no other built-in type.
 pub const USER: &str = "User";
 
-/// Who a client is.
+/// The name under which a client is authorized.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Principal {
     name: Arc<str>,
 }
 
 impl Principal {
-    /// The user of this name.
+    /// Creates the principal `User:<name>`.
     #[must_use]
     pub fn user(name: &str) -> Self {
         Self { name: name.into() }
     }
 
-    /// Who has not said who it is.
+    /// Returns the principal of an unauthenticated client: `User:ANONYMOUS`.
     #[must_use]
     pub fn anonymous() -> Self {
         Self::user("ANONYMOUS")

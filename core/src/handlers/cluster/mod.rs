@@ -1,4 +1,5 @@
-//! DescribeCluster 0 to 2 and ListPartitionReassignments 0, from the snapshot.
+//! DescribeCluster (versions 0 to 2) and ListPartitionReassignments (version 0), served from the metadata
+//! snapshot.
 
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
@@ -18,10 +19,10 @@ use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::metadata::tags;
 use crate::security::access::Access;
 
-/// The endpoints that clients of brokers use (KIP-919); 2 would be those of controllers.
+/// Endpoint type of brokers (KIP-919). Type 2 is for controllers.
 const ENDPOINTS_OF_BROKERS: i8 = 1;
 
-/// Answers a DescribeCluster request that came in on this listener. Every client may see the brokers.
+/// Handles a DescribeCluster request received on `listener`. Every client may see the brokers.
 #[must_use]
 pub fn describe_cluster(
     snapshot: &Snapshot,
@@ -66,8 +67,7 @@ pub fn describe_cluster(
         .with_cluster_authorized_operations(operations)
 }
 
-/// Answers ListPartitionReassignments: the partitions whose replicas are being changed, among those that are
-/// named.
+/// Handles a ListPartitionReassignments request: lists the requested partitions that are being reassigned.
 #[must_use]
 pub fn list_reassignments(
     snapshot: &Snapshot,

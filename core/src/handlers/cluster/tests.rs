@@ -12,7 +12,7 @@ fn topic_name(name: &str) -> TopicName {
     TopicName(StrBytes::from_string(name.to_owned()))
 }
 
-/// A partition's number, its replicas, those that come, those that go.
+/// A partition's index, replicas, adding replicas and removing replicas.
 type Row = (i32, Vec<i32>, Vec<i32>, Vec<i32>);
 
 fn list(world: &World, named: Option<(&str, i32)>) -> Vec<Row> {

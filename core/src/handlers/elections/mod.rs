@@ -1,5 +1,5 @@
-//! ElectLeaders 0 to 2. A preferred election is a transfer of leadership; an unclean one is never made: a
-//! replica that lags lacks acknowledged records (core/docs/safety.md, rule 27).
+//! ElectLeaders, versions 0 to 2. A preferred election is a Raft leadership transfer. An unclean election is
+//! never performed, because a lagging replica lacks acknowledged records (core/docs/safety.md, rule 27).
 
 use std::rc::Rc;
 
@@ -14,14 +14,15 @@ use crate::metadata::snapshot::{PartitionView, Snapshot, TopicView};
 use crate::shard::controller::elections::Election;
 use crate::shard::message::{Reply, Request as Question};
 
-/// Kafka's numbers of the two kinds.
+/// Kafka's codes for the two election types.
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-/// A client waits at most so long, whatever it says: others may want the same leaders elsewhere.
+/// Maximum wait, regardless of the request's timeout, because other requests may be moving the same leaders
+/// elsewhere.
 const WAIT_MS_MAX: u32 = 30_000;
 
-/// What is to be said of one partition: nothing yet, while its election is under way.
+/// The result for one partition. It has no error while its election is in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Row {
     topic: TopicName,
@@ -29,15 +30,15 @@ struct Row {
     error: Option<(ResponseError, String)>,
 }
 
-/// The first look at a request, before any leader is asked.
+/// The result of validating a request, before any leader is contacted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Triage {
     rows: Vec<Row>,
-    /// The elections to make, each with its row.
+    /// The elections to run, each with the index of its row.
     elections: Vec<(usize, Election)>,
 }
 
-/// Answers ElectLeaders.
+/// Handles an ElectLeaders request.
 pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -> Response {
     if !matches!(request.election_type, PREFERRED | UNCLEAN) {
         let code = ResponseError::InvalidRequest.code();
@@ -54,17 +55,17 @@ pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -
         };
         triage.note(left.as_deref());
     }
-    // As in Kafka: a request for all partitions is answered only with those that needed an election.
+    // As in Kafka, the response to a request for all partitions lists only those that needed an election.
     let tells_all = request.topic_partitions.is_some();
     Response::ElectLeaders(response(triage.rows, tells_all))
 }
 
 impl Triage {
-    /// Notes which elections have not come about; none stands for all.
+    /// Marks the elections in `left` as failed, or all elections if `left` is `None`.
     fn note(&mut self, left: Option<&[Election]>) {
         for (row, election) in &self.elections {
             if left.is_none_or(|left| left.contains(election)) {
-                let message = format!("Broker {} has not taken over in time.", election.to);
+                let message = format!("Broker {} did not become the leader in time.", election.to);
                 self.rows[*row].error = Some((ResponseError::PreferredLeaderNotAvailable, message));
             }
         }
@@ -121,7 +122,7 @@ fn triage(snapshot: &Snapshot, request: &ElectLeadersRequest) -> Triage {
     triage
 }
 
-/// The replica that is to lead, or the reason why there is no election.
+/// Returns the replica that should become the leader, or the reason why there is no election.
 fn check(
     snapshot: &Snapshot,
     partition: &PartitionView,
@@ -136,8 +137,9 @@ fn check(
             Some(_) => refuse(ResponseError::ElectionNotNeeded, not_needed),
             None => refuse(
                 ResponseError::EligibleLeadersNotAvailable,
-                "An unclean leader is never elected: it would lose acknowledged records. Bring a majority of the replicas \
-                 back; if their disks are lost, stop a node and run chronik-server cluster recover --unsafe on its data.",
+                "Unclean leader election is not supported because it would lose acknowledged records. \
+                 Restart a majority of the replicas; if their disks are lost, stop a node and run \
+                 chronik-server cluster recover --unsafe on its data.",
             ),
         };
     }
@@ -151,7 +153,7 @@ fn check(
         Some(_) => refuse(ResponseError::PreferredLeaderNotAvailable, "The preferred leader is not in sync."),
         None => refuse(
             ResponseError::PreferredLeaderNotAvailable,
-            "No leader is known that could hand over to the preferred one.",
+            "The partition has no known leader that could transfer leadership to the preferred replica.",
         ),
     }
 }

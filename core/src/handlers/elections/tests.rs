@@ -1,5 +1,4 @@
-//! Tests of what becomes of each partition of an ElectLeaders request. The rows are Kafka 4.3.1's own
-//! answers.
+//! Tests of the per-partition results of ElectLeaders. The expected rows are those that Kafka 4.3.1 returns.
 
 use chronik_net::codec::messages::elect_leaders_request::TopicPartitions;
 use chronik_wal::types::{NodeId, Term};
@@ -59,7 +58,7 @@ fn row(topic: &str, index: i32, code: i16, message: &str) -> (String, i32, i16, 
 }
 
 #[test]
-fn every_row_that_needs_no_election() {
+fn reports_why_no_election_is_held() {
     let world = world();
     let index =
         (0..4).find(|index| preferred(&world, *index) == NodeId(1)).expect("node 1 is preferred somewhere");
@@ -73,7 +72,7 @@ fn every_row_that_needs_no_election() {
     assert_eq!(told(&world, &ask(UNCLEAN, Some(&named))), expected);
     let all = told(&world, &ask(PREFERRED, None));
     assert!(all.iter().all(|row| row.1 != index && row.2 == 0), "{all:?}");
-    assert_eq!(told(&world, &ask(UNCLEAN, None)), [], "asked for all, what needs nothing is not told");
+    assert_eq!(told(&world, &ask(UNCLEAN, None)), [], "a request for all partitions omits those that need no election");
 }
 
 #[test]
@@ -89,7 +88,7 @@ fn a_preferred_leader_is_elected_if_it_can_take_over() {
     asked.note(Some(&[]));
     assert_eq!(rows(&response(asked.rows.clone(), true)), [row("t", index, 0, "")]);
     asked.note(Some(&[election]));
-    let late = format!("Broker {to} has not taken over in time.");
+    let late = format!("Broker {to} did not become the leader in time.");
     assert_eq!(rows(&response(asked.rows, true)), [row("t", index, 80, &late)]);
 
     world.builder.in_sync_changed(&Uuid::from_u128(7), index, Term(1), &[NodeId(2)]);
@@ -109,7 +108,7 @@ fn an_unclean_leader_is_never_elected() {
 }
 
 #[test]
-fn an_election_fails_where_no_leader_could_be_asked() {
+fn elections_fail_when_shard_0_does_not_reply() {
     let world = world();
     let mut asked = triage(world.builder.current(), &ask(PREFERRED, None));
     assert!(!asked.elections.is_empty());

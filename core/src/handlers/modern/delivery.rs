@@ -1,9 +1,10 @@
-//! ShareFetch and ShareAcknowledge on the connection's shard: the session, the rights, a slice for each shard that
-//! owns some of the partitions, and the answer put together.
+//! ShareFetch and ShareAcknowledge on the connection's shard: resolves the share session, authorizes the
+//! request, splits it by owning shard and merges the results.
 //!
-//! Over several shards a fetch takes up to two rounds. In the first all take their acknowledgements, and the one
-//! whose turn it is gives what it has: else the nearest would always win. If that is nothing, all wait for records.
-//! A fetch with a minimum of bytes waits before the two instead, until some shard has as many.
+//! A fetch across several shards takes up to two rounds. In the first round, every shard processes its
+//! acknowledgements, but only one shard returns records. That shard rotates, because otherwise the nearest
+//! shard would always win. If it has no records, all shards wait for records in the second round. A fetch
+//! with a minimum byte count instead waits before both rounds, until some shard has that many bytes.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -39,18 +40,19 @@ use crate::shard::message::{Reply, Request};
 use crate::shard::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
 
 type Place = (Uuid, i32);
-/// For each shard: its items, and where their outcomes go.
+/// The items for each shard, each with the response row that receives its result.
 type Slices = Vec<(ShardId, Vec<(Place, ShareItem)>)>;
 
-/// A request under way.
+/// A request in progress.
 struct Plan {
     session: Arc<Session>,
     slices: Slices,
-    /// The rows of the answer: partitions that the request names, and others that have news.
+    /// The response rows: the partitions in the request, and other session partitions that have something to
+    /// report.
     rows: BTreeMap<Place, Delivery>,
 }
 
-/// Starts either request.
+/// Starts a ShareFetch or ShareAcknowledge request.
 pub fn start(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
@@ -77,7 +79,8 @@ pub fn start(
                 if closes {
                     release(&context, &plan.session);
                 }
-                // The session ends with the connection, and gives back what it has just acquired.
+                // Closing the connection ends the session, which releases the records that it has just
+                // acquired.
                 let is_withheld = |client: &Waiting| {
                     client
                         .changed_access(&context, api.name())
@@ -93,7 +96,7 @@ pub fn start(
             }
             Err(fault) => {
                 if fault.code == ErrorCode::ShareSessionLimitReached.code() {
-                    // Clients ask again at once.
+                    // Delay the response, because clients retry immediately.
                     sleep(pause).await;
                 }
                 refusal.failed(fault)
@@ -104,7 +107,7 @@ pub fn start(
     })
 }
 
-/// A session has ended: what its member has is for the others.
+/// Releases the records held by a session that has ended, so that other members can acquire them.
 pub fn release(context: &HandlerContext, session: &Session) {
     for shard in context.router.shards() {
         let (group, holder) = session.holder();
@@ -112,7 +115,7 @@ pub fn release(context: &HandlerContext, session: &Session) {
     }
 }
 
-/// ShareAcknowledge is a ShareFetch that wants nothing.
+/// Converts a ShareAcknowledge into a ShareFetch that requests no records.
 fn as_fetch(request: ModernRequest) -> ShareFetch {
     match request {
         ModernRequest::ShareFetch(request) => request,
@@ -150,20 +153,21 @@ fn enter(
 ) -> Result<Arc<Session>, Fault> {
     let (snapshot, invalid) = (context.router.snapshot(), |why| Fault::new(ErrorCode::InvalidRequest, why));
     check_turned_on(&snapshot, Kind::Share)?;
-    let group = request.group_id.clone().ok_or_else(|| invalid("The request names no group."))?;
+    let group = request.group_id.clone().ok_or_else(|| invalid("The request has no group id."))?;
     rights::check_group(access, Operation::Read, &group)?;
     let member = request.member_id.clone().filter(|id| (1..=MEMBER_ID_BYTES_MAX).contains(&id.len()));
-    let member = member.ok_or_else(|| invalid("MemberId has 1 to 36 characters."))?;
+    let member = member.ok_or_else(|| invalid("MemberId must have 1 to 36 characters."))?;
     if request.is_renewal
         && [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms] != [0; 4]
     {
-        return Err(invalid("A request that renews locks fetches nothing: its limits must be 0."));
+        return Err(invalid("A request that renews locks cannot fetch records: MaxBytes, MinBytes, MaxRecords and MaxWaitMs \
+             must be 0."));
     }
     let mut named = request.topics.iter().flat_map(|topic| &topic.partitions);
     match request.session_epoch {
         OPENS if api == ApiKey::ShareAcknowledge => return Err(ErrorCode::InvalidShareSessionEpoch.into()),
         OPENS if named.any(|row| !row.batches.is_empty()) => {
-            return Err(invalid("A new session has nothing to acknowledge."));
+            return Err(invalid("A request that opens a share session must not contain acknowledgements."));
         }
         _ => {}
     }
@@ -190,7 +194,7 @@ impl Plan {
     ) -> Self {
         let mut plan = Self { session: session.clone(), slices: Vec::new(), rows: BTreeMap::new() };
         let mut state = session.state();
-        // Each with its acknowledgements, and whether it is new to the session.
+        // For each partition: its acknowledgements, and whether it is new to the session.
         let mut asked: BTreeMap<Place, (Vec<Acknowledgement>, bool)> = BTreeMap::new();
         for topic in request.topics {
             for row in topic.partitions {
@@ -222,7 +226,7 @@ impl Plan {
                 acknowledged.clear();
                 plan.row(place).acknowledge_fault = Fault::new(
                     ErrorCode::InvalidRequest,
-                    "The acknowledgements are out of order, or of no known type.",
+                    "The acknowledgements are out of order or have an unknown type.",
                 );
             }
             let is_fetched = fetches && state.partitions.contains(&place);
@@ -264,7 +268,7 @@ impl Plan {
         }
     }
 
-    /// One round. When a shard has news, the others wait for records no longer.
+    /// Runs one round. As soon as one shard has something to report, the others stop waiting for records.
     async fn ask(
         &mut self,
         context: &HandlerContext,
@@ -282,7 +286,7 @@ impl Plan {
             let request = ShareRequest::Serve(ShareSlice { group, holder, items, wish: wish(shard) });
             waiting.push((shard, places, context.router.ask(shard, Request::Share(Box::new(request)))));
         }
-        // With news from before, nobody has been asked to wait.
+        // If there is already something to report, no shard was asked to wait.
         let mut has_told = self.has_news();
         while !waiting.is_empty() {
             let First { place, value } = first(waiting.iter_mut().map(|(_, _, (_, answer))| answer)).await;
@@ -322,7 +326,8 @@ impl Plan {
         self.rows.values().any(Delivery::has_news)
     }
 
-    /// Whether the client may have what it has acquired, by rights that have changed while it waited.
+    /// Returns whether the client may still read the records that it acquired, after the ACLs changed during
+    /// the wait.
     fn may_have(&self, access: &Access, snapshot: &Snapshot) -> bool {
         let mut with_records = self.rows.iter().filter(|(_, row)| !row.acquired.is_empty());
         with_records.all(|((topic_id, _), _)| may_read(access, snapshot, topic_id))
@@ -363,7 +368,8 @@ impl Plan {
     }
 }
 
-/// The slices for a round that others follow: acknowledgements are sent once.
+/// Returns the per-shard items for a round that is not the last. Clears their acknowledgements in `slices`,
+/// so that they are sent only once.
 fn round(slices: &mut Slices) -> Slices {
     let whole = slices.clone();
     for (_, item) in slices.iter_mut().flat_map(|(_, items)| items) {
@@ -383,7 +389,7 @@ fn by_topic<P>(rows: BTreeMap<Place, Delivery>, make: fn(i32, Delivery) -> P) ->
     topics
 }
 
-/// An id that is not known here is answered as that.
+/// Returns whether the client may read the topic. An unknown id passes, and is reported as unknown later.
 fn may_read(access: &Access, snapshot: &Snapshot, topic_id: &Uuid) -> bool {
     snapshot.names.get(topic_id).is_none_or(|name| access.may(Operation::Read, ResourceType::Topic, name))
 }

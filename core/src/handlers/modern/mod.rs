@@ -1,10 +1,12 @@
-//! The APIs of consumer, share and streams groups. Runs on the connection's shard.
+//! The APIs of consumer groups (KIP-848), share groups and streams groups. Runs on the connection's shard.
 //!
-//! Here they go to the coordinators of their groups, one group at a time. `rights` says what each needs; `sessions`
-//! and `delivery` serve ShareFetch and ShareAcknowledge, which go to the leaders of partitions.
+//! This file sends requests to the group coordinators, one group at a time. `rights` defines the permissions
+//! that each request needs. `sessions` and `delivery` serve ShareFetch and ShareAcknowledge, which go to
+//! partition leaders.
 //!
-//! Invariant: no such group is made before the metadata log says that there may be some. From then on no node is let
-//! in that would take it for a classic group (core/docs/safety.md, rule 25).
+//! Invariant: no group of these types is created until the metadata log records that they are in use. From
+//! then on, the cluster rejects any node that would mistake them for classic groups (core/docs/safety.md,
+//! rule 25).
 
 pub(super) mod delivery;
 mod rights;
@@ -37,10 +39,10 @@ use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
-/// How long a heartbeat waits for the metadata leader; the next one tries again.
+/// Maximum time that a heartbeat waits for the active controller. The next heartbeat retries.
 const CHANGE_MS: u32 = 2_000;
 
-/// Starts a request for group coordinators: its outcome, or what that waits for.
+/// Starts a group coordinator request. Returns either its outcome or a future that produces it.
 pub fn start(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
@@ -73,8 +75,9 @@ pub fn start(
     started
 }
 
-/// The answer of this thread's shard, if it has the group and nothing else waits for it. A shard that is woken for a
-/// heartbeat has cold caches, and a task and a turn would cost more than all the rest.
+/// Handles a heartbeat directly on this thread's shard, if that shard owns the group and has no pending
+/// messages. A shard that wakes up for a heartbeat has cold CPU caches, so spawning a task and running a
+/// shard step would cost more than all the other work.
 fn renew_here(
     context: &HandlerContext,
     partition: RaftGroupId,
@@ -114,7 +117,8 @@ async fn answer(
     response
 }
 
-/// Of a request about several groups: the same about none, and about each of them once.
+/// Splits a request for several groups into a request for no groups and one request per distinct group.
+/// Returns `None` for other requests.
 fn split(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)> {
     let (asked, wrap): (_, fn(DescribeGroups) -> ModernRequest) = match request {
         ModernRequest::ConsumerGroupDescribe(asked) => (asked, ModernRequest::ConsumerGroupDescribe),
@@ -189,14 +193,15 @@ fn check_turned_on(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
             kind.feature()
         )
     } else if snapshot.groups.turned_off.contains(&kind) {
-        format!("group.coordinator.rebalance.protocols does not name {}.", kind.name())
+        format!("group.coordinator.rebalance.protocols does not include {}.", kind.name())
     } else {
         return Ok(());
     };
     Err(Fault::new(ErrorCode::UnsupportedVersion, why))
 }
 
-/// Has the metadata leader do what has to come before the first group of a kind.
+/// Asks the active controller for the metadata changes that must precede the first group of a type. Returns
+/// whether the request can proceed.
 async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> bool {
     let makes_group = match request {
         ModernRequest::ConsumerGroupHeartbeat(beat) => beat.member_epoch == 0,
@@ -207,7 +212,7 @@ async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> 
     if !makes_group {
         return true;
     }
-    // ORDER: an older metadata leader would make the topic as an ordinary one.
+    // ORDER: an active controller of an older version would create the topic as an ordinary topic.
     if !context.router.snapshot().has_groups {
         ask(context, ControllerRequest::UseGroups, CHANGE_MS).await;
     }
@@ -220,7 +225,8 @@ async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> 
     has_groups && !lacks_topic()
 }
 
-/// Makes the topics that an application lacks, by its member's rights and quota. Its status says why that fails.
+/// Creates the missing internal topics of a streams application, using the member's permissions and quota. A
+/// failure is reported in the status of the response.
 async fn make_internal_topics(
     context: &Rc<HandlerContext>,
     access: &Access,
@@ -245,7 +251,7 @@ async fn make_internal_topics(
     let request = CreateTopicsRequest::default().with_topics(topics.iter().map(creatable).collect());
     let request = meter.limited(ControllerRequest::CreateTopics(request), true);
     let ControllerReply::CreateTopics(made) = ask(context, request, CHANGE_MS).await else { return };
-    // Another member may have been first.
+    // Another member may have created the topic first.
     if let Some(row) =
         made.topics.iter().find(|row| ![0, ErrorCode::TopicAlreadyExists.code()].contains(&row.error_code))
     {

@@ -1,5 +1,5 @@
-//! What a request about one consumer, share or streams group needs its sender to be allowed, and what it may see of
-//! the answer. Pure. The rules are Kafka's: first the group, then its topics, then whether they exist.
+//! Authorization of requests for one consumer, share or streams group, and filtering of their responses.
+//! Pure. As in Kafka, the checks are, in order: the group, its topics, and whether they exist.
 
 use chronik_net::codec::modern::{
     AlteredStart, DeletedStarts, ModernRequest, ModernResponse, Name, Start, TopicRows,
@@ -11,12 +11,12 @@ use crate::coordinator::modern::TopicSight;
 use crate::metadata::names::{check_topic_name, is_internal};
 use crate::security::access::Access;
 
-/// What is left to do about rights once the coordinator has answered.
+/// The authorization work that remains after the coordinator has replied.
 #[derive(Default)]
 pub(super) struct Rest {
-    /// What the client may do to the group, where it has asked.
+    /// The client's authorized operations on the group, if requested.
     operations: Option<i32>,
-    /// The topics that were taken out of the request, with their partitions.
+    /// The unauthorized topics that were removed from the request, with their partitions.
     denied: Vec<(Name, Vec<i32>)>,
 }
 
@@ -43,7 +43,7 @@ fn check_topics<'a>(access: &Access, mut names: impl Iterator<Item = &'a Name>) 
     if may_all { Ok(()) } else { Err(topic_denied()) }
 }
 
-/// Refuses a request, or takes out of it what may not be done.
+/// Authorizes a request: either rejects it or removes its unauthorized parts.
 pub(super) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -> Result<Rest, Fault> {
     use ModernRequest as R;
     let operation = match request {
@@ -65,7 +65,7 @@ pub(super) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -
             if let Some(name) = names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
                 return Err(Fault::new(
                     ErrorCode::StreamsInvalidTopology,
-                    format!("No topology may have a topic named {name}."),
+                    format!("A topology cannot use {name}: it is an internal topic or an invalid topic name."),
                 ));
             }
             check_topics(access, names())?;
@@ -93,14 +93,15 @@ pub(super) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -
             let denied = asked.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
             rest.denied = denied.map(|row| (row.topic_name, Vec::new())).collect();
         }
-        // `delivery` asks for each of their partitions.
+        // `delivery` authorizes these per partition.
         R::ShareFetch(_) | R::ShareAcknowledge(_) => {}
     }
     Ok(rest)
 }
 
 impl Rest {
-    /// The answer as the client may see it: nothing of a group that has a topic which it may not describe.
+    /// Filters the response for the client. A group is not described at all if it uses a topic that the
+    /// client may not describe.
     pub(super) fn finish(self, access: &Access, mut response: ModernResponse) -> ModernResponse {
         match self.complete(access, &mut response) {
             Ok(()) => response,

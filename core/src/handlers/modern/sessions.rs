@@ -1,9 +1,10 @@
-//! Share sessions: the partitions that one member of a share group fetches from this node, and the count of its
-//! requests.
+//! Share sessions. A session holds the partitions that one share group member fetches from this node, and an
+//! epoch that counts its requests.
 //!
-//! A session ends with the connection that opened it, but a client may acknowledge over another one, on another
-//! shard. So the node has one table of them. A connection keeps those that it uses: the table's lock is taken when
-//! a session opens or ends, and a session's own only ever by its one client.
+//! A session ends with the connection that opened it, but a client may send acknowledgements over another
+//! connection on another shard. The node therefore has one shared session table. Each connection caches the
+//! sessions that it uses, so the table is locked only when a session opens or ends. A session's own lock is
+//! only ever taken for its one client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,17 +17,17 @@ use crate::coordinator::share::window::Holder;
 
 /// The epoch that opens a session.
 pub const OPENS: i32 = 0;
-/// The epoch that ends it.
+/// The epoch that closes a session.
 pub const CLOSES: i32 = -1;
 
-/// Group, member, and whose it is: a member's id is no secret.
+/// Group id, member id and principal. The principal is part of the key because member ids are not secret.
 pub type SessionKey = (Name, Name, Principal);
 
-/// The share sessions of a node, and how many it has ever opened.
+/// The share sessions of a node, and the total number of sessions opened so far.
 #[derive(Debug, Default)]
 pub struct ShareSessions(Mutex<(BTreeMap<SessionKey, Arc<Session>>, u64)>);
 
-/// One of them.
+/// A share session.
 #[derive(Debug)]
 pub struct Session {
     key: SessionKey,
@@ -35,14 +36,14 @@ pub struct Session {
     state: Mutex<State>,
 }
 
-/// What changes in a session.
+/// The mutable state of a session.
 #[derive(Debug)]
 pub struct State {
-    /// Of the next request; none once it has ended.
+    /// Expected epoch of the next request; `None` once the session has ended.
     epoch: Option<i32>,
-    /// What it fetches.
+    /// The partitions that the session fetches.
     pub partitions: BTreeSet<(Uuid, i32)>,
-    /// How often it has fetched.
+    /// Number of fetches so far.
     pub turn: usize,
 }
 
@@ -51,8 +52,9 @@ pub struct State {
 pub struct UsedSessions(Vec<Arc<Session>>);
 
 impl State {
-    /// A partition cannot be served. It may be that this node has yet to hear of it, so it stays; but a client cannot
-    /// fill the memory with such.
+    /// Handles a partition that cannot be served. It normally stays in the session, because this node may not
+    /// know about it yet. It is removed if the session is very large, so that a client cannot fill memory
+    /// with such partitions.
     pub fn forget_if_crowded(&mut self, place: &(Uuid, i32)) {
         const CROWDED: usize = 10_000;
         if self.partitions.len() > CROWDED {
@@ -62,18 +64,18 @@ impl State {
 }
 
 impl Session {
-    /// Its state, for the moment of one request.
+    /// Locks the session's state. Hold the guard only briefly, for one request.
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it was closed, replaced, or left by its connection.
+    /// Returns whether the session was closed or replaced, or its connection has closed.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.state().epoch.is_none()
     }
 
-    /// Its group, and who holds what it acquires.
+    /// Returns the session's group, and the holder of the records that it acquires.
     #[must_use]
     pub fn holder(&self) -> (Name, Holder) {
         (self.key.0.clone(), self.holder.clone())
@@ -81,10 +83,11 @@ impl Session {
 }
 
 impl ShareSessions {
-    /// The session of a request with this epoch on this connection; the request is counted. The node has `most`.
+    /// Finds, opens or closes the session for a request, depending on `epoch`, and advances the session's
+    /// epoch. `most` is the maximum number of sessions on the node.
     ///
     /// # Errors
-    /// What the client is told.
+    /// The error code for the client.
     pub fn enter(
         &self,
         (connection, used): (u64, &mut UsedSessions),
@@ -115,7 +118,8 @@ impl ShareSessions {
         Ok(session)
     }
 
-    /// A connection has ended. Gives the sessions that end with it: not those that were opened again elsewhere.
+    /// Ends and returns the sessions of a closed connection, except those that were reopened on another
+    /// connection.
     pub fn leave(&self, connection: u64, used: UsedSessions) -> impl Iterator<Item = Arc<Session>> {
         used.0.into_iter().filter(move |session| session.connection == connection && self.end(session))
     }
@@ -136,7 +140,7 @@ impl ShareSessions {
         Ok(session)
     }
 
-    /// Gives whether it was open until now.
+    /// Ends a session. Returns whether it was still open.
     fn end(&self, session: &Session) -> bool {
         let mut table = self.table();
         session.state().epoch.take().is_some() && table.0.remove(&session.key).is_some()
@@ -156,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_count_one_epoch_on_whichever_connection() {
+    fn session_epoch_is_shared_across_connections() {
         let (sessions, mut used) = (ShareSessions::default(), <[UsedSessions; 2]>::default());
         let mut enter =
             |at: usize, key, epoch| sessions.enter((at as u64, &mut used[at]), key, epoch, 1).err();
@@ -174,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn another_user_holds_nothing_by_a_members_id() {
+    fn same_member_id_of_another_user_is_a_different_holder() {
         let (sessions, mut used) = (ShareSessions::default(), UsedSessions::default());
         let [one, again, other] = ["u", "u", "other"]
             .map(|user| sessions.enter((1, &mut used), key("a", user), OPENS, 2).unwrap().holder().1.member);
@@ -182,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_old_connection_leaves_the_new_session_alone() {
+    fn closing_an_old_connection_does_not_end_the_new_session() {
         let (sessions, [mut old, mut new]) = (ShareSessions::default(), <[UsedSessions; 2]>::default());
         sessions.enter((1, &mut old), key("a", "u"), OPENS, 1).unwrap();
         sessions.enter((2, &mut new), key("a", "u"), OPENS, 1).unwrap();

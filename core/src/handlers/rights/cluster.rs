@@ -1,4 +1,4 @@
-//! Requests that need one right on the cluster, and are refused as a whole.
+//! Authorization of requests that need one permission on the cluster and are denied as a whole.
 
 use chronik_net::codec::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -27,11 +27,11 @@ use crate::handlers::{acls, client_quotas, users};
 
 const DENIED: ResponseError = ResponseError::ClusterAuthorizationFailed;
 
-/// First ElectLeaders version whose answer has an error of its own.
+/// First ElectLeaders version whose response has a top-level error.
 const ELECTION_ERROR_FROM: i16 = 1;
 
 impl Judge<'_> {
-    /// A request that needs this right on the cluster.
+    /// Authorizes a request that needs `operation` on the cluster.
     pub(super) fn on_cluster(&self, operation: Operation, request: Request) -> Judged {
         match self.access.may_on_cluster(operation) {
             true => Judged::Allowed(request),
@@ -40,10 +40,10 @@ impl Judge<'_> {
     }
 }
 
-/// The answer that says so; none for a request that does not come here.
+/// Builds the CLUSTER_AUTHORIZATION_FAILED response. Returns `None` for APIs that are not authorized here.
 fn refused(request: &Request, version: i16) -> Option<Response> {
     use Response as R;
-    /// For answers with an error of their own.
+    /// Builds a response or row with the error code and message set.
     macro_rules! whole {
         ($response:ty) => {
             <$response>::default().with_error_code(DENIED.code()).with_error_message(message(DENIED))

@@ -1,4 +1,5 @@
-//! Requests about configs: those of a topic or a group need a right on it, all others one on the cluster.
+//! Authorization of config requests. Topic and group configs need a permission on that resource; all others
+//! need one on the cluster.
 
 use chronik_net::codec::messages::alter_configs_response::AlterConfigsResourceResponse;
 use chronik_net::codec::messages::describe_configs_response::DescribeConfigsResult;
@@ -16,7 +17,7 @@ use crate::handlers::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS};
 use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
 
 impl Judge<'_> {
-    /// Whether this may be done to the configs of a resource.
+    /// Returns whether the client may perform `operation` on the configs of a resource.
     fn may_configure(&self, operation: Operation, kind: i8, name: &str) -> bool {
         match kind {
             RESOURCE_TOPIC => self.may_topic(operation, name),
@@ -24,7 +25,7 @@ impl Judge<'_> {
             RESOURCE_BROKER | RESOURCE_BROKER_LOGGER | RESOURCE_CLIENT_METRICS => {
                 self.access.may_on_cluster(operation)
             }
-            // No such resources exist, and the handler says so.
+            // The handler rejects unknown resource types.
             _ => true,
         }
     }

@@ -1,5 +1,5 @@
-//! Requests of groups' members and about groups, but for offsets (`offsets.rs`); and FindCoordinator, which
-//! needs a right on what is to be coordinated.
+//! Authorization of consumer group requests, except those for offsets (`offsets.rs`). Also covers
+//! FindCoordinator, which needs a permission on the group or transactional id that it looks up.
 
 use chronik_net::codec::messages::find_coordinator_response::Coordinator;
 use chronik_net::codec::messages::{
@@ -37,7 +37,7 @@ impl Judge<'_> {
         self.member(request, |request| &request.group_id, Request::LeaveGroup, RequestKind::LeaveGroup)
     }
 
-    /// Members read their group.
+    /// Authorizes a group member's request, which needs Read on the group.
     fn member<R>(
         &self,
         request: R,
@@ -51,7 +51,7 @@ impl Judge<'_> {
         }
     }
 
-    /// A coordinator's request refused as a whole.
+    /// Denies a coordinator request as a whole.
     pub(super) fn refuse_kind(&self, kind: RequestKind, code: ResponseError) -> Judged {
         Judged::Refused(Some(groups::refused(self.version, kind, code)))
     }
@@ -88,7 +88,7 @@ impl Judge<'_> {
                 self.access.may_on_cluster(Operation::ClusterAction),
                 ResponseError::ClusterAuthorizationFailed,
             ),
-            // The handler knows no other.
+            // The handler rejects unknown key types.
             _ => (true, ResponseError::InvalidRequest),
         };
         if self.version < KEYS_FROM {
@@ -128,7 +128,8 @@ impl Judge<'_> {
     }
 }
 
-/// Leaves the groups in a listing that the client may see. Who may see the cluster sees all of them.
+/// Removes the groups that the client may not describe from a listing. A client that may describe the cluster
+/// sees all groups.
 pub(super) fn hide_groups(access: &Access, response: &mut ListGroupsResponse) {
     if !access.has_on_cluster(Operation::Describe) {
         response.groups.retain(|row| access.sees(Operation::Describe, ResourceType::Group, &row.group_id));

@@ -1,12 +1,12 @@
-//! The answer to a request of a client with limited rights: what the handler says, without what the client
-//! may not see, and with what was refused.
+//! Assembles the response for a client with limited permissions. Entries that the client may not see are
+//! removed from the handler's response, and errors for the denied parts are added.
 
 use chronik_net::codec::Response;
 
 use super::{groups, offsets, topics, transactions};
 use crate::security::access::Access;
 
-/// Finishes the answer of a handler. `refused` is the answer to the part that it did not get.
+/// Completes a handler's response. `refused` is the response to the denied part of the request.
 pub fn finish(access: &Access, mut answer: Response, refused: Option<Response>) -> Response {
     if access.is_limited() {
         hide(access, &mut answer);
@@ -17,7 +17,7 @@ pub fn finish(access: &Access, mut answer: Response, refused: Option<Response>) 
     answer
 }
 
-/// What nobody asked for by name is left out, where the client may not see it.
+/// Removes entries that the client did not request by name and may not see.
 fn hide(access: &Access, answer: &mut Response) {
     match answer {
         Response::ListGroups(answer) => groups::hide_groups(access, answer),
@@ -29,7 +29,7 @@ fn hide(access: &Access, answer: &mut Response) {
     }
 }
 
-/// Puts the refused rows after the others, so that their place tells nothing either.
+/// Appends the denied rows after the others, so that their position reveals nothing.
 fn add(answer: &mut Response, refused: Response) {
     match (answer, refused) {
         (Response::ListOffsets(answer), Response::ListOffsets(refused)) => {
@@ -78,7 +78,7 @@ fn add(answer: &mut Response, refused: Response) {
             answer.topics.extend(refused.topics);
         }
         (Response::OffsetFetch(answer), Response::OffsetFetch(refused)) => offsets::add(answer, refused),
-        // An error of the group leaves no room for rows.
+        // A response with a group-level error has no topic rows.
         (Response::OffsetDelete(answer), Response::OffsetDelete(refused)) if answer.error_code == 0 => {
             answer.topics.extend(refused.topics);
         }
@@ -88,8 +88,8 @@ fn add(answer: &mut Response, refused: Response) {
         }
         (answer, refused) => {
             let (answer, refused) = (answer.api().name(), refused.api().name());
-            tracing::error!(answer, refused, "what was refused has no place in the answer");
-            debug_assert!(false, "{refused} has no place in {answer}");
+            tracing::error!(answer, refused, "cannot merge authorization errors into the response");
+            debug_assert!(false, "cannot merge {refused} into {answer}");
         }
     }
 }

@@ -1,21 +1,23 @@
-//! What a request needs its sender to be allowed: asked once it is decoded, before any handler sees it.
+//! Request authorization, which runs after a request is decoded and before any handler sees it.
 //!
 //! ```text
-//! request ─▶ judge ─┬─▶ what may be done ─▶ handler ─▶ what may be seen ─┬─▶ answer
-//!                   └─▶ the rest, refused ───────────────────────────────┘
+//! request ─▶ judge ─┬─▶ authorized part ─▶ handler ─▶ visible results ─┬─▶ response
+//!                   └─▶ errors for the denied part ────────────────────┘
 //! ```
-//! Pure; runs on the connection's shard. The rules are Kafka's, with its errors and the order of its checks:
-//! the group or transactional id first, then topics, then whether anything exists.
+//! Pure; runs on the connection's shard. The rules, error codes and order of checks are Kafka's: first the
+//! group or transactional id, then topics, then whether the resources exist.
 //!
 //! # Files
-//! `cluster`: what needs a right on the cluster. `topics`, `configs`, `groups`, `offsets` (of groups),
-//! `transactions`: what is judged part by part. `merge`: the answer put together.
+//! - `cluster`: requests that need a permission on the cluster.
+//! - `topics`, `configs`, `groups`, `offsets` (committed offsets), `transactions`: requests that are
+//!   authorized per resource.
+//! - `merge`: assembles the response.
 //!
 //! # Invariants
-//! - Every API has its line in [`judge`]: a new one without a rule does not compile.
-//! - A topic is judged by its name, whether it exists or not; one that a request names by its id by the name
-//!   that the id stands for.
-//! - What is judged here is what the handler gets: it looks up no other name for it.
+//! - Every API has a match arm in [`judge`], so a new API without a rule does not compile.
+//! - A topic is authorized by name, whether or not it exists. A topic id is resolved to its name first.
+//! - The handler acts on exactly the resources that were authorized here; it never resolves them to other
+//!   names.
 
 mod cluster;
 mod configs;
@@ -35,47 +37,48 @@ use crate::security::access::Access;
 
 pub use merge::finish;
 
-/// What may be done of a request.
+/// The result of authorizing a request.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant)] // Taken apart by the caller, never stored.
+#[allow(clippy::large_enum_variant)] // The caller destructures it; it is never stored.
 pub enum Judged {
-    /// All of it.
+    /// The whole request is allowed.
     Allowed(Request),
-    /// So much; the answer to the rest is to be added to the handler's.
+    /// The allowed part of the request, and the errors for the denied part, to be merged into the handler's
+    /// response.
     Partly(Request, Response),
-    /// Nothing. This is the answer; without one the connection is closed.
+    /// The whole request is denied, with this response. With `None`, the connection is closed.
     Refused(Option<Response>),
 }
 
-/// Whose rights count, and what is known of the cluster.
+/// The client's permissions and the cluster metadata for authorizing one request.
 struct Judge<'a> {
     access: &'a Access,
     snapshot: &'a Snapshot,
-    /// The request's.
+    /// API version of the request.
     version: i16,
 }
 
-/// Decides what of a request may be done. Without access control lists that is all of it, at the cost of this
-/// one look.
+/// Authorizes a request. If ACLs are disabled, everything is allowed at the cost of a single check.
 pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Request) -> Judged {
     if !access.is_limited() {
         return Judged::Allowed(request);
     }
     let judge = Judge { access, snapshot, version };
     match request {
-        // For everybody: what is served, and who the client is.
+        // Version discovery and authentication are open to every client.
         Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
             Judged::Allowed(request)
         }
-        // Their handlers ask for each topic: its rows, its records and whether it is made depend on that.
+        // These handlers authorize each topic themselves, because its rows, records and auto-creation depend
+        // on the result.
         Request::Produce(_)
         | Request::Fetch(_)
         | Request::Metadata(_)
         | Request::DescribeTopicPartitions(_)
         | Request::DescribeCluster(_) => Judged::Allowed(request),
-        // Judged group by group, in `modern::rights`.
+        // Authorized per group in `modern::rights`.
         Request::Modern(_) => Judged::Allowed(request),
-        // Their handler asks: what is needed depends on whose token it is.
+        // The handler authorizes these, because the required permission depends on the token's owner.
         Request::CreateDelegationToken(_)
         | Request::RenewDelegationToken(_)
         | Request::ExpireDelegationToken(_)
@@ -100,7 +103,7 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
             judge.on_cluster(Operation::DescribeConfigs, request)
         }
         Request::AlterClientQuotas(_) => judge.on_cluster(Operation::AlterConfigs, request),
-        // An administrator ends a transaction that hangs; Kafka's brokers end all others.
+        // An administrator may end a hanging transaction. In Kafka, all other markers come from brokers.
         Request::WriteTxnMarkers(_) if access.has_on_cluster(Operation::Alter) => Judged::Allowed(request),
         Request::WriteTxnMarkers(_) => judge.on_cluster(Operation::ClusterAction, request),
 
@@ -134,7 +137,7 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
         Request::EndTxn(request) => judge.end_transaction(request),
         Request::DescribeTransactions(request) => judge.describe_transactions(request),
 
-        // All are listed, and those that may not be seen are left out of the answer: see `merge`.
+        // The handler lists everything, and `merge` removes the entries that the client may not see.
         Request::ListGroups(_) | Request::ListTransactions(_) => Judged::Allowed(request),
     }
 }
@@ -152,14 +155,14 @@ impl Judge<'_> {
         self.access.may(operation, ResourceType::TransactionalId, id)
     }
 
-    /// The name of a topic that a request names by its id. None for an id that is not known here: it is
-    /// answered as unknown, since the handler might know it a moment later, and nobody would have judged it.
+    /// Resolves a topic id to its name. An id that is unknown here must be reported as unknown rather than
+    /// passed on: the handler might know it a moment later, and would then act on it without authorization.
     fn name_of(&self, id: &Uuid) -> Option<&str> {
         self.snapshot.names.get(id).map(|name| &**name)
     }
 }
 
-/// Kafka's sentence for an error, where clients show it to people.
+/// Returns Kafka's message for an error, which clients show to users.
 fn sentence(code: ResponseError) -> &'static str {
     match code {
         ResponseError::TopicAuthorizationFailed => "Topic authorization failed.",
@@ -172,18 +175,18 @@ fn sentence(code: ResponseError) -> &'static str {
     }
 }
 
-/// [`sentence`], as answers have it.
+/// Returns [`sentence`] as a response's error message field.
 fn message(code: ResponseError) -> Option<StrBytes> {
     Some(StrBytes::from_static_str(sentence(code)))
 }
 
-/// Takes out of a request what may not be done.
+/// Removes the unauthorized parts of a request and returns them.
 fn take_denied<T>(parts: &mut Vec<T>, may: impl Fn(&T) -> bool) -> Vec<T> {
     parts.extract_if(.., |part| !may(part)).collect()
 }
 
 impl Judged {
-    /// Of a request that has so many parts left, and so many refused.
+    /// Builds the result from the numbers of allowed and denied parts.
     fn in_parts((left, request): (usize, Request), (denied, refused): (usize, Response)) -> Self {
         match (left, denied) {
             (_, 0) => Self::Allowed(request),

@@ -1,4 +1,4 @@
-//! Requests about the offsets of groups: they need a right on the group, and one on each topic.
+//! Authorization of committed offset requests, which need a permission on the group and one on each topic.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
 const BY_ID_FROM: i16 = 10;
 
 impl Judge<'_> {
-    /// Why a topic that is named in the way of the request's version may not be used; none where it may.
+    /// Returns the error for a topic, or `None` if the operation is allowed. The request's version determines
+    /// whether `name` or `id` identifies the topic.
     fn refuse_topic(&self, operation: Operation, name: &str, id: &uuid::Uuid) -> Option<ResponseError> {
         let name = match self.version >= BY_ID_FROM {
             true => self.name_of(id),
@@ -107,7 +108,8 @@ impl Judge<'_> {
         }
     }
 
-    /// A group whose topics are all refused is asked about none: its own errors are told.
+    /// Authorizes a single-group OffsetFetch. If all topics are denied, the coordinator still gets a request
+    /// without topics, so that group-level errors are reported.
     fn fetch_offsets_of_one(&self, mut request: OffsetFetchRequest) -> Judged {
         if !self.may_group(Operation::Describe, &request.group_id) {
             return self.refuse_kind(RequestKind::OffsetFetch(request), GROUP_DENIED);
@@ -146,7 +148,8 @@ impl Judge<'_> {
         Judged::in_parts((request.groups.len(), Request::OffsetFetch(request)), (count, refused))
     }
 
-    /// Takes the topics out of the request for a group that the client may not see, and gives their rows.
+    /// Removes the topics that the client may not describe from one group's request, and returns their error
+    /// rows.
     fn take_topics(&self, group: &mut OffsetFetchRequestGroup) -> Option<OffsetFetchResponseGroup> {
         let mut rows = Vec::new();
         group.topics.as_mut()?.retain(|topic| {
@@ -173,8 +176,9 @@ impl Judge<'_> {
     }
 }
 
-/// Leaves the topics in an answer that the client may see: who asks for all offsets of a group names none. A
-/// row without a name is of a topic that was named by its id, and has been judged.
+/// Removes the topics that the client may not describe from a response. This is needed because a request for
+/// all offsets of a group names no topics. A row without a name is for a topic that was requested by id and
+/// has already been authorized.
 pub(super) fn hide_topics(access: &Access, response: &mut OffsetFetchResponse) {
     let sees = |name: &str| name.is_empty() || access.sees(Operation::Describe, ResourceType::Topic, name);
     response.topics.retain(|topic| sees(&topic.name));
@@ -183,7 +187,7 @@ pub(super) fn hide_topics(access: &Access, response: &mut OffsetFetchResponse) {
     }
 }
 
-/// Adds what was refused to the answer. A group that could not be asked says so, and no more.
+/// Adds the denied rows to the response. A group with a group-level error reports only that error.
 pub(super) fn add(answer: &mut OffsetFetchResponse, refused: OffsetFetchResponse) {
     if answer.error_code == 0 {
         answer.topics.extend(refused.topics);

@@ -1,4 +1,5 @@
-//! Requests about topics: each topic needs its own right, and is refused in the form of the request's answer.
+//! Authorization of topic requests. Each topic is authorized separately, and a denied topic gets an error row
+//! in the response.
 
 use chronik_net::codec::messages::create_partitions_response::CreatePartitionsTopicResult;
 use chronik_net::codec::messages::create_topics_response::CreatableTopicResult;
@@ -50,7 +51,7 @@ impl Judge<'_> {
         Judged::in_parts((request.topics.len(), Request::ListOffsets(request)), (denied.len(), refused))
     }
 
-    /// Kafka's brokers ask as well as its consumers.
+    /// Authorizes OffsetForLeaderEpoch, which in Kafka is sent by brokers as well as consumers.
     pub(super) fn epoch_ends(&self, mut request: OffsetForLeaderEpochRequest) -> Judged {
         let is_broker = self.access.has_on_cluster(Operation::ClusterAction);
         let may = |name: &str| is_broker || self.may_topic(Operation::Describe, name);
@@ -163,8 +164,8 @@ impl Judge<'_> {
         Judged::in_parts((left, Request::DeleteTopics(request)), (denied, refused))
     }
 
-    /// The row of a topic that may not be deleted. Who may not see the topics of a name does not learn
-    /// whether there is one, and to whom an id belongs.
+    /// Returns the error row for a topic that the client may not delete. A client that may not describe a
+    /// topic learns neither whether the name exists nor which name an id belongs to.
     fn refuse_deletion(&self, topic: &DeleteTopicState) -> Option<DeletableTopicResult> {
         let row = |name: Option<TopicName>, code: ResponseError| {
             let row = DeletableTopicResult::default().with_name(name).with_topic_id(topic.topic_id);
@@ -188,13 +189,13 @@ impl Judge<'_> {
                     row(told, DENIED)
                 }
             },
-            // Neither or both: the metadata leader refuses that.
+            // The active controller rejects an entry with both a name and an id, or neither.
             _ => None,
         }
     }
 }
 
-/// Takes the configs out of the rows of new topics whose configs the client may not see.
+/// Removes the configs from the rows of new topics whose configs the client may not describe.
 pub(super) fn hide_configs(access: &Access, response: &mut CreateTopicsResponse) {
     let sees = |name: &str| access.sees(Operation::DescribeConfigs, ResourceType::Topic, name);
     for row in response.topics.iter_mut().filter(|row| row.error_code == 0 && !sees(&row.name)) {

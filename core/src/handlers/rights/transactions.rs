@@ -1,4 +1,4 @@
-//! Requests of producers, and about transactions.
+//! Authorization of producer id and transaction requests.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,8 @@ use crate::security::access::Access;
 const DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
 
 impl Judge<'_> {
-    /// Every idempotent producer asks for an id, and Java's are idempotent unless told otherwise: the right
-    /// to write to some topic is enough.
+    /// Authorizes InitProducerId. Every idempotent producer sends it, and Java producers are idempotent by
+    /// default, so without a transactional id, Write on any topic is enough.
     pub(super) fn init_producer(&self, request: InitProducerIdRequest) -> Judged {
         let refused = match &request.transactional_id {
             Some(id) if !self.may_transaction(Operation::Write, id) => DENIED,
@@ -40,7 +40,8 @@ impl Judge<'_> {
         Judged::Refused(Some(Response::InitProducerId(response)))
     }
 
-    /// A transaction takes all of the partitions or none: those that could have been added are told so.
+    /// Authorizes AddPartitionsToTxn, which is atomic: if any topic is denied, the other valid partitions get
+    /// OPERATION_NOT_ATTEMPTED.
     pub(super) fn add_partitions(&self, request: AddPartitionsToTxnRequest) -> Judged {
         if self.version >= MANY_FROM {
             return self.on_cluster(Operation::ClusterAction, Request::AddPartitionsToTxn(request));
@@ -98,13 +99,13 @@ impl Judge<'_> {
     }
 }
 
-/// Leaves the transactions in a listing that the client may see.
+/// Removes the transactions that the client may not describe from a listing.
 pub(super) fn hide_transactions(access: &Access, response: &mut ListTransactionsResponse) {
     let sees = |id: &str| access.sees(Operation::Describe, ResourceType::TransactionalId, id);
     response.transaction_states.retain(|row| sees(&row.transactional_id));
 }
 
-/// Leaves the topics in the description of transactions that the client may see.
+/// Removes the topics that the client may not describe from transaction descriptions.
 pub(super) fn hide_topics(access: &Access, response: &mut DescribeTransactionsResponse) {
     for state in &mut response.transaction_states {
         state.topics.retain(|row| access.sees(Operation::Describe, ResourceType::Topic, &row.topic));

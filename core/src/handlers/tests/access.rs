@@ -1,5 +1,4 @@
-//! Tests of what clients see and may do by the access control lists, in the APIs that write, read and describe
-//! topics.
+//! Tests of ACL enforcement in the APIs that write, read and describe topics.
 
 use chronik_net::codec::{
     ApiKey, ErrorCode, FetchPartition, FetchPartitionResponse, FetchRequest, FetchResponse, FetchTopic,
@@ -71,7 +70,7 @@ fn produce(topics: &[TopicRef], batch: BatchBuilder) -> ProduceRequest {
     }
 }
 
-/// The errors of an answer to Produce; none when the connection is closed.
+/// Returns the error codes of a Produce response, or `None` if the connection is closed.
 fn ask_produce(rig: &mut Rig, version: i16, request: ProduceRequest) -> Option<Vec<i16>> {
     let header = header(ApiKey::Produce, version);
     let answer = Some(rig.ask(request.encode(&header))?);
@@ -108,13 +107,13 @@ fn ask_fetch(
     (response.session_id, rows.collect())
 }
 
-/// A row that says 29 and nothing else.
+/// Returns whether a row contains only TOPIC_AUTHORIZATION_FAILED (29).
 fn is_bare_refusal(row: &FetchPartitionResponse) -> bool {
     *row == FetchPartitionResponse::refused(0, ErrorCode::TopicAuthorizationFailed)
 }
 
 #[test]
-fn a_stranger_cannot_tell_a_topic_from_none() {
+fn unauthorized_client_cannot_tell_whether_a_topic_exists() {
     let (mut with, mut without) = (rig(&["t", "__consumer_offsets"]), rig(&[]));
     let topics = [named("t"), named("__consumer_offsets")];
     for version in versions(ApiKey::Metadata) {
@@ -144,7 +143,7 @@ fn a_stranger_cannot_tell_a_topic_from_none() {
         let ask = |rig: &mut Rig| rig.ask(fetch(&topics).encode(&header(ApiKey::Fetch, version))).unwrap();
         assert_eq!(ask(&mut with), ask(&mut without), "Fetch v{version}");
     }
-    assert!(with.asked.is_empty() && without.asked.is_empty(), "no shard was troubled");
+    assert!(with.asked.is_empty() && without.asked.is_empty(), "no request reached a shard");
 }
 
 fn error(row: &TopicListing) -> (i16, Option<&str>, Uuid, usize, bool) {
@@ -176,7 +175,7 @@ fn metadata_shows_the_topics_that_may_be_described() {
 }
 
 #[test]
-fn topics_are_made_on_demand_for_those_who_may_create_them() {
+fn auto_creation_needs_the_create_permission() {
     let mut rig = rig(&[]);
     let codes = |rig: &mut Rig| {
         let answer = ask_metadata(rig, 12, &metadata_of(&[named("a"), named("b")]));
@@ -184,7 +183,7 @@ fn topics_are_made_on_demand_for_those_who_may_create_them() {
         (codes, std::mem::take(&mut rig.asked))
     };
     rig.allow(Create, Topic, "a");
-    assert_eq!(codes(&mut rig), (vec![29, 29], vec![]), "to create is not to describe");
+    assert_eq!(codes(&mut rig), (vec![29, 29], vec![]), "CREATE does not imply DESCRIBE");
     rig.allow(Describe, Topic, "*");
     let (told, asked) = codes(&mut rig);
     assert_eq!((told, asked.len()), (vec![3, 29], 1));
@@ -196,7 +195,7 @@ fn topics_are_made_on_demand_for_those_who_may_create_them() {
 }
 
 #[test]
-fn operations_are_those_that_are_allowed() {
+fn authorized_operations_match_the_acls() {
     let mut rig = rig(&["t"]);
     let bits = |operations: &[Operation]| operations.iter().fold(0, |bits, operation| bits | operation.bit());
     let ask = |rig: &mut Rig, version: i16| {
@@ -211,7 +210,7 @@ fn operations_are_those_that_are_allowed() {
     assert_eq!(ask(&mut rig, 10), (0, i32::MIN));
     rig.allow(Write, Topic, "t");
     rig.allow(Create, Cluster, "");
-    assert_eq!(ask(&mut rig, 10), (0, bits(&[Write, Describe])), "CREATE shows nothing of the cluster");
+    assert_eq!(ask(&mut rig, 10), (0, bits(&[Write, Describe])), "CREATE alone does not reveal the cluster's operations");
     rig.allow(Describe, Cluster, "");
     assert_eq!(ask(&mut rig, 8).0, bits(&[Create, Describe]));
     assert_eq!(ask(&mut rig, 11), (i32::MIN, bits(&[Write, Describe])));
@@ -228,7 +227,7 @@ fn operations_are_those_that_are_allowed() {
 }
 
 #[test]
-fn pages_of_partitions_pass_over_hidden_topics() {
+fn describe_topic_partitions_pages_skip_hidden_topics() {
     let mut rig = rig(&["a", "b", "c", "d"]);
     rig.allow(Describe, Topic, "a");
     rig.allow(Read, Topic, "c");
@@ -249,7 +248,7 @@ fn pages_of_partitions_pass_over_hidden_topics() {
     let first = ask(&[], 2);
     assert_eq!(rows(&first), [("a".to_owned(), 0, Describe.bit())]);
     assert_eq!(&**first.next_cursor.unwrap().topic_name, "c", "b is not named");
-    assert_eq!(ask(&[], 4).next_cursor, None, "nothing tells of d");
+    assert_eq!(ask(&[], 4).next_cursor, None, "the cursor does not reveal d");
     let some = ask(&["b", "no", "c"], 9);
     let hidden = |name: &str| (name.to_owned(), 29, i32::MIN);
     let seen = ("c".to_owned(), 0, Describe.bit() | Read.bit());
@@ -258,7 +257,7 @@ fn pages_of_partitions_pass_over_hidden_topics() {
 }
 
 #[test]
-fn produce_needs_write_on_each_topic_and_forgets_what_was_allowed() {
+fn produce_needs_write_on_each_topic_and_sees_acl_changes() {
     let mut rig = rig(&["a", "b"]);
     rig.allow(Write, Topic, "a");
     for round in 0..3 {
@@ -276,7 +275,7 @@ fn produce_needs_write_on_each_topic_and_forgets_what_was_allowed() {
 }
 
 #[test]
-fn a_batch_in_a_transaction_needs_the_right_to_its_id() {
+fn transactional_batch_needs_write_on_its_transactional_id() {
     let mut rig = rig(&["a"]);
     rig.allow(Write, Topic, "a");
     let request = |id: Option<&str>, acks| ProduceRequest {
@@ -299,11 +298,11 @@ fn a_batch_in_a_transaction_needs_the_right_to_its_id() {
     assert_eq!(ask_produce(&mut rig, 12, request(Some("tx"), -1)), Some(vec![53, 53]));
     let mut plain = produce(&[named("a")], batch());
     plain.transactional_id = Some(text("tx"));
-    assert_eq!(ask_produce(&mut rig, 12, plain), Some(vec![0]), "what the request says of itself is nothing");
+    assert_eq!(ask_produce(&mut rig, 12, plain), Some(vec![0]), "the transactional id is ignored without a transactional batch");
 }
 
 #[test]
-fn nothing_is_refused_until_the_lists_are_enforced() {
+fn nothing_is_denied_until_acls_are_enforced() {
     let mut rig = Rig::new(world(&["a"]), false);
     let topics = [named("a"), named("b")];
     for _ in 0..2 {
@@ -318,7 +317,7 @@ fn nothing_is_refused_until_the_lists_are_enforced() {
 }
 
 #[test]
-fn a_fetch_session_and_a_long_poll_end_with_the_right_to_read() {
+fn revoking_read_affects_fetch_sessions_and_waiting_fetches() {
     for (version, topics) in [(12, [named("a"), named("b")]), (17, [with_id(1), with_id(2)])] {
         let mut rig = rig(&["a", "b"]);
         rig.allow(Read, Topic, "a");
@@ -328,7 +327,7 @@ fn a_fetch_session_and_a_long_poll_end_with_the_right_to_read() {
         assert!(session_id > 0 && rows.iter().all(|row| !row.records.is_empty()));
         let mut next = FetchRequest { session_id, ..fetch(&[]) };
         next.session_epoch = 1;
-        // It waits while the right goes: what the shard has found meanwhile is withheld.
+        // The permission is revoked while the fetch waits, so the records that the shard found are withheld.
         let (_, rows) = ask_fetch(&mut rig, version, &next, |rig| rig.forbid(Read, Topic, "a"));
         assert_eq!(rows.iter().map(is_bare_refusal).collect::<Vec<_>>(), [true, false]);
         assert_eq!(rows[1].high_watermark, 9);
@@ -345,7 +344,7 @@ fn a_fetch_session_and_a_long_poll_end_with_the_right_to_read() {
 }
 
 #[test]
-fn who_calls_itself_a_replica_gets_no_more_than_a_consumer() {
+fn client_claiming_to_be_a_replica_is_treated_as_a_consumer() {
     let mut rig = rig(&["a", "b"]);
     rig.allow(Read, Topic, "a");
     rig.allow(Operation::ClusterAction, Cluster, "");
@@ -358,6 +357,6 @@ fn who_calls_itself_a_replica_gets_no_more_than_a_consumer() {
         };
         let consumer = ask(-1);
         assert!(!consumer.0[0].records.is_empty() && is_bare_refusal(&consumer.0[1]), "v{version}");
-        assert_eq!(ask(1), consumer, "v{version}: the shard is asked for the same");
+        assert_eq!(ask(1), consumer, "v{version}: the shard gets the same request");
     }
 }

@@ -1,4 +1,4 @@
-//! What depends on the listener that a client has come by, and on where it has come from.
+//! Tests of behaviour that depends on a client's listener and source address.
 
 use chronik_net::codec::{Request, Response};
 use chronik_net::connection::Service;
@@ -16,7 +16,7 @@ use crate::handlers::service::BrokerService;
 use crate::handlers::users;
 use crate::security::{Gate, NodeSecurity};
 
-/// Its listener knows the certificates of applications alone.
+/// Returns security settings whose listener maps only application certificates (`CN=app-*`) to users.
 fn security(protocol: Protocol) -> NodeSecurity {
     let mapping = MappingRules::parse("RULE:^CN=app-(.*)$/$1/").unwrap();
     let gate = Arc::new(Gate { protocol, mapping, ..Gate::default() });
@@ -24,7 +24,7 @@ fn security(protocol: Protocol) -> NodeSecurity {
 }
 
 #[test]
-fn a_certificate_says_who_a_client_is_only_where_it_does_not_log_in() {
+fn certificate_identifies_the_client_only_without_sasl() {
     let authority = Authority::new("tests", 1).unwrap();
     for (protocol, subject, stays, user) in [
         (Protocol::Ssl, "app-billing", true, Some("billing")),
@@ -42,7 +42,7 @@ fn a_certificate_says_who_a_client_is_only_where_it_does_not_log_in() {
 }
 
 #[test]
-fn a_password_that_has_crossed_a_network_in_plain_text_is_not_taken() {
+fn rejects_passwords_sent_unencrypted_over_a_network() {
     let row = ScramCredentialUpsertion::default()
         .with_name(text("alice"))
         .with_mechanism(1)

@@ -1,5 +1,5 @@
-//! Tests of clients over their quotas: how long they are to wait, and what they are told. The quotas are so low
-//! that no pause of the machine pays them off.
+//! Tests of clients that exceed their quotas: how long they are muted, and which throttle time they receive.
+//! The quotas are so low that a pause of the test machine cannot affect the results.
 
 use bytes::Bytes;
 use chronik_net::codec::{
@@ -29,7 +29,8 @@ fn limit(rig: &mut Rig, (kind, name): (&str, &str), key: QuotaKey, value: Option
     rig.change(&Command::ChangeQuotas { entity, changes: vec![(key.name().to_owned(), value)] });
 }
 
-/// What is told to a client that produces, and for how long it is muted.
+/// Produces a batch. Returns the throttle time in the response and the time for which the connection is
+/// muted.
 fn produce(rig: &mut Rig, acks: i16, client_id: &str) -> (i32, u64) {
     let mut batch = BatchBuilder::new();
     batch.push(1, None, Some(&[7; 1_000]));
@@ -63,7 +64,7 @@ fn text(value: &str) -> StrBytes {
 }
 
 #[test]
-fn a_producer_is_muted_from_its_request_on_and_told_why() {
+fn producer_is_muted_immediately_and_gets_the_throttle_time() {
     let mut rig = rig(&[(QuotaKey::ProducerByteRate, 1.0)]);
     let (told_ms, muted_ms) = produce(&mut rig, -1, "a");
     assert!(told_ms > 1_000_000 && muted_ms == told_ms as u64, "{told_ms} {muted_ms}");
@@ -72,7 +73,7 @@ fn a_producer_is_muted_from_its_request_on_and_told_why() {
 }
 
 #[test]
-fn quotas_hold_and_end_at_once_and_go_by_client_id() {
+fn quota_changes_apply_immediately_and_per_client_id() {
     let mut rig = rig(&[]);
     assert_eq!(produce(&mut rig, -1, "a"), (0, 0));
     let greedy = ("client-id", "greedy");
@@ -80,7 +81,7 @@ fn quotas_hold_and_end_at_once_and_go_by_client_id() {
     assert_eq!(produce(&mut rig, -1, "a"), (0, 0));
     assert!(produce(&mut rig, -1, "greedy").1 > 0);
     limit(&mut rig, ("user", "ANONYMOUS"), QuotaKey::ProducerByteRate, Some(1e9));
-    assert_eq!(produce(&mut rig, -1, "greedy"), (0, 0), "the user's quota goes before that of the client id");
+    assert_eq!(produce(&mut rig, -1, "greedy"), (0, 0), "the user's quota takes precedence over the client id's");
     limit(&mut rig, ("user", "ANONYMOUS"), QuotaKey::ProducerByteRate, None);
     assert!(produce(&mut rig, -1, "greedy").1 > 0);
     assert_eq!(produce(&mut rig, -1, "a"), (0, 0));
@@ -89,17 +90,17 @@ fn quotas_hold_and_end_at_once_and_go_by_client_id() {
 }
 
 #[test]
-fn a_fetch_over_the_quota_is_empty_and_its_records_are_still_news() {
+fn throttled_fetch_is_empty_and_its_records_are_returned_later() {
     let mut rig = rig(&[(QuotaKey::ConsumerByteRate, 0.2)]);
     let first = fetch(&mut rig, 0, 0);
     let session = first.session_id;
     assert!(session > 0 && first.throttle_time_ms == 0);
     assert_eq!(first.topics[0].partitions[0].record_bytes(), 6, "more than eleven seconds' quota");
-    assert!(rig.asked[0].contains("max_bytes: 2,"), "no more is asked for: {}", rig.asked[0]);
+    assert!(rig.asked[0].contains("max_bytes: 2,"), "the fetch size is capped: {}", rig.asked[0]);
 
     let next = fetch(&mut rig, session, 1);
     assert!(next.throttle_time_ms > 10_000 && next.topics.is_empty(), "{next:?}");
-    assert_eq!(next.session_id, session, "the session goes on");
+    assert_eq!(next.session_id, session, "the session continues");
     let opening = fetch(&mut rig, 0, 0);
     assert!(opening.throttle_time_ms > 10_000 && opening.topics.is_empty() && opening.session_id == 0);
     limit(&mut rig, ("user", "ANONYMOUS"), QuotaKey::ConsumerByteRate, None);
@@ -107,7 +108,7 @@ fn a_fetch_over_the_quota_is_empty_and_its_records_are_still_news() {
 }
 
 #[test]
-fn work_counts_and_the_longer_wait_is_told() {
+fn request_time_is_charged_and_the_longest_throttle_applies() {
     let mut rig = rig(&[(QuotaKey::RequestPercentage, 0.000_001)]);
     assert_eq!(fetch(&mut rig, 0, -1).throttle_time_ms, 1_000, "a second at most");
     assert_eq!(produce(&mut rig, -1, "a").1, 1_000);

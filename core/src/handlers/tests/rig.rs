@@ -1,5 +1,5 @@
-//! One shard without its pump: whole frames go through the handlers, and the test answers what they ask of the
-//! shard.
+//! A test rig with one shard and no pump. Whole frames pass through the handlers, and the test replies to
+//! their requests to the shard.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ use crate::shard::Event;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 use crate::shard::message::{FetchOutcome, ProduceOutcome, Reply, Request};
 
-/// Every node is there.
+/// A probe that reports every node as reachable.
 struct Present;
 
 impl NodeProbe for Present {
@@ -48,19 +48,19 @@ pub(super) struct Rig {
     published: Arc<ArcSwap<Snapshot>>,
     pub(super) context: Rc<HandlerContext>,
     pub(super) connection: Connection,
-    /// What the handlers have asked of the shard.
+    /// The requests that the handlers have sent to the shard.
     pub(super) asked: Vec<String>,
 }
 
 impl Rig {
-    /// A broker that asks the access control lists, and refuses what they do not allow or only logs it. The
-    /// client is `User:ANONYMOUS`.
+    /// Creates a broker with ACLs enabled. `enforce` selects whether unauthorized operations are denied or
+    /// only logged. The client is `User:ANONYMOUS`.
     pub(super) fn new(world: World, enforce: bool) -> Self {
         let authorization = AuthorizationConfig { rules: AuthorizerRules::default(), enforce };
         Self::secured(world, NodeSecurity::new(BTreeMap::new(), Some(authorization), None))
     }
 
-    /// A broker with this security.
+    /// Creates a broker with these security settings.
     pub(super) fn secured(world: World, security: NodeSecurity) -> Self {
         let security = Arc::new(security);
         let published = Arc::new(ArcSwap::new(world.snapshot()));
@@ -85,35 +85,36 @@ impl Rig {
         Self { world, published, context: Rc::new(context), connection, asked: Vec::new() }
     }
 
-    /// Allows something to everybody.
+    /// Grants a permission to all users.
     pub(super) fn allow(&mut self, operation: Operation, resource: ResourceType, name: &str) {
         let added = vec![binding(operation, resource, name)];
         self.change(&Command::ChangeAcls { removed: Vec::new(), added });
     }
 
-    /// Takes back what was allowed.
+    /// Revokes a permission granted by `allow`.
     pub(super) fn forbid(&mut self, operation: Operation, resource: ResourceType, name: &str) {
         let removed = vec![binding(operation, resource, name)];
         self.change(&Command::ChangeAcls { removed, added: Vec::new() });
     }
 
-    /// What the client may do now.
+    /// Returns the client's current permissions.
     pub(super) fn access(&self) -> Access {
         self.connection.access(&self.context, "Test")
     }
 
-    /// Changes the metadata, as every shard reads it.
+    /// Applies a metadata change and publishes the new snapshot.
     pub(super) fn change(&mut self, command: &Command) {
         self.world.apply(command);
         self.published.store(self.world.snapshot());
     }
 
-    /// The answer to a request, from the length on; none when the connection is closed.
+    /// Sends a request and returns the response with its length prefix, or `None` if the connection is
+    /// closed.
     pub(super) fn ask(&mut self, request: Result<ResponseFrame, EncodeError>) -> Option<Bytes> {
         self.ask_while(request, |_| {})
     }
 
-    /// As [`Self::ask`]; something happens before the shard looks at what the handlers have asked.
+    /// Like [`Self::ask`], but runs `meanwhile` before the shard processes the handlers' requests.
     pub(super) fn ask_while(
         &mut self,
         request: Result<ResponseFrame, EncodeError>,
@@ -142,7 +143,7 @@ impl Rig {
         }
     }
 
-    /// Answers what the shard was asked.
+    /// Replies to the pending requests to the shard.
     fn serve(&mut self) {
         while let Some(inbound) = self.context.router.next() {
             let Inbound::Event(Event::Request { call, request }) = inbound else { panic!("{inbound:?}") };
@@ -165,7 +166,7 @@ impl Rig {
     }
 }
 
-/// What is read of each partition.
+/// Returns the fetch result used for every partition.
 fn found() -> FetchOutcome {
     let mut outcome = FetchOutcome::refused(ErrorCode::None);
     outcome.high_watermark = KafkaOffset(9);
@@ -203,9 +204,9 @@ pub(super) fn versions(api: ApiKey) -> impl Iterator<Item = i16> {
     (0..=api.versions().max).filter(move |version| api.serves(*version))
 }
 
-/// The body of an answer, ready to be decoded.
+/// Returns the body of a response, ready to be decoded.
 pub(super) fn body(header: &RequestHeader, answer: Option<Bytes>) -> FrameReader {
-    let answer = answer.expect("the connection stays");
+    let answer = answer.expect("the connection stays open");
     let mut reader = FrameReader::new(BytesMut::from(&answer[4..]), false);
     assert_eq!(header.decode_response_header(&mut reader), Ok(header.correlation_id));
     reader

@@ -1,20 +1,22 @@
-//! `chronik-server log repair`: what is damaged in the data of a stopped node, and, with `--accept-loss`, the
-//! way back to service for partitions that have no other replica (core/docs/safety.md, rule 8).
+//! `chronik-server log repair`: reports corruption in the data of a stopped node. With `--accept-loss`, it
+//! also makes corrupt partitions that have no other replica usable again (core/docs/safety.md, rule 8).
 //!
-//! A damaged partition keeps the longest sound prefix of its log: its files up to the first thing that does
-//! not verify, then the WAL's entries for as long as they follow one another. Where the WAL is damaged, the
-//! files count as far as they verify, beyond their checkpoint too: only committed entries are ever written
-//! there. What comes after the prefix is dropped, and the term leaps: the next leader epoch is one that no
-//! lost batch can have carried, so consumers that had read on are told of the truncation (KIP-320) rather
-//! than given other records at offsets they know.
+//! A corrupt partition keeps the longest valid prefix of its log: its files up to the first part that fails
+//! verification, followed by consecutive WAL entries. If the WAL itself is corrupt, the files are used as far
+//! as they verify, even beyond their checkpoint, because only committed entries are ever written to them.
 //!
-//! Nothing is changed but by one atomic step, the switch to newly written WALs (`reshard::mend`); a repair
-//! that is interrupted has changed nothing and is run again. What the files have too much is cut off by the
-//! next start, as ever.
+//! Everything after the prefix is dropped, and the term is raised so that the next leader epoch is higher
+//! than that of any lost batch. Consumers that had read further then detect the truncation (KIP-320) instead
+//! of receiving different records at offsets that they have already seen.
 //!
-//! The metadata log says which topics there are and is never guessed. If it is damaged, a repair needs a
-//! prefix that holds the cluster's id at least. Topics that were made after that prefix are forgotten: the
-//! next start moves their directories aside (`-stray`) and deletes none. A backup is the better way.
+//! The only change is one atomic switch to newly written WALs (`reshard::mend`). An interrupted repair has
+//! changed nothing and can be run again. The next start truncates excess data in the partition files, as
+//! usual.
+//!
+//! The metadata log defines which topics exist and is never reconstructed by guessing. If it is corrupt, a
+//! repair needs a prefix that contains at least the cluster id. Topics created after that prefix are
+//! forgotten: the next start renames their directories (`-stray`) but deletes none. Restoring a backup is
+//! preferable.
 
 mod prefix;
 pub mod recover;
@@ -44,46 +46,48 @@ use crate::metadata::state::MetadataState;
 use crate::shard::controller::apply_batch;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 
-/// Open files of partitions; a repair looks at one partition at a time.
+/// Maximum number of open partition files. A repair examines one partition at a time.
 const OPEN_FILES_MAX: usize = 64;
 
-/// Why nothing can be reported or repaired. Nothing has been changed.
+/// The reason why a report or repair failed. Nothing has been changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    /// There is no node's data.
-    #[error("{} is no data directory: it has no meta.properties; check --data-dir", .0.display())]
+    /// The directory contains no node data.
+    #[error("{} is not a data directory: it has no meta.properties; check --data-dir", .0.display())]
     NoData(PathBuf),
-    /// A server uses it.
+    /// A running server has locked the directory.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// Of `meta.properties`.
+    /// An error in `meta.properties`.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Of a WAL.
+    /// An error reading a WAL.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// Of the new WALs.
+    /// An error writing the new WALs.
     #[error(transparent)]
     Rewrite(#[from] ReshardError),
-    /// Of a partition's files.
+    /// An error in a partition's files.
     #[error(transparent)]
     Files(#[from] FilesError),
     /// Too little of the metadata log survives.
     #[error(
-        "the metadata log is damaged and too little of it survives ({0}); restore the data directory from a backup"
+        "the metadata log is corrupt and too little of it survives ({0}); restore the data directory from a \
+         backup"
     )]
     MetadataLost(String),
-    /// Other nodes have the records.
+    /// The corrupt partition has replicas on other nodes.
     #[error(
-        "{0} has replicas on other nodes: it is restored from them, not by dropping records; start the node"
+        "{0} has replicas on other nodes and is restored from them, so no records need to be dropped; start \
+         the node"
     )]
     HasReplicas(String),
 }
 
-/// Reports and repairs, under the lock of the data directory.
+/// Locks the data directory, then reports and optionally repairs corruption.
 ///
 /// # Errors
-/// In one line, why nothing was done.
+/// A one-line reason why nothing was done.
 pub fn run(args: &RepairArgs) -> Result<Report, RepairError> {
     let disk = OsDisk;
     if !identity_path(&args.data_dir).exists() {
@@ -93,7 +97,7 @@ pub fn run(args: &RepairArgs) -> Result<Report, RepairError> {
     repair(&disk, &args.data_dir, args.node_id.map(NodeId), args.accept_loss)
 }
 
-/// Reports what is damaged in a data directory; with `accept_loss`, keeps what survives and drops the rest.
+/// Reports the corruption in a data directory. With `accept_loss`, keeps the valid data and drops the rest.
 ///
 /// # Errors
 /// See [`RepairError`].
@@ -118,7 +122,7 @@ fn load_identity(disk: &dyn Disk, data_dir: &Path, node: Option<NodeId>) -> Resu
     loaded?.ok_or_else(|| RepairError::NoData(data_dir.to_owned()))
 }
 
-/// As [`repair`], with a WAL of these sizes.
+/// Like [`repair`], with the WAL sizes from `template`.
 pub(crate) fn repair_with(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -139,7 +143,7 @@ pub(crate) fn repair_with(
     Ok(repair.report)
 }
 
-/// Moves the batches of the write caches into the WALs, as a start would, before these are rewritten.
+/// Moves the batches in the write caches into the WALs, as startup would, before the WALs are rewritten.
 fn restore_write_caches(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -156,16 +160,16 @@ fn restore_write_caches(
     Ok(())
 }
 
-/// A repair at work.
+/// A repair in progress.
 struct Repair<'a> {
     disk: &'a dyn Disk,
     store: FileStore,
     shards: Vec<(Recovered, WalConfig)>,
     report: Report,
     mended: BTreeMap<RaftGroupId, Mended>,
-    /// What must be durable in files before a checkpoint names it.
+    /// Partition files that must be synced before a checkpoint refers to them.
     files: Vec<(PartitionIdentity, Salvaged)>,
-    /// A damaged partition that has other replicas.
+    /// A corrupt partition that has other replicas.
     shared: Option<String>,
 }
 
@@ -194,7 +198,7 @@ impl<'a> Repair<'a> {
         })
     }
 
-    /// The state of the metadata, from the sound prefix of their log. Damage is noted.
+    /// Rebuilds the metadata state from the valid prefix of the metadata log, and records any corruption.
     fn metadata(&mut self, identity: &Identity) -> Result<MetadataState, RepairError> {
         let Some((prefix, state)) = self.metadata_prefix(identity)? else {
             return Ok(MetadataState::default());
@@ -203,7 +207,8 @@ impl<'a> Repair<'a> {
         Ok(state)
     }
 
-    /// The sound prefix of the metadata log and what it adds up to; none for a node that was never started.
+    /// Returns the valid prefix of the metadata log and the resulting state, or `None` if the node was never
+    /// started.
     fn metadata_prefix(&self, identity: &Identity) -> Result<Option<(Prefix, MetadataState)>, RepairError> {
         let group = RaftGroupId::METADATA;
         let (recovered, config) = &self.shards[0];
@@ -223,7 +228,7 @@ impl<'a> Repair<'a> {
         let prefix = self.prefix(&config, &name, &found, reason, PeerId(0))?;
         let lost = |why: String| RepairError::MetadataLost(why);
         if prefix.state.log_start.index != found.state.map_or(RaftIndex(0), |state| state.log_start.index) {
-            return Err(lost("its beginning is gone".to_owned()));
+            return Err(lost("its beginning is missing".to_owned()));
         }
         let mut state = match prefix.state.snapshot_data.is_empty() {
             true => MetadataState::default(),
@@ -241,7 +246,7 @@ impl<'a> Repair<'a> {
         if state.cluster_id().map(|id| &**id) != identity.cluster_id.as_deref()
             && identity.cluster_id.is_some()
         {
-            return Err(lost("the cluster's id is gone".to_owned()));
+            return Err(lost("the cluster id is missing".to_owned()));
         }
         Ok(Some((prefix, state)))
     }
@@ -260,7 +265,7 @@ impl<'a> Repair<'a> {
                 let reason = recovered.damage.reason(group).map(str::to_owned);
                 let found = match recovered.groups.get(&group) {
                     Some(found) => found.clone(),
-                    // It was made by the metadata and never written to.
+                    // The partition exists in the metadata but was never written to.
                     None if reason.is_none() => continue,
                     None => RecoveredGroup::default(),
                 };
@@ -273,7 +278,7 @@ impl<'a> Repair<'a> {
         Ok(())
     }
 
-    /// Notes a group if it is damaged, and what is to become of it.
+    /// If the Raft group is corrupt, adds it to the report and plans its repair.
     fn note(&mut self, shard: ShardId, name: PartitionIdentity, prefix: Prefix, has_replicas: bool) {
         let Some(reason) = prefix.damage else { return };
         let partition = name.directory_name();
@@ -305,7 +310,7 @@ impl<'a> Repair<'a> {
         if let Some(partition) = self.shared.take() {
             return Err(RepairError::HasReplicas(partition));
         }
-        // ORDER: the files are durable as far as the checkpoint of the new WALs will say.
+        // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
         for (name, salvaged) in &self.files {
             PartitionLog::sync_salvaged(self.disk, &self.store, name, salvaged)?;
         }

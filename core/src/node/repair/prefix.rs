@@ -1,5 +1,5 @@
-//! The sound prefix of one group's log: its files up to the first part that does not verify, then the entries
-//! of the WAL for as long as they follow one another.
+//! The valid prefix of one Raft group's log: its partition files up to the first part that fails
+//! verification, followed by consecutive WAL entries.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,11 @@ use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::{Repair, RepairError};
 
-/// By how much the term rises where turns of the WAL are lost: they may have held elections, one a start.
+/// Amount by which the term is raised when WAL writes are lost. Those writes may have recorded elections, one
+/// per start of the node.
 pub(super) const TERM_LEAP: u64 = 1_000;
 
-/// The sound prefix of one group.
+/// The valid prefix of one Raft group's log.
 pub(super) struct Prefix {
     pub(super) state: GroupState,
     pub(super) files: Option<Salvaged>,
@@ -23,7 +24,7 @@ pub(super) struct Prefix {
     /// End of the prefix.
     pub(super) last: RaftIndex,
     pub(super) next_offset: KafkaOffset,
-    /// The log start as the WAL has it.
+    /// The log start offset recorded in the WAL.
     pub(super) known_start: KafkaOffset,
     /// The highest offset and term found anywhere.
     pub(super) known_end: KafkaOffset,
@@ -32,8 +33,8 @@ pub(super) struct Prefix {
 }
 
 impl Repair<'_> {
-    /// The longest sound prefix of a group's log. `peer` is the id of this replica, for a group whose state
-    /// was lost.
+    /// Finds the longest valid prefix of a Raft group's log. `peer` is this replica's id, which is needed if
+    /// the group's state was lost.
     pub(super) fn prefix(
         &self,
         config: &WalConfig,
@@ -50,7 +51,7 @@ impl Repair<'_> {
         });
         let mut damage = reason;
         if found.state.is_none() {
-            damage.get_or_insert_with(|| "the WAL has no state of it".to_owned());
+            damage.get_or_insert_with(|| "the WAL has no state for this partition".to_owned());
         }
         let located: BTreeMap<RaftIndex, EntryLocation> =
             found.entries.iter().chain(&found.stranded).map(|location| (location.index, *location)).collect();
@@ -95,7 +96,7 @@ impl Repair<'_> {
                 (prefix.last, prefix.next_offset, term) = (location.index, end, location.term);
                 prefix.entries.push(*location);
             } else if prefix.damage.is_none() {
-                let why = entry.err().map_or_else(|| "does not follow".to_owned(), |error| error.to_string());
+                let why = entry.err().map_or_else(|| "does not follow the previous entry".to_owned(), |error| error.to_string());
                 prefix.damage = Some(format!("entry {}: {why}", location.index));
             }
         }
@@ -103,7 +104,7 @@ impl Repair<'_> {
         Ok(prefix)
     }
 
-    /// The sound part of the files; none when none count.
+    /// Returns the valid part of the partition files, or `None` if none of it is usable.
     fn files(
         &self,
         name: &PartitionIdentity,
@@ -122,7 +123,7 @@ impl Repair<'_> {
             if end.index >= checkpoint.unwrap_or_default().index
                 && fits_wal(name.group, &end, located, reader)
             {
-                // What does not verify beyond the checkpoint is a write that was under way.
+                // Invalid data beyond the checkpoint is an interrupted write, not corruption.
                 all.damage = None;
                 return Ok(all.end.is_some().then_some(all));
             }
@@ -141,7 +142,7 @@ impl Prefix {
         self.known_term = self.known_term.max(point.term);
     }
 
-    /// The state with which the group goes on.
+    /// Computes the Raft state with which the group continues.
     fn finish(&mut self, in_wal: bool) {
         let leap = if in_wal { TERM_LEAP } else { 1 };
         let term = Term(self.known_term.0 + leap);
@@ -157,7 +158,7 @@ impl Prefix {
     }
 }
 
-/// Whether files that reach beyond their checkpoint agree with what the WAL has of the same entries.
+/// Returns whether files that extend beyond their checkpoint agree with the WAL's copies of the same entries.
 fn fits_wal(
     group: RaftGroupId,
     end: &FlushPoint,

@@ -1,31 +1,32 @@
-//! What `log repair` says: the damaged partitions, what survives of each, and what is lost.
+//! The output of `log repair`: the corrupt partitions, with the data that survives and the data that is lost
+//! for each.
 
 use std::fmt;
 
 use chronik_wal::types::{KafkaOffset, ShardId};
 
-/// One damaged partition.
+/// One corrupt partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The shard.
     pub shard: ShardId,
     /// `<topic>-<partition>`.
     pub partition: String,
-    /// The offsets that survive, from and up to (exclusive).
+    /// The surviving offset range: start and exclusive end.
     pub survives: (KafkaOffset, KafkaOffset),
-    /// Entries of the log that survive in the WAL, beyond the files.
+    /// Number of log entries that survive in the WAL beyond the end of the files.
     pub wal_entries: usize,
-    /// The offset that the lost ones end before, as far as it is known; at most the end of `survives` when
-    /// nothing is known to be lost.
+    /// Exclusive end of the lost offsets, as far as it is known. If nothing is known to be lost, this is at
+    /// most the end of `survives`.
     pub known_end: KafkaOffset,
-    /// The log start as it was; lower than what survives when the oldest files are lost.
+    /// The previous log start offset. It is below the start of `survives` if the oldest files are lost.
     pub known_start: KafkaOffset,
-    /// What is damaged.
+    /// Description of the corruption.
     pub reason: String,
 }
 
 impl Damage {
-    /// What a repair drops, in words.
+    /// Describes the offsets that a repair drops.
     #[must_use]
     pub fn lost(&self) -> String {
         let (from, to) = self.survives;
@@ -34,26 +35,26 @@ impl Damage {
             lost.push(format!("offsets {}..{from}", self.known_start));
         }
         if to < self.known_end {
-            lost.push(format!("offsets {to}..{} and what followed", self.known_end));
+            lost.push(format!("offsets {to}..{} and any later ones", self.known_end));
         }
         match lost.is_empty() {
-            true => "nothing known, at most what followed".to_owned(),
+            true => "none known, possibly later offsets".to_owned(),
             false => lost.join(", "),
         }
     }
 }
 
-/// What was found, and done.
+/// The findings and result of a repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The damaged partitions.
+    /// The corrupt partitions.
     pub damaged: Vec<Damage>,
-    /// They have been repaired.
+    /// Whether the partitions have been repaired.
     pub repaired: bool,
 }
 
 impl Report {
-    /// Whether nothing is damaged any more.
+    /// Returns whether no corruption remains.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.damaged.is_empty() || self.repaired
@@ -90,7 +91,8 @@ impl fmt::Display for Report {
         let count = self.damaged.len();
         match self.repaired {
             true => {
-                writeln!(f, "Repaired: {count}. Start the node; consumers beyond the new ends are told so.")
+                writeln!(f, "Repaired: {count}. Start the node; consumers positioned beyond a new end offset will \
+                     detect the truncation.")
             }
             false => writeln!(
                 f,

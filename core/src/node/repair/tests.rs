@@ -1,5 +1,5 @@
-//! Repairs of small made-up data directories on a simulated disk: what survives, and that an interrupted
-//! repair has changed nothing or all. The whole way, server included, is in `tests/damage.rs`.
+//! Repairs of small synthetic data directories on a simulated disk. They check which data survives, and that
+//! an interrupted repair is atomic. The end-to-end tests with a server are in `tests/damage.rs`.
 
 use bytes::Bytes;
 use chronik_raft::sole_voter_configuration;
@@ -19,7 +19,7 @@ pub(super) const DATA: &str = "/data";
 pub(super) const NODE: NodeId = NodeId(1);
 pub(super) const CLUSTER: &str = "MkU3OEVBNTcwNTJENDM2Qg";
 const PEER: PeerId = PeerId(1);
-/// The groups of the two partitions of `orders`.
+/// The Raft groups of the two partitions of `orders`.
 const GROUPS: [RaftGroupId; 2] = [RaftGroupId(1), RaftGroupId(2)];
 
 pub(super) fn identity() -> Identity {
@@ -74,7 +74,8 @@ pub(super) fn flush(disk: &SimDisk, wal: &mut ShardWal) {
     }
 }
 
-/// A node with the topic `orders` of two partitions, `count` records in each, one a batch and a turn.
+/// Creates a node with the topic `orders`, with two partitions of `count` records each. Every record has its
+/// own batch and its own WAL write.
 fn node_with(count: u64) -> SimDisk {
     let disk = SimDisk::new(7);
     identity().store(&disk, Path::new(DATA)).unwrap();
@@ -119,7 +120,7 @@ fn value(group: RaftGroupId, number: u64) -> Vec<u8> {
     format!("value {number} of group {group}").into_bytes()
 }
 
-/// Flips a bit of the WAL where this value stands.
+/// Flips a bit of this value in the WAL.
 fn damage(disk: &SimDisk, group: RaftGroupId, number: u64) {
     let path = slot_path(&shard_directory(Path::new(DATA), ShardId(0)), 0);
     let contents = disk.contents(&path).unwrap();
@@ -138,7 +139,7 @@ pub(super) fn recovered(disk: &SimDisk) -> Recovered {
 }
 
 #[test]
-fn a_sound_directory_needs_nothing() {
+fn valid_directory_needs_no_repair() {
     let disk = node_with(5);
     let report = run(&disk, true).unwrap();
     assert_eq!(report, Report::default());
@@ -146,7 +147,7 @@ fn a_sound_directory_needs_nothing() {
 }
 
 #[test]
-fn a_partition_keeps_what_comes_before_the_damage() {
+fn partition_keeps_the_entries_before_the_corruption() {
     let disk = node_with(9);
     damage(&disk, GROUPS[0], 4);
     let report = run(&disk, false).unwrap();
@@ -163,12 +164,12 @@ fn a_partition_keeps_what_comes_before_the_damage() {
     assert_eq!(mended.entries.len(), 5, "the opening entry and four batches");
     let hard = mended.state.as_ref().unwrap().hard;
     assert_eq!((hard.term, hard.commit), (Term(3 + TERM_LEAP), RaftIndex(5)));
-    assert_eq!(after.groups[&GROUPS[1]].entries.len(), 10, "the other one is as it was");
+    assert_eq!(after.groups[&GROUPS[1]].entries.len(), 10, "the other partition is unchanged");
     assert_eq!(run(&disk, true).unwrap(), Report::default());
 }
 
 #[test]
-fn a_crash_at_any_write_leaves_the_damage_or_the_repair() {
+fn repair_is_atomic_under_a_crash_at_any_write() {
     let before = node_with(6);
     damage(&before, GROUPS[1], 3);
     for step in 1.. {
@@ -191,7 +192,7 @@ fn a_crash_at_any_write_leaves_the_damage_or_the_repair() {
 }
 
 #[test]
-fn metadata_without_the_cluster_id_are_not_guessed() {
+fn repair_fails_if_the_metadata_log_has_lost_the_cluster_id() {
     let disk = node_with(2);
     let path = slot_path(&shard_directory(Path::new(DATA), ShardId(0)), 0);
     let contents = disk.contents(&path).unwrap();
@@ -205,7 +206,7 @@ fn metadata_without_the_cluster_id_are_not_guessed() {
 }
 
 #[test]
-fn the_table_is_plain() {
+fn report_is_printed_as_a_table() {
     let disk = node_with(3);
     damage(&disk, GROUPS[0], 1);
     let text = run(&disk, false).unwrap().to_string();
@@ -213,6 +214,6 @@ fn the_table_is_plain() {
     assert_eq!(lines.len(), 3, "{text}");
     assert!(lines[0].starts_with("SHARD  PARTITION  SURVIVES"), "{text}");
     assert!(lines[1].starts_with("0      orders-0   offsets 0..1 (2 entries in the WAL)"), "{text}");
-    assert!(lines[1].contains("offsets 1..3 and what followed"), "{text}");
+    assert!(lines[1].contains("offsets 1..3 and any later ones"), "{text}");
     assert!(lines[2].contains("--accept-loss"), "{text}");
 }

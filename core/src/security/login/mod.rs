@@ -1,15 +1,17 @@
-//! How a client says who it is: what each of its frames is taken for until it is known, and again when it has
-//! to renew that.
+//! The client authentication state machine. It decides how each frame is treated during authentication and
+//! reauthentication.
 //!
 //! ```text
-//! [ApiVersions] ─▶ SaslHandshake v1 ─▶ SaslAuthenticate … ─▶ any request ─▶ [SaslHandshake ─▶ … to renew]
-//!                  SaslHandshake v0 ─▶ bare tokens …      ─▶
+//! [ApiVersions] ─▶ SaslHandshake v1 ─▶ SaslAuthenticate … ─▶ any request ─▶ [SaslHandshake ─▶ … to reauthenticate]
+//!                  SaslHandshake v0 ─▶ raw tokens …       ─▶
 //! ```
-//! Pure; belongs to one connection and moves with it. The answers are written by `handlers::login`.
+//! Pure; belongs to one connection and moves with it. `handlers::login` writes the responses.
 //!
-//! Invariants: until the client is known, no frame but these is looked into; a connection is renewed by the
-//! same user and mechanism or closed; what a password check decides off the shard counts from the next frame
-//! on, and no frame starts before that.
+//! Invariants:
+//! - Until the client is authenticated, only the frames above are decoded.
+//! - Reauthentication must use the same user and mechanism, or the connection is closed.
+//! - The result of a password check on another thread applies from the next frame, and no frame starts before
+//!   the result is known.
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,59 +22,59 @@ use super::Gate;
 use super::identity::Identity;
 use crate::metadata::security::SecurityState;
 
-/// A client that renews sooner than this after the last time is up to something else.
+/// Minimum time between authentications on one connection. An earlier attempt is treated as abuse.
 const RENEW_AFTER_MS: u64 = 1_000;
 
-/// What a frame is taken for.
+/// How a frame is treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// A request of a client that is known.
+    /// A request from an authenticated client.
     Serve,
-    /// ApiVersions of a client that is not.
+    /// ApiVersions from an unauthenticated client.
     Versions,
     /// SaslHandshake.
     Handshake,
     /// SaslAuthenticate.
     Authenticate,
-    /// The whole frame is a token.
+    /// The whole frame is a raw SASL token.
     Token,
-    /// Nothing that may come now: the connection is closed.
+    /// The frame is not allowed in the current state; close the connection.
     Close(&'static str),
 }
 
-/// What a token has led to.
+/// The result of processing a SASL token.
 #[derive(Debug)]
 pub enum Progress {
-    /// Send this; more is to come.
+    /// Send this token; the exchange continues.
     More(Vec<u8>),
-    /// Send this; the client is known, for so many milliseconds (0 for good).
+    /// Send this token; the client is authenticated for the given number of milliseconds (0 for no limit).
     Known(Vec<u8>, u64),
-    /// The password is to be checked off the shard; then [`Pending::settle`].
+    /// Check the password on another thread, then call [`Pending::settle`].
     Check(PasswordCheck, Pending),
-    /// The client is not who it says.
+    /// Authentication failed.
     Refused(Refusal),
 }
 
-/// A login whose password is being checked, and where the result goes.
+/// An authentication whose password is being checked, with the slot for its result.
 #[derive(Clone, Debug)]
 pub struct Pending {
     terms: Terms,
     identity: Arc<OnceLock<Arc<Identity>>>,
 }
 
-/// What a login must fit.
+/// The conditions that an authentication must meet.
 #[derive(Clone, Debug)]
 struct Terms {
     mechanism: Mechanism,
     /// See [`Gate::reauthenticate_ms`].
     limit_ms: u64,
-    /// Who it was before.
+    /// The client's previous identity, if it is reauthenticating.
     before: Option<Arc<Identity>>,
 }
 
 #[derive(Debug)]
 enum State {
-    /// Nothing is under way: the client is known, or has still to begin.
+    /// No exchange is in progress: the client is either authenticated or has not started.
     Rest,
     /// SaslHandshake has named the mechanism.
     Exchange { exchange: Box<Exchange>, is_bare: bool },
@@ -80,22 +82,22 @@ enum State {
     Checking(Pending),
 }
 
-/// What a connection knows of its client.
+/// The authentication state of a connection's client.
 #[derive(Debug)]
 pub struct Client {
-    /// What its listener asks; none for nothing.
+    /// The listener's security settings, if it has any.
     gate: Option<Arc<Gate>>,
     identity: Option<Arc<Identity>>,
     state: State,
     has_asked_versions: bool,
-    /// When it was last found to be who it is, Unix time.
+    /// Unix time of the last successful authentication.
     known_at_ms: u64,
-    /// The state of the users that it was last compared with.
+    /// The version of the security state that the client's credential was last checked against.
     seen_changes: u64,
 }
 
 impl Client {
-    /// Somebody has come by a listener that asks this.
+    /// Creates the state for a new client on a listener with these settings.
     #[must_use]
     pub fn new(gate: Option<Arc<Gate>>) -> Self {
         let asks = gate.as_ref().is_some_and(|gate| gate.protocol.has_sasl() || gate.protocol.has_tls());
@@ -109,20 +111,20 @@ impl Client {
         }
     }
 
-    /// Who it is, if that is known.
+    /// Returns the client's identity, if it is authenticated.
     #[must_use]
     pub fn identity(&self) -> Option<&Arc<Identity>> {
         self.identity.as_ref()
     }
 
-    /// Whether it has still to say who it is.
+    /// Returns whether the client has yet to authenticate.
     #[must_use]
     pub fn is_stranger(&self) -> bool {
         let is_checked = matches!(&self.state, State::Checking(pending) if pending.identity.get().is_some());
         self.identity.is_none() && !is_checked
     }
 
-    /// Whether its frames are requests that may overtake each other.
+    /// Returns whether the client's requests may be pipelined, which requires completed authentication.
     #[must_use]
     pub fn may_pipeline(&self) -> bool {
         self.identity.is_some() && matches!(self.state, State::Rest)
@@ -132,18 +134,19 @@ impl Client {
         self.gate.as_ref().is_some_and(|gate| gate.protocol.has_sasl())
     }
 
-    /// Its certificate says who it is, or it needs none. Without effect where the listener asks for more.
+    /// Sets the identity from the TLS handshake, which is anonymous if no certificate is needed. Has no
+    /// effect if the listener uses SASL.
     pub fn certified(&mut self, identity: Arc<Identity>) {
         if !self.has_sasl() {
             self.identity = Some(identity);
         }
     }
 
-    /// What the next frame is, by the key that it begins with. `state` is the newest that is known.
+    /// Classifies the next frame by its API key. `state` is the latest known security state.
     pub fn admit(&mut self, key: Option<i16>, state: &SecurityState, now_ms: u64) -> Admission {
         if let State::Checking(pending) = &self.state {
             let Some(identity) = pending.identity.get().cloned() else {
-                return Admission::Close("a frame before the password was checked");
+                return Admission::Close("the client sent a request before its password was checked");
             };
             self.identity = Some(identity);
             (self.state, self.known_at_ms) = (State::Rest, now_ms);
@@ -153,21 +156,21 @@ impl Client {
             (State::Exchange { is_bare: true, .. }, _) => Admission::Token,
             (State::Exchange { .. }, _) => match api {
                 Some(ApiKey::SaslAuthenticate) => Admission::Authenticate,
-                _ => Admission::Close("a request in the midst of authentication"),
+                _ => Admission::Close("the client sent another request during authentication"),
             },
             (_, None) => match api {
                 Some(ApiKey::ApiVersions) if !self.has_asked_versions => Admission::Versions,
                 Some(ApiKey::SaslHandshake) if self.has_sasl() => Admission::Handshake,
-                _ => Admission::Close("a request before the client has authenticated"),
+                _ => Admission::Close("the client sent a request before authenticating"),
             },
             (_, Some(identity)) => match api {
                 Some(ApiKey::SaslHandshake) => Admission::Handshake,
                 Some(ApiKey::SaslAuthenticate) => Admission::Authenticate,
                 _ if identity.ends_at_ms.is_some_and(|end_ms| now_ms >= end_ms) => {
-                    Admission::Close("the client did not authenticate again in time")
+                    Admission::Close("the client did not reauthenticate in time")
                 }
                 _ if self.seen_changes != state.changes && !identity.is_current(state) => {
-                    Admission::Close("the password or token that the client has shown is gone")
+                    Admission::Close("the client's password or delegation token is no longer valid")
                 }
                 _ => {
                     self.seen_changes = state.changes;
@@ -177,13 +180,13 @@ impl Client {
         }
     }
 
-    /// ApiVersions was answered with what is served.
+    /// Records that ApiVersions was answered successfully.
     pub fn told_versions(&mut self) {
         self.has_asked_versions = true;
     }
 
-    /// SaslHandshake: the error, and the mechanisms of the listener. A client that is not known is closed
-    /// after an error.
+    /// Processes a SaslHandshake. Returns the error code and the listener's mechanisms. After an error, the
+    /// caller closes the connection of an unauthenticated client.
     pub fn choose(&mut self, mechanism: &str, version: i16, now_ms: u64) -> (ErrorCode, Vec<&'static str>) {
         let gate = self.gate.as_ref().filter(|gate| gate.protocol.has_sasl());
         let names = gate.map_or_else(Vec::new, |gate| gate.mechanisms.iter().map(|one| one.name()).collect());
@@ -200,7 +203,7 @@ impl Client {
         (ErrorCode::None, names)
     }
 
-    /// The mechanism by which it is saying who it is.
+    /// Returns the mechanism of the authentication in progress.
     #[must_use]
     pub fn mechanism(&self) -> Option<Mechanism> {
         match &self.state {
@@ -210,7 +213,7 @@ impl Client {
         }
     }
 
-    /// Takes a token; none where no exchange is under way.
+    /// Processes a SASL token. Returns `None` if no exchange is in progress.
     pub fn take_token(
         &mut self,
         token: &[u8],
@@ -245,7 +248,8 @@ impl Client {
 }
 
 impl Terms {
-    /// Who has logged in, and for how long (0 for good); a client that renews must be the one that it was.
+    /// Returns the authenticated identity and its session lifetime (0 for no limit). A client that
+    /// reauthenticates must keep its user and mechanism.
     fn identify(
         &self,
         login: &Login,
@@ -264,7 +268,7 @@ impl Terms {
         let lifetime_ms = left_ms.into_iter().chain(limit_ms).min().unwrap_or(0);
         let ends_at_ms = (lifetime_ms > 0).then(|| now_ms.saturating_add(lifetime_ms));
         let identity = Identity::of_login(login, *mechanism, ends_at_ms);
-        // It may have been changed since the client's first token.
+        // The credential may have changed since the client's first token.
         if !identity.is_current(state) {
             return Err(Refusal::Credentials(login.user.clone()));
         }
@@ -273,14 +277,14 @@ impl Terms {
 }
 
 impl Pending {
-    /// The password was right. The next frame finds the client known; for how long, in milliseconds (0 for
-    /// good).
+    /// Completes the authentication after a successful password check, with effect from the next frame.
+    /// Returns the session lifetime in milliseconds (0 for no limit).
     ///
     /// # Errors
-    /// When it may not log in all the same.
+    /// If authentication fails despite the correct password.
     pub fn settle(&self, login: &Login, state: &SecurityState, now_ms: u64) -> Result<u64, Refusal> {
         let (identity, lifetime_ms) = self.terms.identify(login, state, now_ms)?;
-        // Nobody else settles it.
+        // This is the only writer, so setting the value cannot fail.
         let _ = self.identity.set(identity);
         Ok(lifetime_ms)
     }

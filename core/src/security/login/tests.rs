@@ -1,4 +1,4 @@
-//! What each frame is taken for, in every state of a client.
+//! Tests of how each frame is treated in every authentication state.
 
 use chronik_security::client::Protocol;
 use chronik_security::sasl::{ClientExchange, Credential, PasswordCache, bearer};
@@ -39,7 +39,7 @@ fn key(api: ApiKey) -> Option<i16> {
     Some(api.key())
 }
 
-/// Logs in as a client of this mechanism does; the error of the last step if it fails.
+/// Authenticates as a client of this mechanism would. On failure, returns the error of the last step.
 fn log_in(
     client: &mut Client,
     state: &SecurityState,
@@ -57,7 +57,7 @@ fn log_in(
     loop {
         assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), state, now_ms), Admission::Authenticate);
         match client.take_token(&token, &Known(state), state, now_ms).expect("an exchange is under way") {
-            Progress::More(answer) => token = exchange.step(&answer).unwrap().expect("more to say"),
+            Progress::More(answer) => token = exchange.step(&answer).unwrap().expect("the client has another token to send"),
             Progress::Known(answer, lifetime_ms) => {
                 assert_eq!(exchange.step(&answer), Ok(None));
                 return Ok(lifetime_ms);
@@ -73,7 +73,7 @@ fn log_in(
 }
 
 #[test]
-fn a_stranger_may_only_say_who_it_is() {
+fn unauthenticated_client_may_only_authenticate() {
     let state = users(&[]);
     for range in chronik_net::codec::SUPPORTED {
         let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
@@ -81,7 +81,7 @@ fn a_stranger_may_only_say_who_it_is() {
         let expected = match range.api {
             ApiKey::ApiVersions => Admission::Versions,
             ApiKey::SaslHandshake => Admission::Handshake,
-            _ => Admission::Close("a request before the client has authenticated"),
+            _ => Admission::Close("the client sent a request before authenticating"),
         };
         assert_eq!(client.admit(key(range.api), &state, NOW_MS), expected, "{:?}", range.api);
     }
@@ -91,12 +91,12 @@ fn a_stranger_may_only_say_who_it_is() {
     client.told_versions();
     assert!(
         matches!(client.admit(key(ApiKey::ApiVersions), &state, NOW_MS), Admission::Close(_)),
-        "a second one"
+        "a second ApiVersions"
     );
 }
 
 #[test]
-fn the_right_password_lets_in_and_nothing_else_does() {
+fn only_the_correct_password_authenticates() {
     let state = users(&[("alice", "secret")]);
     for mechanism in [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512] {
         let new = || Client::new(gate(Protocol::SaslSsl, &[mechanism], 0));
@@ -119,7 +119,7 @@ fn the_right_password_lets_in_and_nothing_else_does() {
 }
 
 #[test]
-fn a_mechanism_that_is_off_is_refused_with_those_that_are_on() {
+fn disabled_mechanism_is_rejected_with_the_list_of_enabled_ones() {
     let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
     for mechanism in ["PLAIN", "GSSAPI", "scram-sha-512", ""] {
         let answer = client.choose(mechanism, 1, NOW_MS);
@@ -128,11 +128,11 @@ fn a_mechanism_that_is_off_is_refused_with_those_that_are_on() {
 }
 
 #[test]
-fn bare_tokens_are_no_requests_whatever_they_begin_with() {
+fn raw_tokens_are_never_treated_as_requests() {
     let state = users(&[("alice", "secret")]);
     let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::Plain], 0));
     assert_eq!(client.choose("PLAIN", 0, NOW_MS).0, ErrorCode::None);
-    // An empty user name: two zero bytes, which is the key of Produce.
+    // An empty user name starts the token with two zero bytes, which is the API key of Produce.
     assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Token);
     assert!(!client.may_pipeline());
     let refused = client.take_token(b"\0\0secret", &Known(&state), &state, NOW_MS);
@@ -140,7 +140,7 @@ fn bare_tokens_are_no_requests_whatever_they_begin_with() {
 }
 
 #[test]
-fn a_listener_that_asks_nothing_knows_everybody_and_refuses_authentication_alone() {
+fn plaintext_listener_serves_anonymous_clients_and_rejects_only_sasl() {
     let state = users(&[]);
     let mut client = Client::new(None);
     assert!(!client.is_stranger() && client.may_pipeline());
@@ -153,7 +153,7 @@ fn a_listener_that_asks_nothing_knows_everybody_and_refuses_authentication_alone
 }
 
 #[test]
-fn a_session_ends_unless_the_same_user_renews_it() {
+fn session_expires_unless_the_same_user_reauthenticates() {
     let state = users(&[("alice", "secret"), ("bob", "secret")]);
     let mechanism = Mechanism::ScramSha256;
     let new = || {
@@ -183,7 +183,7 @@ fn a_session_ends_unless_the_same_user_renews_it() {
 }
 
 #[test]
-fn a_user_that_is_gone_or_has_another_password_is_closed() {
+fn connection_closes_when_its_user_is_deleted_or_changes_password() {
     let mut state = users(&[("alice", "secret"), ("bob", "secret")]);
     let mechanism = Mechanism::ScramSha512;
     let new = |state: &SecurityState| {
@@ -204,7 +204,7 @@ fn a_user_that_is_gone_or_has_another_password_is_closed() {
 }
 
 #[test]
-fn a_certificate_says_who_it_is_but_not_where_a_password_is_asked_for() {
+fn certificate_authenticates_only_on_listeners_without_sasl() {
     let identity =
         || Identity::of_certificate(chronik_security::principal::Principal::user("CN=a"), Some(NOW_MS));
     let state = users(&[]);
@@ -214,16 +214,17 @@ fn a_certificate_says_who_it_is_but_not_where_a_password_is_asked_for() {
     assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS - 1), Admission::Serve);
     assert!(
         matches!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Close(_)),
-        "the certificate has ended"
+        "the certificate has expired"
     );
     let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::Plain], 0));
     client.certified(identity());
     assert!(client.is_stranger());
 }
 
-/// Whoever has begun to log in could else go on with a password that is gone, for as long as it stays.
+/// Otherwise a client that had started to authenticate could use a revoked password for as long as it stays
+/// connected.
 #[test]
-fn a_password_that_changes_during_the_login_does_not_let_in() {
+fn password_changed_during_authentication_is_rejected() {
     for mechanism in [Mechanism::Plain, Mechanism::ScramSha256] {
         for changed in [users(&[]), users(&[("alice", "another")])] {
             let state = users(&[("alice", "secret")]);
@@ -233,14 +234,14 @@ fn a_password_that_changes_during_the_login_does_not_let_in() {
             let first = client.take_token(&exchange.first(), &Known(&state), &state, NOW_MS);
             let refused = match first.expect("an exchange is under way") {
                 Progress::More(answer) => {
-                    let last = exchange.step(&answer).unwrap().expect("more to say");
+                    let last = exchange.step(&answer).unwrap().expect("the client has another token to send");
                     matches!(
                         client.take_token(&last, &Known(&changed), &changed, NOW_MS),
                         Some(Progress::Refused(_))
                     )
                 }
                 Progress::Check(check, pending) => {
-                    let login = check.run(&PasswordCache::new()).expect("it was right when it came");
+                    let login = check.run(&PasswordCache::new()).expect("the password was correct when it arrived");
                     pending.settle(&login, &changed, NOW_MS).is_err()
                 }
                 other => panic!("{other:?}"),

@@ -1,9 +1,9 @@
-//! Decides whether somebody may do something.
+//! Decides whether a principal may perform an operation.
 //!
 //! # Invariants
-//! - A super user may do everything, whatever is denied.
-//! - Else one DENY that fits is a no; else one ALLOW that fits is a yes; else it is a no.
-//! - Names that no binding of anybody fits can be open to all, if the node's settings say so.
+//! - A super user may do everything, regardless of DENY bindings.
+//! - Otherwise, any matching DENY denies; failing that, any matching ALLOW allows; the default is to deny.
+//! - The node's settings can open a resource to everyone if no binding, for any principal, matches its name.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,47 +14,48 @@ use super::index::{Index, Rule, Rules};
 use super::{AclSet, Binding, Operation, ResourceType};
 use crate::principal::{Principal, USER};
 
-/// What a node's settings say about access.
+/// A node's authorization settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthorizerRules {
-    /// Who may do everything: `User:admin`.
+    /// Principals that may do everything, such as `User:admin`.
     pub super_users: Vec<String>,
-    /// Opens names that no binding fits to everybody.
+    /// Whether everyone may access resources that no binding matches.
     pub allow_everyone_if_no_acl_found: bool,
 }
 
-/// Decides by one state of the access control lists. Does not change with the set it was made from.
+/// Authorizes against one version of the ACLs. It is unaffected by later changes to the set that it was built
+/// from.
 #[derive(Clone, Debug)]
 pub struct Authorizer {
     index: Arc<Index>,
-    /// Without their type: a connection has no principal but users.
+    /// Names without the `User:` prefix, since every connection's principal is a user.
     super_users: BTreeSet<String>,
     open_without_binding: bool,
-    /// The lists may be out of date: super users alone may do anything.
+    /// Whether the ACLs may be stale, in which case only super users are allowed.
     is_outdated: bool,
 }
 
-/// A decision and what it rests on.
+/// An authorization decision and its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether it may be done.
+    /// Whether the operation is allowed.
     pub allowed: bool,
-    /// Why, for the audit log.
+    /// The reason, for the audit log.
     pub by: Reason,
 }
 
-/// What a decision rests on.
+/// The reason for a decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// The principal is a super user.
     SuperUser,
-    /// This binding allows or denies it.
+    /// This binding allows or denies the operation.
     Binding(Arc<Binding>),
-    /// No binding allows it.
+    /// No binding allows the operation.
     NoBinding,
-    /// No binding of anybody fits the name, and the settings open such names.
+    /// No binding for any principal matches the resource, and the settings allow access in that case.
     OpenName,
-    /// Whoever decides may have missed changes of the lists.
+    /// This node may have missed ACL changes.
     Outdated,
 }
 
@@ -64,7 +65,7 @@ impl fmt::Display for Reason {
             Self::SuperUser => f.write_str("a super user may do everything"),
             Self::Binding(binding) => binding.fmt(f),
             Self::NoBinding => f.write_str("no binding allows it"),
-            Self::OpenName => f.write_str("names without any binding are open to all"),
+            Self::OpenName => f.write_str("resources without any binding are open to everyone"),
             Self::Outdated => f.write_str(
                 "this node has not heard from a majority of the cluster and may have missed changes: only super users are \
                  served",
@@ -73,7 +74,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// A [`Decision`] that borrows: the hot path wants no reason.
+/// A borrowed form of [`Decision`], because the hot path does not need an owned reason.
 enum Verdict<'a> {
     SuperUser,
     Denied(&'a Rule),
@@ -84,8 +85,9 @@ enum Verdict<'a> {
 }
 
 impl Authorizer {
-    /// An authorizer for this state of the set. The first one sorts the bindings by name, in some 0.2 ms for a
-    /// thousand of them; all others share that. So make one for each published state, not for each change.
+    /// Creates an authorizer for the current version of the set. The first one for a version builds the
+    /// index, which takes about 0.2 ms per thousand bindings; later ones share it. Create one per published
+    /// version, not one per change.
     #[must_use]
     pub fn new(set: &AclSet, rules: &AuthorizerRules) -> Self {
         let user = |principal: &String| {
@@ -100,14 +102,14 @@ impl Authorizer {
         }
     }
 
-    /// An authorizer for as long as nobody knows whether the lists at hand still hold.
+    /// Creates an authorizer that allows only super users, for use while the ACLs may be stale.
     #[must_use]
     pub fn without_lists(rules: &AuthorizerRules) -> Self {
         let authorizer = Self::new(&AclSet::default(), rules);
         Self { open_without_binding: false, is_outdated: true, ..authorizer }
     }
 
-    /// Whether `who`, connected from this address, may do this to the resource of this name.
+    /// Returns whether `who`, connected from `from`, may perform `operation` on the named resource.
     #[must_use]
     pub fn allows(
         &self,
@@ -142,8 +144,9 @@ impl Authorizer {
         Decision { allowed, by }
     }
 
-    /// Whether there can be a resource of this type to which `who` may do this: some ALLOW pattern that no DENY
-    /// pattern covers as a whole. Looks at every name of the type: for requests that come once for a client.
+    /// Returns whether `who` may perform `operation` on at least one possible resource of this type, that is,
+    /// whether some ALLOW pattern is not fully covered by a DENY pattern. This scans every name of the type,
+    /// so use it only for requests that a client sends once.
     #[must_use]
     pub fn allows_any(
         &self,
@@ -165,7 +168,7 @@ impl Authorizer {
             Some(every) if says(every, true) => return false,
             Some(every) if says(every, false) => return true,
             Some(_) => {}
-            // Only the literal `*` leaves no name without a binding.
+            // Without a literal `*` binding, some names have no binding.
             None if self.open_without_binding => return true,
             None => {}
         }
@@ -174,7 +177,7 @@ impl Authorizer {
         })
     }
 
-    /// What `who` may do to the resource, as `authorized_operations` tells it: operation N is bit N.
+    /// Returns the `authorized_operations` bit field of `who` for a resource. Operation N is bit N.
     #[must_use]
     pub fn operations(&self, who: &Principal, from: IpAddr, resource: ResourceType, name: &str) -> i32 {
         let told = resource.operations().iter().fold(0, |bits, operation| bits | operation.bit());
@@ -228,7 +231,7 @@ impl Authorizer {
         verdict
     }
 
-    /// Whether `who` may do everything, whatever the lists say.
+    /// Returns whether `who` may do everything, regardless of the ACLs.
     #[must_use]
     pub fn is_super_user(&self, who: &Principal) -> bool {
         self.super_users.contains(who.name())

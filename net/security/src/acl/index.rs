@@ -1,8 +1,9 @@
-//! Bindings by type and name, so that a decision looks only at those that fit.
+//! Bindings indexed by type and name, so that a decision examines only those that match.
 //!
 //! # Invariants
-//! - An index never changes: each state of a set has its own, made when first asked for.
-//! - A name is in it if any binding has it, whoever that is about: "no binding fits this name" relies on it.
+//! - An index is immutable. Each version of a set has its own, built on first use.
+//! - The index contains the name of every binding, whatever its principal. The check for "no binding matches
+//!   this name" relies on this.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -11,10 +12,10 @@ use std::sync::Arc;
 use super::model::{EVERY_NAME, address};
 use super::{Binding, Operation, PatternType, Permission, ResourceType};
 
-/// What principals begin with that a connection can have.
+/// The prefix of every connection's principal.
 const USER_PREFIX: &str = "User:";
 
-/// The user that stands for everybody.
+/// The wildcard user name.
 const EVERYBODY: &str = "*";
 
 /// All bindings of a set.
@@ -32,12 +33,12 @@ impl Index {
         Self { types }
     }
 
-    /// The names of a type, if any binding is about it.
+    /// Returns the patterns of a resource type, if it has any bindings.
     pub(super) fn names(&self, resource: ResourceType) -> Option<&Names> {
         self.types.get(&resource)
     }
 
-    /// The rules of every pattern that fits the name.
+    /// Returns the rules of every pattern that matches the name.
     pub(super) fn fitting(&self, resource: ResourceType, name: &str) -> impl Iterator<Item = &Rules> {
         self.names(resource)
             .into_iter()
@@ -48,7 +49,7 @@ impl Index {
 /// The patterns of one type.
 #[derive(Debug, Default)]
 pub(super) struct Names {
-    /// Of the literal `*`.
+    /// The rules of the literal `*`.
     pub(super) every: Option<Rules>,
     literals: HashMap<Box<str>, Rules>,
     /// Sorted.
@@ -59,12 +60,12 @@ pub(super) struct Names {
 struct Prefix {
     text: Box<str>,
     rules: Rules,
-    /// Where the longest other prefix stands that this one begins with.
+    /// Index of the longest other prefix that this prefix starts with.
     shorter: Option<usize>,
 }
 
 impl Names {
-    /// Adds a binding. They come in their order.
+    /// Adds a binding. Bindings must be added in sorted order.
     fn add(&mut self, binding: &Arc<Binding>) {
         let name = binding.name.as_str();
         let rules = match binding.pattern {
@@ -85,23 +86,25 @@ impl Names {
         &mut self.prefixes[last].rules
     }
 
-    /// The place of a prefix, and of those that it begins with, the longest first.
+    /// Iterates over the indexes of a prefix and of the prefixes that it starts with, longest first.
     fn chain(&self, from: Option<usize>) -> impl Iterator<Item = usize> {
         std::iter::successors(from, |place| self.prefixes[*place].shorter)
     }
 
-    /// The rules of every pattern that covers this one as a whole, itself included, but for the literal `*`.
+    /// Returns the rules of every pattern that fully covers this one, including itself but excluding the
+    /// literal `*`.
     pub(super) fn covering(&self, pattern: PatternType, name: &str) -> impl Iterator<Item = &Rules> {
         let literal = if pattern == PatternType::Literal { self.literals.get(name) } else { None };
-        // All that sorts between a name and one of its prefixes begins with that prefix. So the last prefix not
-        // above the name begins with each one that the name begins with.
+        // Every string that sorts between a name and one of its prefixes starts with that prefix. Therefore
+        // the last prefix that is not greater than the name starts with every prefix that the name starts
+        // with.
         let nearest = self.prefixes.partition_point(|prefix| *prefix.text <= *name).checked_sub(1);
         let prefixes = self.chain(nearest).map(|place| &self.prefixes[place]);
         let fitting = prefixes.filter(move |prefix| name.starts_with(&*prefix.text));
         literal.into_iter().chain(fitting.map(|prefix| &prefix.rules))
     }
 
-    /// Every pattern with its rules, but for the literal `*`.
+    /// Iterates over every pattern except the literal `*`, with its rules.
     pub(super) fn patterns(&self) -> impl Iterator<Item = (PatternType, &str, &Rules)> {
         let literals = self.literals.iter().map(|(name, rules)| (PatternType::Literal, &**name, rules));
         let prefixes = self.prefixes.iter();
@@ -109,11 +112,11 @@ impl Names {
     }
 }
 
-/// What the bindings of one pattern say.
+/// The rules of one pattern.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     everybody: Vec<Rule>,
-    /// About single users, sorted by their names: a topic may have a binding for each of thousands.
+    /// Rules for individual users, sorted by name, because a topic may have bindings for thousands of users.
     users: Vec<Rule>,
 }
 
@@ -128,7 +131,7 @@ impl Rules {
         }
     }
 
-    /// Those about this user or everybody, from this address.
+    /// Returns the rules that apply to this user or to all users, from this address.
     pub(super) fn concerning(&self, user: &str, from: IpAddr) -> impl Iterator<Item = &Rule> {
         let begin = self.users.partition_point(|rule| rule.user() < Some(user));
         let own = self.users[begin..].iter().take_while(move |rule| rule.user() == Some(user));
@@ -136,21 +139,21 @@ impl Rules {
     }
 }
 
-/// From which addresses a rule holds.
+/// The addresses that a rule applies to.
 #[derive(Debug)]
 enum Hosts {
     Every,
     One(IpAddr),
-    /// The text of the binding is no address.
+    /// The binding's host is not a valid address.
     Nobody,
 }
 
-/// A binding, ready for quick questions.
+/// A binding, preprocessed for fast lookups.
 #[derive(Debug)]
 pub(super) struct Rule {
     pub(super) binding: Arc<Binding>,
     hosts: Hosts,
-    /// The bits of the operations that it decides, implied ones included.
+    /// Bit field of the operations that the rule covers, including implied ones.
     pub(super) operations: i32,
 }
 
@@ -181,7 +184,8 @@ impl Rule {
     }
 }
 
-/// The operations on which a binding has a say. Only ALLOW implies others: who may not read may still see.
+/// Returns the operations that a binding covers. Only ALLOW implies other operations: denying Read does not
+/// deny Describe.
 fn decided_by(operation: Operation, permission: Permission) -> i32 {
     let implied = match (operation, permission) {
         (Operation::All, _) => Operation::EVERY.iter().fold(0, |bits, operation| bits | operation.bit()),

@@ -1,15 +1,17 @@
-//! Kafka's access control lists, and the decision whether a client may do something.
+//! Kafka's access control lists (ACLs), and the decision whether a client may perform an operation.
 //!
 //! # Files, in reading order
-//! 1. `words`: resource types, patterns, operations, permissions, with Kafka's codes and names.
-//! 2. `model`: one binding, what is refused in one, and filters that find bindings.
-//! 3. `index`: the bindings by type and name, so that a decision looks at few of them.
+//! 1. `words`: resource types, pattern types, operations and permissions, with Kafka's codes and names.
+//! 2. `model`: a binding, its validation, and filters that select bindings.
+//! 3. `index`: bindings indexed by type and name, so that a decision examines only a few.
 //! 4. `set`: all bindings of a cluster.
 //! 5. `authorizer`: the decision.
 //!
 //! # Invariants
-//! - Pure code: no clock, no file, no lock. A set never changes under an authorizer made from it.
-//! - What no binding allows is denied, unless the node's settings open names without any binding.
+//! - Pure code: no clock, file or lock. An authorizer is unaffected by later changes to the set that it was
+//!   built from.
+//! - Anything that no binding allows is denied, unless the node's settings allow access to resources that
+//!   have no binding.
 
 mod authorizer;
 mod index;

@@ -1,7 +1,7 @@
-//! One binding of an access control list, and filters that find bindings.
+//! ACL bindings, and filters that select them.
 //!
-//! Bindings stand in the metadata log as JSON, so fields keep their names. Whoever takes one from a client
-//! calls [`Binding::check`] first: the log and the set take every binding as it is.
+//! Bindings are stored in the metadata log as JSON, so field names must not change. Call [`Binding::check`]
+//! on every binding received from a client, because the metadata log and the set do not validate them.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Operation, PatternFilter, PatternType, Permission, ResourceType};
 
-/// The literal name that fits every name, and the host that fits every address.
+/// The wildcard: as a literal name it matches every name, and as a host every address.
 pub const EVERY_NAME: &str = "*";
 
 /// The only name that a resource of type CLUSTER has.
@@ -19,31 +19,33 @@ pub const CLUSTER_NAME: &str = "kafka-cluster";
 /// Kafka's longest topic name, and so the longest useful prefix of one.
 const TOPIC_BYTES_MAX: usize = 249;
 
-/// For all other names, principals too. Kafka has no limit but the 32,767 bytes of a string on the wire. Every
-/// node keeps all bindings in memory, and long certificate names need a few hundred bytes.
+/// Maximum length of all other names, including principals. Kafka's only limit is the 32,767 bytes of a
+/// protocol string. Every node keeps all bindings in memory, and even long certificate names need only a few
+/// hundred bytes.
 const NAME_BYTES_MAX: usize = 1_024;
 
-/// One line of an access control list: who may, or may not, do what to which resources from where.
+/// One ACL entry: allows or denies a principal, from a host, an operation on the matching resources.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Binding {
     /// The type of the resources.
     pub resource: ResourceType,
-    /// How `name` is meant.
+    /// How `name` is matched.
     pub pattern: PatternType,
-    /// The name or prefix of the resources; a literal `*` is every name.
+    /// The resource name or prefix; a literal `*` matches every name.
     pub name: String,
     /// `User:alice`, or `User:*` for everybody.
     pub principal: String,
     /// The client's address, or `*` for any.
     pub host: String,
-    /// What it is about.
+    /// The operation.
     pub operation: Operation,
-    /// Whether it is allowed or denied.
+    /// Whether the operation is allowed or denied.
     pub permission: Permission,
 }
 
 impl Binding {
-    /// Refuses a binding that Kafka refuses, and one that could never have an effect.
+    /// Validates the binding. Rejects bindings that Kafka rejects, and bindings that could never have an
+    /// effect.
     ///
     /// # Errors
     /// The reason, as a sentence for the client.
@@ -65,7 +67,8 @@ impl Binding {
         if self.resource == ResourceType::Cluster && self.name != CLUSTER_NAME {
             return Err(format!("The only name of type CLUSTER is '{CLUSTER_NAME}'"));
         }
-        // Kafka takes it, and it fits next to nothing: dangerous for a DENY that was meant for every name.
+        // Kafka accepts this, but it matches almost nothing, which is dangerous for a DENY intended for every
+        // name.
         if self.pattern == PatternType::Prefixed && self.name == EVERY_NAME {
             return Err("The prefix '*' does not mean every name: use the literal '*'".into());
         }
@@ -80,27 +83,27 @@ impl fmt::Display for Binding {
     }
 }
 
-/// Which bindings are meant. What is `None` does not matter.
+/// A filter that selects bindings. A field that is `None` matches anything.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
     /// The type of the resources.
     pub resource: Option<ResourceType>,
-    /// How `name` is meant.
+    /// How `name` is matched.
     pub pattern: PatternFilter,
     /// The name of the binding or, with `Match`, of the resource that it applies to.
     pub name: Option<String>,
-    /// The principal as it stands in the binding: `User:alice` does not find `User:*`.
+    /// The binding's exact principal: `User:alice` does not match `User:*`.
     pub principal: Option<String>,
-    /// The host as it stands in the binding: an address does not find `*`.
+    /// The binding's exact host: an address does not match `*`.
     pub host: Option<String>,
-    /// The operation as it stands in the binding: READ does not find ALL.
+    /// The binding's exact operation: READ does not match ALL.
     pub operation: Option<Operation>,
     /// The permission.
     pub permission: Option<Permission>,
 }
 
 impl Filter {
-    /// Whether the binding is one of those meant.
+    /// Returns whether the filter matches the binding.
     #[must_use]
     pub fn matches(&self, binding: &Binding) -> bool {
         self.resource.is_none_or(|resource| resource == binding.resource)
@@ -112,7 +115,7 @@ impl Filter {
             && self.permission.is_none_or(|permission| permission == binding.permission)
     }
 
-    /// Whether bindings of this pattern can be meant.
+    /// Returns whether the filter can match bindings of this pattern type.
     fn takes_pattern(&self, pattern: PatternType) -> bool {
         match self.pattern {
             PatternFilter::Any | PatternFilter::Match => true,
@@ -132,7 +135,7 @@ impl Filter {
     }
 }
 
-/// Refuses a principal that is not `Type:name`. For the `super_users` of a node's settings, too.
+/// Checks that a principal has the form `Type:name`. Also used for `super_users` in a node's settings.
 ///
 /// # Errors
 /// The reason, as a sentence for the client.
@@ -144,12 +147,13 @@ pub fn check_principal(principal: &str) -> Result<(), String> {
     }
 }
 
-/// The address of a host as text. An IPv4 client of an IPv6 socket has its IPv4 address.
+/// Parses a host as an IP address. An IPv4-mapped IPv6 address is converted to IPv4.
 pub(super) fn address(host: &str) -> Option<IpAddr> {
     host.parse::<IpAddr>().ok().map(|address| address.to_canonical())
 }
 
-/// Texts differ where addresses do not: Java writes `0:0:0:0:0:0:0:1` for `::1`.
+/// Compares hosts as addresses, because one address has several spellings: Java writes `0:0:0:0:0:0:0:1` for
+/// `::1`.
 fn same_host(one: &str, other: &str) -> bool {
     one == other || address(one).is_some_and(|first| address(other) == Some(first))
 }
@@ -252,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_mean_the_binding_or_the_resource() {
+    fn filters_match_by_binding_name_or_by_resource_name() {
         assert_eq!(names_found(PatternFilter::Any, "orders"), ["orders", "orders"]);
         assert_eq!(names_found(PatternFilter::Literal, "orders"), ["orders"]);
         assert_eq!(names_found(PatternFilter::Prefixed, "order"), ["order"]);

@@ -1,7 +1,7 @@
-//! The access control lists of a cluster: a set of bindings that is cheap to copy.
+//! The ACLs of a cluster: a set of bindings that is cheap to clone.
 //!
-//! Copies share everything. The first change after a copy copies pointers, the following ones do not, so a
-//! request with a thousand bindings costs one such copy.
+//! Clones share all data. The first change after a clone copies the pointers to the bindings and later
+//! changes do not, so a request with a thousand bindings costs one such copy.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,17 +12,18 @@ use serde::{Deserialize, Serialize};
 use super::index::Index;
 use super::{Binding, Filter, Operation, PatternFilter, PatternType, Permission, ResourceType};
 
-/// All bindings of a cluster, in order, each once.
+/// All bindings of a cluster, sorted and without duplicates.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Binding>", into = "Vec<Binding>")]
 pub struct AclSet {
     bindings: Arc<BTreeSet<Arc<Binding>>>,
-    /// Made for the first authorizer of this state, and shared by all copies of it.
+    /// Built for the first authorizer of this version of the set, and shared by all its clones.
     index: Arc<OnceLock<Arc<Index>>>,
 }
 
 impl AclSet {
-    /// Adds a binding as it is; [`Binding::check`] is for whoever takes it from a client. False if it was there.
+    /// Adds a binding without validating it; call [`Binding::check`] on bindings from clients. Returns false
+    /// if it was already present.
     pub fn insert(&mut self, binding: Binding) -> bool {
         let new = !self.contains(&binding);
         if new {
@@ -31,12 +32,12 @@ impl AclSet {
         new
     }
 
-    /// Removes a binding. False if it was not there.
+    /// Removes a binding. Returns false if it was not present.
     pub fn remove(&mut self, binding: &Binding) -> bool {
         self.contains(binding) && self.change().remove(binding)
     }
 
-    /// Whether the binding is there.
+    /// Returns whether the set contains the binding.
     #[must_use]
     pub fn contains(&self, binding: &Binding) -> bool {
         self.bindings.contains(binding)
@@ -47,25 +48,25 @@ impl AclSet {
         self.bindings.iter().map(|binding| &**binding)
     }
 
-    /// How many bindings there are.
+    /// Returns the number of bindings.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bindings.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bindings.is_empty()
     }
 
-    /// The bindings that a filter means, sorted.
+    /// Returns the bindings that match a filter, sorted.
     #[must_use]
     pub fn find(&self, filter: &Filter) -> Vec<Binding> {
         let Some(name) = filter.name.as_deref().filter(|_| filter.pattern != PatternFilter::Match) else {
             return self.iter().filter(|binding| filter.matches(binding)).cloned().collect();
         };
-        // A request may hold thousands of filters that each name one binding.
+        // Use a range lookup, because a request may contain thousands of filters that each name one binding.
         let types =
             ResourceType::EVERY.iter().filter(|one| filter.resource.is_none_or(|wanted| wanted == **one));
         let patterns = types.flat_map(|one| PatternType::EVERY.iter().map(|pattern| (*one, *pattern)));
@@ -95,7 +96,7 @@ impl AclSet {
         self.bindings.range(first..).map(|binding| &**binding).take_while(same)
     }
 
-    /// The bindings, to change them.
+    /// Returns the bindings for modification, and invalidates the index.
     fn change(&mut self) -> &mut BTreeSet<Arc<Binding>> {
         self.index = Arc::default();
         Arc::make_mut(&mut self.bindings)

@@ -1,4 +1,5 @@
-//! Decisions against examples, and against a plain scan that is written from the rules.
+//! Tests of authorization decisions, against examples and against a naive scan that implements the rules
+//! directly.
 
 use std::net::IpAddr;
 
@@ -54,7 +55,7 @@ fn deny_beats_allow_whatever_the_patterns() {
 }
 
 #[test]
-fn allow_implies_what_deny_does_not() {
+fn only_allow_implies_other_operations() {
     let all_topics = |permission, operation| binding(permission, operation, PatternType::Literal, "*");
     let allow_all = all_topics(Permission::Allow, Operation::All);
     for operation in [Operation::Read, Operation::Write, Operation::Delete, Operation::Alter] {
@@ -73,7 +74,7 @@ fn allow_implies_what_deny_does_not() {
 }
 
 #[test]
-fn without_lists_super_users_alone_may_do_anything() {
+fn stale_acls_allow_only_super_users() {
     let rules =
         AuthorizerRules { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
     let authorizer = Authorizer::without_lists(&rules);
@@ -169,7 +170,7 @@ fn copies_of_a_set_do_not_change_each_other() {
 }
 
 #[test]
-fn an_authorizer_knows_the_set_as_it_was() {
+fn authorizer_is_unaffected_by_later_changes_to_the_set() {
     let allow = binding(Permission::Allow, Operation::Read, PatternType::Literal, "t");
     let deny = Binding { permission: Permission::Deny, ..allow.clone() };
     let (alice, from) = (Principal::user("alice"), address("10.0.0.1"));
@@ -183,7 +184,7 @@ fn an_authorizer_knows_the_set_as_it_was() {
     assert_eq!([may(&before), may(&denied), may(&authorizer(&set))], [true, false, true]);
 }
 
-/// The rules as a scan of all bindings.
+/// A reference implementation that scans all bindings.
 struct Scan<'a> {
     bindings: &'a [Binding],
     user: &'a str,
@@ -223,7 +224,7 @@ impl Scan<'_> {
         !says(Permission::Deny, &same) && says(Permission::Allow, &|o| same(o) || implies(o))
     }
 
-    /// Tries every name of a binding, and names that only prefixes and `*` fit: no pattern has a `z`.
+    /// Tries every binding name, and names that only prefixes and `*` match (no pattern contains a `z`).
     fn allows_any(&self, operation: Operation, resource: ResourceType) -> bool {
         let longer = NAMES.map(|name| format!("{name}z"));
         let names = NAMES.into_iter().chain(longer.iter().map(String::as_str)).chain(["z"]);

@@ -1,12 +1,12 @@
-//! The words of access control lists, with Kafka's codes and names.
+//! The enums used in ACLs, with Kafka's codes and names.
 //!
-//! Invariant: codes and JSON names stand in the metadata log and on the wire. They never change.
+//! Invariant: the codes and JSON names are used in the metadata log and on the wire, so they never change.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An enum whose values have a code on the wire and a name in Kafka's tools.
+/// Defines an enum whose variants have a wire code and a name in Kafka's tools.
 macro_rules! words {
     ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $value:ident = $code:literal $word:literal,)+ }) => {
         $(#[$about])*
@@ -24,7 +24,7 @@ macro_rules! words {
                 match self { $(Self::$value => $code,)+ }
             }
 
-            /// The value of this code. None for unknown codes.
+            /// Returns the value for a wire code, or `None` if the code is unknown.
             #[must_use]
             pub const fn from_code(code: i8) -> Option<Self> {
                 match code { $($code => Some(Self::$value),)+ _ => None }
@@ -36,7 +36,7 @@ macro_rules! words {
                 match self { $(Self::$value => $word,)+ }
             }
 
-            /// Reads a name in any case, with or without underscores, as Kafka's tools do.
+            /// Parses a name case-insensitively, with or without underscores, as Kafka's tools do.
             #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
                 Self::EVERY.iter().copied().find(|value| is_word(value.name(), text))
@@ -52,11 +52,11 @@ macro_rules! words {
 }
 
 words! {
-    /// What a right is about.
+    /// The type of resource that an ACL applies to.
     ResourceType {
         /// A topic.
         Topic = 2 "TOPIC",
-        /// A group of consumers, share consumers or streams.
+        /// A consumer, share or streams group.
         Group = 3 "GROUP",
         /// The cluster itself.
         Cluster = 4 "CLUSTER",
@@ -64,41 +64,41 @@ words! {
         TransactionalId = 5 "TRANSACTIONAL_ID",
         /// A delegation token.
         DelegationToken = 6 "DELEGATION_TOKEN",
-        /// A user for whom tokens are made.
+        /// A user for whom delegation tokens are created.
         User = 7 "USER",
     }
 }
 
 words! {
-    /// How a binding's name is meant.
+    /// How a binding's name is matched.
     PatternType {
-        /// This name, or every name if it is `*`.
+        /// The exact name, or every name if it is `*`.
         Literal = 3 "LITERAL",
-        /// All names that begin with it.
+        /// All names that start with the binding's name.
         Prefixed = 4 "PREFIXED",
     }
 }
 
 words! {
-    /// How a filter's name is meant.
+    /// How a filter's name is matched.
     PatternFilter {
-        /// Bindings of either pattern with just this name.
+        /// Bindings of either pattern type with exactly this name.
         Any = 1 "ANY",
         /// Bindings that apply to the resource of this name.
         Match = 2 "MATCH",
-        /// Literal bindings with just this name.
+        /// Literal bindings with exactly this name.
         Literal = 3 "LITERAL",
-        /// Prefixed bindings with just this name.
+        /// Prefixed bindings with exactly this name.
         Prefixed = 4 "PREFIXED",
     }
 }
 
 words! {
-    /// What somebody wants to do.
+    /// An operation on a resource.
     Operation {
         /// Every operation.
         All = 2 "ALL",
-        /// Read records, or take part in a group.
+        /// Read records, or participate in a group.
         Read = 3 "READ",
         /// Write records.
         Write = 4 "WRITE",
@@ -108,37 +108,37 @@ words! {
         Delete = 6 "DELETE",
         /// Change partitions, users, access control lists.
         Alter = 7 "ALTER",
-        /// See that it exists, and its state.
+        /// See that a resource exists, and its state.
         Describe = 8 "DESCRIBE",
-        /// What only nodes do.
+        /// Operations that only brokers perform.
         ClusterAction = 9 "CLUSTER_ACTION",
         /// See configs.
         DescribeConfigs = 10 "DESCRIBE_CONFIGS",
         /// Change configs.
         AlterConfigs = 11 "ALTER_CONFIGS",
-        /// Write idempotently to whatever topic may be written.
+        /// Write idempotently to any topic that the principal may write to.
         IdempotentWrite = 12 "IDEMPOTENT_WRITE",
-        /// Make delegation tokens for another user.
+        /// Create delegation tokens for another user.
         CreateTokens = 13 "CREATE_TOKENS",
         /// See another user's delegation tokens.
         DescribeTokens = 14 "DESCRIBE_TOKENS",
-        /// Leave a transaction prepared for an outside coordinator.
+        /// Leave a transaction prepared for an external coordinator.
         TwoPhaseCommit = 15 "TWO_PHASE_COMMIT",
     }
 }
 
 words! {
-    /// Whether a binding gives a right or takes it.
+    /// Whether a binding allows or denies its operation.
     Permission {
-        /// Takes it, whatever else allows it.
+        /// Denies the operation, overriding any ALLOW.
         Deny = 2 "DENY",
-        /// Gives it.
+        /// Allows the operation.
         Allow = 3 "ALLOW",
     }
 }
 
 impl ResourceType {
-    /// The operations that clients are told about in `authorized_operations`.
+    /// Returns the operations that are reported in `authorized_operations` for this type.
     #[must_use]
     pub const fn operations(self) -> &'static [Operation] {
         use Operation::{
@@ -160,7 +160,7 @@ impl ResourceType {
     /// Whether a binding for this type may name the operation.
     #[must_use]
     pub fn takes(self, operation: Operation) -> bool {
-        // Kafka does not list DELETE for the cluster, yet who has it there may delete every topic.
+        // Kafka does not list DELETE for the cluster, but a principal that has it may delete any topic.
         let deletes_topics = self == Self::Cluster && operation == Operation::Delete;
         operation == Operation::All || deletes_topics || self.operations().contains(&operation)
     }
@@ -174,7 +174,8 @@ impl Operation {
     }
 }
 
-/// Whether `text` is `word` as people write it: `DESCRIBE_CONFIGS`, `DescribeConfigs`, `describeconfigs`.
+/// Returns whether `text` is an accepted spelling of `word`: `DESCRIBE_CONFIGS`, `DescribeConfigs`,
+/// `describeconfigs`.
 fn is_word(word: &str, text: &str) -> bool {
     let letters = word.bytes().filter(|byte| *byte != b'_');
     text.eq_ignore_ascii_case(word) || text.bytes().map(|byte| byte.to_ascii_uppercase()).eq(letters)
@@ -185,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_and_names_lead_back_to_their_value() {
+    fn codes_and_names_round_trip() {
         for operation in Operation::EVERY {
             assert_eq!(Operation::from_code(operation.code()), Some(*operation));
             assert_eq!(Operation::parse(operation.name()), Some(*operation));

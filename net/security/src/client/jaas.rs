@@ -1,17 +1,18 @@
-//! The login module inside `sasl.jaas.config`: `a.b.ScramLoginModule required username="a" password="b";`.
+//! Parses the login module in `sasl.jaas.config`: `a.b.ScramLoginModule required username="a" password="b";`.
 //!
-//! Kafka reads it with Java's `StreamTokenizer`, whose words, quotes and escapes are followed here. Where Java would
-//! go on with something else than was written (a lone `/` begins a comment, a line end closes a quote), this refuses.
+//! Kafka parses it with Java's `StreamTokenizer`, and this parser follows the same rules for words, quotes
+//! and escapes. It rejects input that Java would silently misread: in Java, a lone `/` starts a comment and a
+//! line break closes a quote.
 
-/// Which class logs in, and with what. It has no `Debug`: the options hold the password.
+/// A login module's class and options. It has no `Debug`, because the options contain the password.
 pub(super) struct LoginModule {
-    /// The class without its package: shaded copies of Kafka's client have other packages.
+    /// The class name without its package, because shaded copies of Kafka's client use other packages.
     pub class: String,
     options: Vec<(String, String)>,
 }
 
 impl LoginModule {
-    /// The value of an option; of several with the same name the last one counts.
+    /// Returns the value of an option. If the option is repeated, the last value wins.
     pub(super) fn option(&self, name: &str) -> Option<&str> {
         self.options.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
@@ -23,10 +24,10 @@ enum Token {
     Sign(char),
 }
 
-/// Reads exactly one login module. The error says what is wrong and shows nothing of the text.
+/// Parses exactly one login module. The error describes the problem without quoting the text.
 pub(super) fn parse(text: &str) -> Result<LoginModule, &'static str> {
     let mut tokens = tokens(text)?.into_iter();
-    let Some(Token::Word(class)) = tokens.next() else { return Err("it does not begin with a class") };
+    let Some(Token::Word(class)) = tokens.next() else { return Err("it does not begin with a class name") };
     let flags = ["required", "requisite", "sufficient", "optional"];
     match tokens.next() {
         Some(Token::Word(flag)) if flags.iter().any(|known| known.eq_ignore_ascii_case(&flag)) => {}
@@ -37,7 +38,7 @@ pub(super) fn parse(text: &str) -> Result<LoginModule, &'static str> {
         let name = match tokens.next() {
             Some(Token::Sign(';')) => break,
             Some(Token::Word(name) | Token::Quoted(name)) => name,
-            Some(Token::Sign(_)) => return Err("a value with signs in it has no quotes"),
+            Some(Token::Sign(_)) => return Err("a value with special characters has no quotes"),
             None => return Err("the ';' at the end is missing"),
         };
         match (tokens.next(), tokens.next()) {
@@ -61,7 +62,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, &'static str> {
         if let Some(comment) = rest.strip_prefix("//") {
             rest = comment.split_once(['\r', '\n']).map_or("", |(_, after)| after);
         } else if let Some(comment) = rest.strip_prefix("/*") {
-            rest = comment.split_once("*/").ok_or("a comment has no end")?.1;
+            rest = comment.split_once("*/").ok_or("a comment is not terminated")?.1;
         } else if first == '"' || first == '\'' {
             let (value, after) = quoted(&rest[1..], first)?;
             tokens.push(Token::Quoted(value));
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn as_people_write_it() {
+    fn parses_typical_hand_written_config() {
         let text = "org.apache.kafka.common.security.scram.ScramLoginModule  REQUIRED\n  username=\"al ice\"\n \
                     password = 'it\"s=;' // the old one\n /* ; */ ;\n";
         let Ok(module) = parse(text) else { panic!("refused") };
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_describe_the_problem() {
         for (text, problem) in [
             ("", "class"),
             ("a.B username=\"a\";", "'required'"),
@@ -165,7 +166,7 @@ mod tests {
             ("a.B required; a.B required;", "more than one"),
             ("a.B required /* ;", "comment"),
         ] {
-            let Err(error) = parse(text) else { panic!("{text} was taken") };
+            let Err(error) = parse(text) else { panic!("{text} was accepted") };
             assert!(error.contains(problem), "{text}: {error}");
         }
     }

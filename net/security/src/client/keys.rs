@@ -1,15 +1,16 @@
-//! Which keys about security there are, in the words of Kafka's tools and of librdkafka.
+//! The known security property keys of Kafka's tools and librdkafka.
 //!
-//! Keys about anything else pass: the same file also serves producers and consumers. A key that begins like one of
-//! ours and is none is a spelling mistake, and would leave a connection less secure than was meant.
+//! Keys unrelated to security are ignored, because the same file also configures producers and consumers. An
+//! unknown key with a security prefix is rejected: it is a typo that would leave the connection less secure
+//! than intended.
 
 use super::PropertiesError;
 use super::properties::Property;
 
-/// Longer keys are cut in errors and in the search for the nearest one.
+/// Length to which keys are truncated in errors and in the search for the nearest known key.
 const KEY_CHARS_MAX: usize = 100;
 
-/// What `settings` asks for.
+/// The keys that `settings` reads.
 const READ: [&str; 25] = [
     "sasl.jaas.config",
     "sasl.mechanism",
@@ -38,8 +39,8 @@ const READ: [&str; 25] = [
     "ssl.truststore.type",
 ];
 
-/// What tunes another TLS library or belongs to a server. Without these a connection is no less secure: only TLS 1.2
-/// and 1.3 with their good ciphers are spoken here.
+/// Keys that tune another TLS library or apply to servers. Ignoring them does not weaken the connection,
+/// because only TLS 1.2 and 1.3 with strong ciphers are supported.
 const WITHOUT_EFFECT: [&str; 23] = [
     "sasl.client.callback.handler.class",
     "sasl.enabled.mechanisms",
@@ -66,11 +67,11 @@ const WITHOUT_EFFECT: [&str; 23] = [
     "ssl.truststore.password",
 ];
 
-/// Families about fetching and renewing credentials. A login that needed one of them fails for want of its password
-/// or token, with a line of its own.
+/// Ignored key prefixes for fetching and renewing credentials. An authentication that depended on them fails
+/// with its own error about the missing password or token.
 const FAMILIES_WITHOUT_EFFECT: [&str; 3] = ["sasl.kerberos.", "sasl.login.", "sasl.oauthbearer."];
 
-/// Refuses a key about security that nobody knows.
+/// Rejects an unknown security key.
 pub(super) fn check(property: &Property) -> Result<(), PropertiesError> {
     let key = property.key.as_str();
     let ours = key.starts_with("ssl.") || key.starts_with("sasl.") || key.starts_with("security.protocol");
@@ -85,7 +86,7 @@ pub(super) fn check(property: &Property) -> Result<(), PropertiesError> {
     Err(PropertiesError::new(property.line, format!("{shown} is not known"), remedy))
 }
 
-/// How many letters must be added, taken away or changed to make one word the other.
+/// Returns the Levenshtein distance between two strings.
 fn distance(left: &str, right: &str) -> usize {
     let mut row: Vec<usize> = (0..=right.chars().count()).collect();
     for (index, l) in left.chars().enumerate() {

@@ -1,16 +1,17 @@
-//! What a client needs to get in, read from the file that Kafka's own tools take with `--command-config`.
+//! A client's security settings, read from the properties file that Kafka's tools take with
+//! `--command-config`.
 //!
 //! # Files, in reading order
-//! 1. `properties`: the syntax of Java's properties files.
-//! 2. `jaas`: the login module inside `sasl.jaas.config`.
-//! 3. `pem`: certificates and keys that are written into the properties file itself.
-//! 4. `keys`: which keys there are, and why some are refused.
-//! 5. `settings`: from keys and values to [`ClientSecurity`].
+//! 1. `properties`: the syntax of Java properties files.
+//! 2. `jaas`: the login module in `sasl.jaas.config`.
+//! 3. `pem`: certificates and keys embedded in the properties file.
+//! 4. `keys`: the known property keys, and why unknown ones are rejected.
+//! 5. `settings`: conversion of keys and values to [`ClientSecurity`].
 //!
 //! # Invariants
-//! - A file that works with Kafka's tools either works here or is refused with a line that says how to mend it.
-//!   Nothing that would protect the connection is left out silently.
-//! - Passwords, tokens and keys show neither in `Debug` nor in an error.
+//! - A file that works with Kafka's tools either works here or is rejected with a line that says how to fix
+//!   it. A setting that would protect the connection is never silently ignored.
+//! - Passwords, tokens and keys never appear in `Debug` output or in errors.
 
 mod jaas;
 mod keys;
@@ -23,24 +24,24 @@ use std::path::PathBuf;
 
 use crate::sasl::{ClientExchange, Mechanism};
 
-/// What a listener speaks, and so what a client has to speak to it.
+/// The security protocol of a listener, which its clients must also use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Protocol {
     /// Neither encrypted nor authenticated.
     #[default]
     Plaintext,
-    /// TLS; who the client is, its certificate tells.
+    /// TLS; the client is identified by its certificate.
     Ssl,
-    /// A login over an open line.
+    /// SASL authentication without encryption.
     SaslPlaintext,
-    /// A login inside TLS.
+    /// SASL authentication over TLS.
     SaslSsl,
 }
 
 impl Protocol {
     const ALL: [Self; 4] = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
 
-    /// Kafka's name for it.
+    /// Returns Kafka's name for the protocol.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -51,7 +52,7 @@ impl Protocol {
         }
     }
 
-    /// The protocol of this name, in capitals as Kafka writes it or small as librdkafka does.
+    /// Parses a protocol name, in upper case as Kafka writes it or in lower case as librdkafka does.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name))
@@ -63,48 +64,49 @@ impl Protocol {
         matches!(self, Self::Ssl | Self::SaslSsl)
     }
 
-    /// Whether the client logs in before its first request.
+    /// Whether the client authenticates with SASL before its first request.
     #[must_use]
     pub const fn has_sasl(self) -> bool {
         matches!(self, Self::SaslPlaintext | Self::SaslSsl)
     }
 }
 
-/// How a client connects: what it trusts, and how it says who it is.
+/// A client's connection security: which CAs it trusts and how it authenticates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientSecurity {
-    /// What the listener speaks.
+    /// The listener's security protocol.
     pub protocol: Protocol,
-    /// Who may have signed the server's certificate; `None` means the authorities that the system trusts.
+    /// The CAs that may have signed the server's certificate; `None` if the settings name none.
     pub trusted: Option<PemSource>,
     /// The client's certificate chain, leaf first, and its key. Both may be the same file.
     pub identity: Option<(PemSource, PemSource)>,
-    /// Whether the server's certificate must name the host that was dialled.
+    /// Whether the server's certificate must name the host that the client connected to.
     pub verify_host: bool,
-    /// The login; always there when the protocol has one, never otherwise.
+    /// The SASL credentials; `Some` exactly if the protocol uses SASL.
     pub login: Option<ClientLogin>,
 }
 
 impl Default for ClientSecurity {
-    /// A plain connection. The host check is on, so that whoever changes only the protocol keeps it.
+    /// A plaintext connection. Host verification is enabled, so that it applies if a caller changes only the
+    /// protocol.
     fn default() -> Self {
         Self { protocol: Protocol::Plaintext, trusted: None, identity: None, verify_host: true, login: None }
     }
 }
 
 impl ClientSecurity {
-    /// Reads the text of a properties file. Keys that are about something else are passed over.
+    /// Parses the text of a properties file. Keys unrelated to security are ignored.
     ///
-    /// The one file that is opened here is that of a bearer token, when the text names one; certificates and keys
-    /// stay [`PemSource`]s.
+    /// The only file opened here is the OAuth bearer token file, if one is configured. Certificates and keys
+    /// remain [`PemSource`]s.
     ///
     /// # Errors
-    /// At the first line that cannot be followed, with what to write there instead.
+    /// The first invalid line, with a suggested fix.
     pub fn from_properties(text: &str) -> Result<Self, PropertiesError> {
         settings::Settings::new(properties::read(text)?)?.security()
     }
 
-    /// The same from keys and values that have been taken apart already, as from a command line.
+    /// Like `from_properties`, for keys and values that are already split, for example from a command line.
     ///
     /// # Errors
     /// As [`ClientSecurity::from_properties`], without line numbers.
@@ -114,22 +116,22 @@ impl ClientSecurity {
     }
 }
 
-/// A property of the file that is not about security, such as `bootstrap.servers`.
+/// Returns a property that is unrelated to security, such as `bootstrap.servers`.
 ///
 /// # Errors
-/// When the text is no properties file.
+/// If the text is not a valid properties file.
 pub fn property(text: &str, key: &str) -> Result<Option<String>, PropertiesError> {
     let of_key = |property: &properties::Property| property.key == key;
     let last = properties::read(text)?.into_iter().rfind(of_key);
     Ok(last.map(|property| property.value.trim().to_owned()).filter(|value| !value.is_empty()))
 }
 
-/// Where certificates or a key are.
+/// The source of certificates or a key.
 #[derive(Clone, PartialEq, Eq)]
 pub enum PemSource {
-    /// In this file.
+    /// A PEM file.
     File(PathBuf),
-    /// Here, as PEM.
+    /// Inline PEM text.
     Text(String),
 }
 
@@ -142,10 +144,10 @@ impl fmt::Debug for PemSource {
     }
 }
 
-/// How a client says who it is.
+/// A client's SASL credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub enum ClientLogin {
-    /// By a password.
+    /// A user name and password.
     Password {
         /// `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`.
         mechanism: String,
@@ -154,27 +156,27 @@ pub enum ClientLogin {
         /// The password.
         password: String,
     },
-    /// By a delegation token (`tokenauth=true`).
+    /// A delegation token (`tokenauth=true`).
     Delegated {
-        /// One of SCRAM's.
+        /// A SCRAM mechanism.
         mechanism: Mechanism,
         /// The token's id.
         id: String,
-        /// Its HMAC, in base64.
+        /// The token's HMAC, in base64.
         hmac: String,
     },
-    /// By a token that somebody else has signed (`OAUTHBEARER`).
+    /// An OAuth bearer token (`OAUTHBEARER`).
     Bearer {
-        /// The token as it goes over the wire.
+        /// The token as it is sent on the wire.
         token: String,
     },
 }
 
 impl ClientLogin {
-    /// The client's side of one login.
+    /// Creates the client side of one SASL exchange.
     ///
     /// # Errors
-    /// In words, when its mechanism is not known.
+    /// A message if the mechanism is unknown.
     pub fn exchange(&self) -> Result<ClientExchange, String> {
         match self {
             Self::Password { mechanism, user, password } => Mechanism::from_name(mechanism)
@@ -203,14 +205,14 @@ impl fmt::Debug for ClientLogin {
     }
 }
 
-/// Why a properties file cannot be followed.
+/// An error in a properties file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PropertiesError {
-    /// The line, counted from 1, where the property begins; `None` when the trouble is in no single line.
+    /// The 1-based line where the property starts; `None` if the error is not tied to one line.
     pub line: Option<usize>,
-    /// What is wrong.
+    /// Description of the problem.
     pub problem: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub remedy: String,
 }
 

@@ -1,26 +1,26 @@
-//! Certificates and keys that are written into the properties file itself.
+//! Certificates and keys embedded in the properties file.
 //!
-//! Continuation lines usually leave them in one long line with blanks where the line ends were. Kafka reads that;
-//! PEM readers do not. So the lines are made anew.
+//! Continuation lines usually turn them into one long line with spaces instead of line breaks. Kafka accepts
+//! that but PEM parsers do not, so the line breaks are restored.
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
 
-/// The one trouble that has a remedy of its own.
+/// The only error that has its own suggested fix.
 pub(super) const ENCRYPTED: &str = "the key is encrypted";
 
-/// What RFC 7468 asks for.
+/// Line length required by RFC 7468.
 const LINE_CHARS: usize = 64;
 
-/// What a property should hold.
+/// The expected content of a property.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Content {
     Certificates,
     Key,
 }
 
-/// The same PEM in lines; everything between its blocks is left out. The error says what is wrong and shows nothing
-/// of the text.
+/// Reformats the text as standard PEM, dropping everything between blocks. The error describes the problem
+/// without quoting the text.
 pub(super) fn tidy(text: &str, content: Content) -> Result<String, &'static str> {
     let mut tidied = String::with_capacity(text.len() + text.len() / LINE_CHARS + 1);
     let mut found = false;
@@ -33,7 +33,7 @@ pub(super) fn tidy(text: &str, content: Content) -> Result<String, &'static str>
             return Err(ENCRYPTED);
         }
         if !body.chars().all(|c| c.is_ascii_alphanumeric() || "+/=".contains(c) || c.is_ascii_whitespace()) {
-            return Err("there is something else than Base64 between BEGIN and END");
+            return Err("the text between BEGIN and END is not Base64");
         }
         found |= match content {
             Content::Certificates => label == "CERTIFICATE",
@@ -95,7 +95,7 @@ mod tests {
                 "encrypted",
             ),
         ] {
-            let Err(error) = tidy(text, Content::Key) else { panic!("{text} was taken") };
+            let Err(error) = tidy(text, Content::Key) else { panic!("{text} was accepted") };
             assert!(error.contains(problem), "{text}: {error}");
         }
     }

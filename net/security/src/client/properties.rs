@@ -1,19 +1,19 @@
-//! The syntax of Java's properties files, as `java.util.Properties` reads them.
+//! The syntax of Java properties files, as `java.util.Properties` reads them.
 //!
-//! Two things differ. The text is UTF-8, where Java takes Latin-1; and a byte order mark at the beginning is passed
-//! over, where Java makes it part of the first key. Text without either reads the same in both.
+//! There are two differences: the text is UTF-8 rather than Latin-1, and a leading byte order mark is skipped
+//! rather than made part of the first key. ASCII text is read identically.
 
 use super::PropertiesError;
 
-/// More than any such file has, certificates included.
+/// Maximum file size, which exceeds that of any real file, even with embedded certificates.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
 
-/// What separates words; Java counts the form feed among it, but no other white space.
+/// The separator characters. Java includes the form feed, but no other white space.
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
 /// One key with its value. It has no `Debug`: the value may be a password.
 pub(super) struct Property {
-    /// Where it begins, counted from 1.
+    /// The 1-based line where the property starts.
     pub line: Option<usize>,
     pub key: String,
     pub value: String,
@@ -23,7 +23,7 @@ pub(super) struct Property {
 pub(super) fn read(text: &str) -> Result<Vec<Property>, PropertiesError> {
     if text.len() > TEXT_BYTES_MAX {
         let problem = format!("the properties are longer than {TEXT_BYTES_MAX} bytes");
-        return Err(PropertiesError::new(None, problem, "give the file of a client's properties"));
+        return Err(PropertiesError::new(None, problem, "specify a client properties file"));
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut properties = Vec::new();
@@ -52,7 +52,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Property>, PropertiesError> {
     Ok(properties)
 }
 
-/// Lines as an editor shows them, whatever system it ran on.
+/// Splits text into physical lines, accepting LF, CR and CRLF.
 fn natural_lines(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = Some(text);
     std::iter::from_fn(move || {
@@ -67,7 +67,7 @@ fn natural_lines(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Takes a logical line apart: the key ends at the first `=`, `:` or blank that has no backslash before it.
+/// Splits a logical line into key and value. The key ends at the first unescaped `=`, `:` or blank.
 fn property(line: usize, logical: &str) -> Result<Property, PropertiesError> {
     let mut escaped = false;
     let end = logical.find(|c: char| {
@@ -90,7 +90,7 @@ fn property(line: usize, logical: &str) -> Result<Property, PropertiesError> {
     Ok(Property { line: Some(line), key: plain(key)?, value: plain(value)? })
 }
 
-/// Resolves the escapes. Java's characters are UTF-16, so that two `\u` may make one character.
+/// Resolves escapes. Java strings are UTF-16, so two `\u` escapes may form one character.
 fn unescape(text: &str) -> Option<String> {
     if !text.contains('\\') {
         return Some(text.to_owned());
@@ -170,7 +170,7 @@ mod tests {
     fn escapes() {
         assert_eq!(one(r"a=\t\n\r\f\q\u00e4\uD83D\uDE00").1, "\t\n\r\x0cqä😀");
         for bad in [r"a=\u12", r"a=\u12g4", r"a=\u+123", r"a=\uD83D", r"a=\u12ä4"] {
-            let Err(error) = read(bad) else { panic!("{bad} was taken") };
+            let Err(error) = read(bad) else { panic!("{bad} was accepted") };
             assert_eq!(error.line, Some(1));
         }
     }
@@ -182,7 +182,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_escaped_comes_back(key in "\\PC{1,10}", value in "\\PC{0,20}") {
+        fn escaped_text_round_trips(key in "\\PC{1,10}", value in "\\PC{0,20}") {
             let escape = |text: &str| text.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect::<String>();
             prop_assert_eq!(one(&format!("{}={}", escape(&key), escape(&value))), (key, value));
         }

@@ -1,7 +1,7 @@
-//! From keys and values to [`ClientSecurity`].
+//! Converts keys and values to [`ClientSecurity`].
 //!
-//! Only what the protocol needs is looked at: a file whose protocol was set back to `PLAINTEXT` may keep its old
-//! stores. Blanks around values do not count, in Kafka neither.
+//! Only the keys that the protocol needs are examined, so a file that was switched back to `PLAINTEXT` may
+//! keep its old stores. As in Kafka, whitespace around values is ignored.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use super::properties::Property;
 use super::{ClientLogin, ClientSecurity, PemSource, PropertiesError, Protocol, keys};
 use crate::sasl::Mechanism;
 
-/// More than any token that a server takes in one message before the login.
+/// Maximum token size. A server accepts no larger token in one message before authentication.
 const TOKEN_BYTES_MAX: u64 = 256 * 1024;
 
 const JAAS_REMEDY: &str = "write sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \
@@ -39,8 +39,8 @@ impl Settings {
         if let Some(providers) = self.get("config.providers") {
             return Err(wrong(
                 providers,
-                "fetches values from elsewhere, which is not done here",
-                "write the values",
+                "fetching values from elsewhere is not supported",
+                "write the values into the file",
             ));
         }
         if security.protocol.has_tls() {
@@ -55,7 +55,7 @@ impl Settings {
         Ok(security)
     }
 
-    /// The property of this key unless it is empty. The last one counts, as in Java.
+    /// Returns the property with this key unless its value is empty. As in Java, the last occurrence wins.
     fn get(&self, key: &str) -> Option<&Property> {
         self.properties
             .iter()
@@ -73,12 +73,12 @@ impl Settings {
             return Protocol::from_name(&stated.value).ok_or_else(|| {
                 wrong(
                     stated,
-                    "is none of Kafka's protocols",
+                    "is not a Kafka security protocol",
                     "write PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL",
                 )
             });
         }
-        // Kafka would speak plain here, and the server would hang up without a word.
+        // Kafka would use plaintext here, and the server would close the connection without explanation.
         let login = self.first(&["sasl.jaas.config", "sasl.username", "sasl.mechanism", "sasl.mechanisms"]);
         let tls = self.first(&[
             "ssl.truststore.location",
@@ -95,31 +95,31 @@ impl Settings {
             (Some(login), _) => (login, Protocol::SaslSsl),
             (None, Some(tls)) => (tls, Protocol::Ssl),
         };
-        let remedy = format!("add security.protocol={}, or what the listener speaks", likely.name());
+        let remedy = format!("add security.protocol={}, or the protocol that the listener uses", likely.name());
         Err(wrong(property, "has no effect without security.protocol", remedy))
     }
 
-    /// What would protect the connection in other clients and cannot here.
+    /// Rejects settings that would protect the connection in other clients but are not supported here.
     fn refuse_lost_protection(&self) -> Result<(), PropertiesError> {
         let refused = [
-            ("ssl.crl.location", "lists revoked certificates, which are not looked up here"),
-            ("ssl.engine.factory.class", "names a Java class, which cannot be loaded here"),
-            ("ssl.engine.location", "names a module of OpenSSL, which cannot be loaded here"),
+            ("ssl.crl.location", "checking for revoked certificates is not supported"),
+            ("ssl.engine.factory.class", "loading a Java class is not supported"),
+            ("ssl.engine.location", "loading an OpenSSL module is not supported"),
         ];
         for (key, problem) in refused {
             if let Some(property) = self.get(key) {
                 return Err(wrong(
                     property,
                     problem,
-                    "take it out, and give certificates and keys as PEM files",
+                    "remove it, and provide certificates and keys as PEM files",
                 ));
             }
         }
         match self.get("enable.ssl.certificate.verification") {
             Some(property) if property.value.eq_ignore_ascii_case("false") => {
-                let remedy = "take it out, and name the authority that signed the server's certificate by \
-                              ssl.truststore.location";
-                Err(wrong(property, "would let anybody pass for the server", remedy))
+                let remedy = "remove it, and set ssl.truststore.location to the CA that signed the server's \
+                     certificate";
+                Err(wrong(property, "would let anybody impersonate the server", remedy))
             }
             _ => Ok(()),
         }
@@ -132,7 +132,7 @@ impl Settings {
         if let Some(store) = self.get("ssl.truststore.location") {
             return self.pem_store(store, "ssl.truststore.type").map(Some);
         }
-        // librdkafka's word for the authorities that the system trusts.
+        // "probe" is librdkafka's value for the system's trusted CAs.
         let file = self.get("ssl.ca.location").filter(|property| property.value != "probe");
         Ok(file.map(pem_file))
     }
@@ -163,13 +163,14 @@ impl Settings {
         };
         match self.get("ssl.key.password") {
             Some(password) => {
-                Err(wrong(password, "is for an encrypted key, which is not read here", KEY_REMEDY))
+                Err(wrong(password, "encrypted keys are not supported", KEY_REMEDY))
             }
             None => Ok(Some(identity)),
         }
     }
 
-    /// The file of a store, if it is PEM. Kafka takes a store without a type for JKS; here its name may tell.
+    /// Returns a store's file if it is PEM. Kafka treats a store without a type as JKS; here the file
+    /// extension decides.
     fn pem_store(&self, store: &Property, type_key: &str) -> Result<PemSource, PropertiesError> {
         let stated = self.get(type_key);
         let ending =
@@ -191,8 +192,8 @@ impl Settings {
             )
         };
         let problem = match stated {
-            Some(_) => "is a Java key store, and only PEM is read here",
-            None => "has no type, which means a Java key store, and only PEM is read here",
+            Some(_) => "is a Java key store, but only PEM is supported",
+            None => "has no type and so defaults to a Java key store, but only PEM is supported",
         };
         let remedy = format!("convert it: {convert}; then write {type_key}=PEM and {}=store.pem", store.key);
         Err(wrong(store, problem, remedy))
@@ -200,7 +201,7 @@ impl Settings {
 
     fn verify_host(&self) -> Result<bool, PropertiesError> {
         let key = "ssl.endpoint.identification.algorithm";
-        // Not `get`: here the empty value says something.
+        // Do not use `get`, because an empty value is meaningful here.
         let Some(property) = self.properties.iter().rev().find(|property| property.key == key) else {
             return Ok(true);
         };
@@ -210,7 +211,7 @@ impl Settings {
             _ => Err(wrong(
                 property,
                 "is not known",
-                "write https, or nothing to leave out the check of the host",
+                "write https, or leave it empty to disable host name verification",
             )),
         }
     }
@@ -228,7 +229,8 @@ impl Settings {
             (None, Some("PlainLoginModule")) => "PLAIN".to_owned(),
             (None, Some("OAuthBearerLoginModule")) => "OAUTHBEARER".to_owned(),
             (None, _) => {
-                let remedy = "add the one that the user was made for, as sasl.mechanism=SCRAM-SHA-512";
+                let remedy = "add the mechanism that the user was created with, for example \
+                     sasl.mechanism=SCRAM-SHA-512";
                 return Err(PropertiesError::new(None, "sasl.mechanism is missing", remedy));
             }
         };
@@ -239,7 +241,7 @@ impl Settings {
                 let remedy = "write PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
                 Err(PropertiesError::new(
                     stated.and_then(|s| s.line),
-                    "sasl.mechanism is not spoken here",
+                    "sasl.mechanism is not a supported mechanism",
                     remedy,
                 ))
             }
@@ -259,7 +261,7 @@ impl Settings {
             };
             value.filter(|value| !value.is_empty()).map(str::to_owned).ok_or_else(|| {
                 let line = jaas.and_then(|property| property.line);
-                PropertiesError::new(line, format!("the login has no {option}"), JAAS_REMEDY)
+                PropertiesError::new(line, format!("the SASL configuration has no {option}"), JAAS_REMEDY)
             })
         };
         let user = value("username", "sasl.username")?;
@@ -271,14 +273,14 @@ impl Settings {
             (None, _) => Ok(ClientLogin::Password { mechanism, user, password }),
             (Some(property), Some(Mechanism::Plain) | None) => Err(wrong(
                 property,
-                "has a delegation token, which takes SCRAM",
+                "has a delegation token, which requires SCRAM",
                 "write sasl.mechanism=SCRAM-SHA-512",
             )),
             (_, Some(mechanism)) => Ok(ClientLogin::Delegated { mechanism, id: user, hmac: password }),
         }
     }
 
-    /// The token out of a file: the one way of Kafka's to get one that needs no other server.
+    /// Reads the token from a file, which is Kafka's only way to obtain one without another server.
     fn token(&self) -> Result<ClientLogin, PropertiesError> {
         let key = "sasl.oauthbearer.token.endpoint.url";
         let remedy = format!("save a token in a file, and write {key}=file:///PATH");
@@ -286,7 +288,7 @@ impl Settings {
             return Err(PropertiesError::new(None, "OAUTHBEARER has no token", remedy));
         };
         let Some(path) = url.value.strip_prefix("file:") else {
-            return Err(wrong(url, "is no file, and tokens are not fetched from servers here", remedy));
+            return Err(wrong(url, "is not a file URL, and fetching tokens from a server is not supported", remedy));
         };
         let path = path.strip_prefix("//").unwrap_or(path);
         let token = file::read(path, Latin1::Nowhere)
@@ -296,7 +298,7 @@ impl Settings {
             || token.len() as u64 > TOKEN_BYTES_MAX
             || !token.chars().all(|c| c.is_ascii_graphic())
         {
-            return Err(wrong(url, "holds something else than one token", remedy));
+            return Err(wrong(url, "the file does not contain exactly one token", remedy));
         }
         Ok(ClientLogin::Bearer { token: token.to_owned() })
     }
@@ -305,10 +307,10 @@ impl Settings {
 const PEM_REMEDY: &str =
     "write the PEM from -----BEGIN to END-----, with a \\ at the end of each line but the last";
 
-const KEY_REMEDY: &str = "take the password off with: openssl pkey -in ENCRYPTED -out key.pem; put that key in the \
-                          place of the encrypted one, and take out ssl.key.password";
+const KEY_REMEDY: &str = "decrypt the key with: openssl pkey -in ENCRYPTED -out key.pem; use that key instead of the encrypted \
+     one, and remove ssl.key.password";
 
-/// An error about a property. It shows the key and never the value, which may be secret.
+/// Builds an error for a property. It shows the key but never the value, which may be secret.
 fn wrong(property: &Property, problem: impl AsRef<str>, remedy: impl Into<String>) -> PropertiesError {
     PropertiesError::new(property.line, format!("{}: {}", property.key, problem.as_ref()), remedy)
 }

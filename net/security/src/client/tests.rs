@@ -1,4 +1,4 @@
-//! Properties files as people really save them.
+//! Tests with realistic properties files.
 
 use proptest::prelude::*;
 
@@ -12,7 +12,7 @@ fn read(text: &str) -> ClientSecurity {
 
 fn refusal(text: &str) -> String {
     match ClientSecurity::from_properties(text) {
-        Ok(security) => panic!("{text} was taken: {security:?}"),
+        Ok(security) => panic!("{text} was accepted: {security:?}"),
         Err(error) => error.to_string(),
     }
 }
@@ -27,7 +27,7 @@ fn login(mechanism: &str, user: &str, password: &str) -> Option<ClientLogin> {
 }
 
 #[test]
-fn the_file_of_kafkas_tools() {
+fn reads_a_kafka_tools_file() {
     let text = "\u{feff}# admin client\r\n\r\nbootstrap.servers = a:9093\r\nsecurity.protocol = SASL_SSL  \r\n\
                 sasl.mechanism=SCRAM-SHA-512\r\n\
                 sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \\\r\n    \
@@ -42,7 +42,7 @@ fn the_file_of_kafkas_tools() {
 }
 
 #[test]
-fn the_file_of_librdkafka() {
+fn reads_a_librdkafka_file() {
     let text = "security.protocol=sasl_ssl\nsasl.mechanisms=PLAIN\nsasl.username=alice\nsasl.password=a b\n\
                 ssl.ca.location=ca.pem\nssl.certificate.location=c.pem\nssl.key.location=k.pem\n\
                 ssl.endpoint.identification.algorithm=none\n";
@@ -84,13 +84,13 @@ fn a_client_certificate_in_one_file_or_in_the_properties() {
 fn a_plain_file_needs_nothing() {
     assert_eq!(read(""), ClientSecurity::default());
     assert_eq!(read("client.id=x\nssl.endpoint.identification.algorithm=\n"), ClientSecurity::default());
-    // Set back to plain for a while: the rest may stay.
+    // After a switch back to plaintext, the other settings may stay.
     let text = "security.protocol=PLAINTEXT\nssl.truststore.location=a.jks\nsasl.mechanism=GSSAPI\n";
     assert_eq!(read(text), ClientSecurity::default());
 }
 
 #[test]
-fn java_stores_are_refused_with_the_way_out() {
+fn java_stores_are_rejected_with_conversion_instructions() {
     for store in ["ssl.truststore", "ssl.keystore"] {
         for (stated, place) in [("", "a.jks"), ("JKS", "a.pem"), ("PKCS12", "a.p12")] {
             let text = format!("security.protocol=SSL\n{store}.location=/x/{place}\n{store}.type={stated}\n");
@@ -102,7 +102,7 @@ fn java_stores_are_refused_with_the_way_out() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_a_remedy() {
+fn errors_name_the_problem_and_a_fix() {
     let sasl = "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-256\n";
     for (text, problem, remedy) in [
         ("security.protocol=TLS", "line 1: security.protocol", "SASL_SSL"),
@@ -160,7 +160,7 @@ fn a_token_comes_out_of_a_file() {
         )
     };
     let url = format!("file://{}", place.path().display());
-    assert!(refusal(&text(&url)).contains("something else than one token"));
+    assert!(refusal(&text(&url)).contains("does not contain exactly one token"));
     assert!(std::io::Write::write_all(&mut place, b"abc.def.ghi\n").is_ok());
     let security = read(&text(&url));
     assert_eq!(security.login, Some(ClientLogin::Bearer { token: "abc.def.ghi".to_owned() }));
@@ -177,7 +177,7 @@ fn secrets_do_not_show() {
     );
     let shown = format!("{security:?} {security:#?}");
     assert!(shown.contains("alice") && shown.contains("[hidden]") && !shown.contains("hunter2"), "{shown}");
-    // Each mistake that puts a secret near the place of the error.
+    // Each of these mistakes has a secret at or near the location of the error.
     for text in [
         "security.protocol=hunter2",
         "security.protocol=SASL_SSL\nsasl.mechanism=hunter2",
@@ -189,7 +189,7 @@ fn secrets_do_not_show() {
         "sasl.passwort=hunter2",
         "sasl.password=hunter2\\u12",
     ] {
-        let Err(error) = ClientSecurity::from_properties(text) else { panic!("{text} was taken") };
+        let Err(error) = ClientSecurity::from_properties(text) else { panic!("{text} was accepted") };
         assert!(!format!("{error} {error:?}").contains("hunter2"), "{error}");
     }
 }

@@ -1,30 +1,31 @@
-//! The quota of topics made and deleted (KIP-599): a bucket of tokens, one for each partition, that fills at the rate
-//! of the quota. Only the controller has buckets, so nothing is shared between shards.
+//! The quota on topic creation and deletion (KIP-599): a token bucket that refills at the quota's rate, where
+//! each partition costs one token. Only the controller has buckets, so nothing is shared between shards.
 
 use std::collections::BTreeMap;
 
 use super::Entity;
 
-/// How many seconds' quota fit in: Kafka's eleven windows.
+/// Bucket capacity in seconds' worth of quota, matching Kafka's eleven windows.
 const BURST_S: f64 = 11.0;
 
-/// As many as can owe something at once; full ones are not kept.
+/// Maximum number of buckets. Full buckets need not be kept, so this limits only partly drained ones.
 const BUCKETS_MAX: usize = 10_000;
 
-/// One entity's tokens. It is full at first, and may go below nothing: a request goes through whole or not at all.
+/// One entity's token bucket. It starts full and may go negative, because a request is admitted either
+/// entirely or not at all.
 #[derive(Clone, Debug, Default)]
 pub struct Bucket {
-    /// How far from full, so that a new one is full whatever the rate.
+    /// Number of tokens below capacity. Storing the deficit makes a new bucket full at any rate.
     missing: f64,
     filled_at_ms: u64,
     per_second: f64,
 }
 
 impl Bucket {
-    /// Takes a topic's tokens if none are owed; for versions of a request that can be refused.
+    /// Takes a topic's tokens unless the balance is negative. For request versions that can be rejected.
     ///
     /// # Errors
-    /// The time until it is worth trying again, to be answered with THROTTLING_QUOTA_EXCEEDED.
+    /// The time until a retry can succeed, to be returned with THROTTLING_QUOTA_EXCEEDED.
     pub fn take(&mut self, partitions: u32, per_second: f64, now_ms: u64) -> Result<(), u64> {
         match self.wait_ms(per_second, now_ms) {
             0 => {
@@ -35,18 +36,18 @@ impl Bucket {
         }
     }
 
-    /// Takes tokens in any case, and says how long the client waits; for older versions.
+    /// Takes tokens unconditionally and returns the throttle time. For older request versions.
     pub fn take_anyway(&mut self, partitions: u32, per_second: f64, now_ms: u64) -> u64 {
         self.fill(per_second, now_ms);
         self.missing += f64::from(partitions);
         self.wait_ms(per_second, now_ms)
     }
 
-    /// How long until no tokens are owed.
+    /// Returns the time until the balance is no longer negative.
     fn wait_ms(&mut self, per_second: f64, now_ms: u64) -> u64 {
         self.fill(per_second, now_ms);
         let owed = self.missing - BURST_S * per_second;
-        // Up to the next millisecond: a client that comes back after it must get through.
+        // Round up, so that a client that retries after this time succeeds.
         if owed > 0.0 { (owed / per_second * 1000.0).ceil().min(f64::from(i32::MAX)) as u64 } else { 0 }
     }
 
@@ -86,7 +87,7 @@ impl Buckets {
         self.by_entity.entry(entity).or_default()
     }
 
-    /// Number of buckets that were evicted before they were full again, since the last call.
+    /// Returns the number of buckets evicted before they had refilled, since the last call.
     pub fn take_evicted(&mut self) -> usize {
         std::mem::take(&mut self.evicted)
     }
@@ -98,13 +99,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_of_eleven_seconds_and_then_the_rate() {
+    fn allows_an_eleven_second_burst_and_then_the_rate() {
         let mut bucket = Bucket::default();
         let start = 1_000_000;
         let taken = |bucket: &mut Bucket, from: u64, until: u64| {
             (from..until).filter(|now| bucket.take(1, 5.0, start + now).is_ok()).count()
         };
-        // Kafka refuses only when tokens are owed, so one more than the burst goes through.
+        // Kafka rejects only when the balance is negative, so one more than the burst succeeds.
         assert_eq!(taken(&mut bucket, 0, 100), 56);
         assert_eq!(taken(&mut bucket, 100, 20_100), 100);
         assert_eq!(bucket.take(1, 5.0, start + 60_000), Ok(()));
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn older_versions_are_done_and_wait() {
+    fn older_versions_are_admitted_and_throttled() {
         let mut bucket = Bucket::default();
         assert_eq!(bucket.take_anyway(22, 2.0, 0), 0);
         assert_eq!(bucket.take_anyway(1, 2.0, 0), 500);
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_fullest_are_forgotten() {
+    fn evicts_only_the_fullest_buckets() {
         let mut buckets = Buckets::default();
         let user = |name: usize| Entity { user: Some(Name::Of(name.to_string())), ..Entity::default() };
         for name in 0..BUCKETS_MAX + 1 {

@@ -1,21 +1,22 @@
-//! Finds the count that the connections of an entity share.
+//! Looks up the usage counter that the connections of a quota entity share.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::{Entity, QuotaKey, Rate};
 
-/// Clients choose their ids: without a limit they would choose how much memory a node needs.
+/// Maximum number of counters. Clients choose their ids, so without a limit they would control the node's
+/// memory use.
 const RATES_MAX: usize = 100_000;
 
-/// Below this it is not worth looking for unused ones.
+/// Number of counters below which unused ones are not swept.
 const RATES_FEW: usize = 1000;
 
-/// So that a flood of new names costs little more than its own look-ups.
+/// Minimum interval between sweeps, so that a flood of new names costs little more than its lookups.
 const SWEEP_EVERY_MS: u64 = 1000;
 
-/// All counts of a node. Ask once for each connection and client id, and again when the quotas change; keep the answer
-/// with the connection.
+/// All usage counters of a node. Look up a counter once per connection and client id, and again when the
+/// quotas change, and cache it in the connection.
 #[derive(Debug, Default)]
 pub struct Counters {
     rates: Mutex<Rates>,
@@ -25,25 +26,25 @@ pub struct Counters {
 struct Rates {
     by_entity: BTreeMap<(QuotaKey, Entity), Arc<Rate>>,
     swept_at_ms: u64,
-    /// For the entities that found the table full.
+    /// Shared counters for entities that did not fit in the table.
     overflow: BTreeMap<QuotaKey, Arc<Rate>>,
 }
 
 impl Counters {
-    /// The count of this entity for this key; a new one, if it has none.
+    /// Returns the counter for this entity and key, creating it if needed.
     ///
-    /// When there are too many, further entities share one: stricter than their quota, never weaker.
+    /// If the table is full, further entities share one counter, which can only make their quotas stricter.
     #[must_use]
     pub fn rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Arc<Rate> {
         self.own_rate(key, entity, now_ms).unwrap_or_else(|shared| shared)
     }
 
-    /// As [`Self::rate`].
+    /// Like [`Self::rate`].
     ///
     /// # Errors
-    /// The shared count, when the entity gets none of its own.
+    /// The shared counter, if the entity cannot have its own.
     pub fn own_rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Result<Arc<Rate>, Arc<Rate>> {
-        // A thread that died here left whole entries behind.
+        // A thread that panicked while holding the lock left only complete entries.
         let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = (key, entity);
         if let Some(rate) = rates.by_entity.get(&wanted) {
@@ -51,7 +52,7 @@ impl Counters {
         }
         if rates.by_entity.len() >= RATES_FEW && now_ms >= rates.swept_at_ms.saturating_add(SWEEP_EVERY_MS) {
             rates.swept_at_ms = now_ms;
-            // Who owes something keeps its count, or coming back would be a way out of waiting.
+            // Keep counters with outstanding usage, or a client could avoid throttling by reconnecting.
             rates.by_entity.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.owes_nothing(now_ms));
         }
         let new = || Arc::new(Rate::new(key));
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_entity_has_one_count_a_key() {
+    fn same_entity_and_key_share_one_counter() {
         let counters = Counters::default();
         let rate = counters.rate(KEY, client(1), 0);
         assert!(Arc::ptr_eq(&rate, &counters.rate(KEY, client(1), 0)));
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn unused_ones_go_and_debtors_stay() {
+    fn sweep_removes_unused_counters_but_keeps_throttled_ones() {
         let counters = Counters::default();
         let held = counters.rate(KEY, client(0), 0);
         let debtor = counters.rate(KEY, client(1), 0);
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn their_number_is_limited() {
+    fn number_of_counters_is_limited() {
         let counters = Counters::default();
         let held: Vec<_> = (0..RATES_MAX + 10).map(|name| counters.rate(KEY, client(name), 0)).collect();
         assert_eq!(count(&counters), RATES_MAX);

@@ -1,4 +1,4 @@
-//! To whom a quota is given. It is written into the metadata log, so its JSON does not change.
+//! Quota entities. They are stored in the metadata log, so their JSON format must not change.
 
 use std::net::IpAddr;
 
@@ -8,23 +8,23 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Name {
-    /// Everybody who has no quota of their own; each of them gets the whole of it.
+    /// The default for everyone without a quota of their own. Each of them gets the full amount.
     Default,
-    /// The one with this name.
+    /// A specific name.
     Of(String),
 }
 
-/// Whom a quota is for, and also whose traffic is counted together.
+/// The subject of a quota. Also identifies the clients whose usage is counted together.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)] // Without a part that this version does not know, it would be somebody else.
+#[serde(deny_unknown_fields)] // Ignoring an unknown field would yield a different entity.
 pub struct Entity {
     /// The principal's name, without `User:`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<Name>,
-    /// What a client calls itself.
+    /// The client id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_id: Option<Name>,
-    /// Where connections come from; alone, never beside the others.
+    /// The client's IP address. Never combined with the other parts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip: Option<Name>,
 }
@@ -33,10 +33,11 @@ impl Entity {
     /// Kafka's names of the three parts.
     const TYPES: [&str; 3] = ["user", "client-id", "ip"];
 
-    /// From the pairs of type and name in AlterClientQuotas, where no name means the default.
+    /// Builds an entity from the (type, name) pairs in AlterClientQuotas, where a missing name means the
+    /// default.
     ///
     /// # Errors
-    /// A text for the client, when a type is unknown or comes twice, or a name is empty.
+    /// A message for the client if a type is unknown or repeated, or a name is empty.
     pub fn from_parts<'a>(
         parts: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
     ) -> Result<Self, String> {
@@ -61,7 +62,7 @@ impl Entity {
         Ok(entity)
     }
 
-    /// The pairs of type and name that DescribeClientQuotas answers.
+    /// Returns the (type, name) pairs for a DescribeClientQuotas response.
     pub fn parts(&self) -> impl Iterator<Item = (&'static str, Option<&str>)> {
         let names = [&self.user, &self.client_id, &self.ip];
         Self::TYPES.into_iter().zip(names).filter_map(|(kind, name)| {
@@ -78,7 +79,8 @@ impl Entity {
     }
 }
 
-/// Addresses are compared as text, and IPv6 has many texts for one. What is no address stays as it is.
+/// Normalizes an IP address. Addresses are compared as text, and an IPv6 address has many spellings. Text
+/// that is not an address is returned unchanged.
 pub(super) fn one_spelling(ip: &str) -> String {
     ip.parse::<IpAddr>().map_or_else(|_| ip.to_owned(), |ip| ip.to_canonical().to_string())
 }
@@ -88,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_stays_as_it_is_in_logs() {
+    fn json_format_in_the_metadata_log_is_stable() {
         let of = |name: &str| Some(Name::Of(name.to_owned()));
         for (entity, json) in [
             (
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_come_back() {
+    fn parts_round_trip() {
         let parts = [("user", Some("a")), ("client-id", None)];
         let Ok(entity) = Entity::from_parts(parts) else { panic!("refused") };
         assert_eq!(entity.parts().collect::<Vec<_>>(), parts);

@@ -1,9 +1,9 @@
-//! The question of DescribeClientQuotas.
+//! The filter of a DescribeClientQuotas request.
 
 use super::entity::one_spelling;
 use super::{Entity, Name};
 
-/// What one part of an entity must be.
+/// The condition on one part of an entity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Match {
     /// This name.
@@ -14,7 +14,7 @@ pub enum Match {
     Any,
 }
 
-/// Which entities are asked for. The default filter lets all through.
+/// Selects quota entities. The default filter matches all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     user: Option<Match>,
@@ -23,7 +23,7 @@ pub struct Filter {
     strict: bool,
 }
 
-/// Why a filter is refused; the two are different errors in Kafka.
+/// The reason why a filter is invalid. Kafka uses a different error code for each variant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FilterError {
     /// INVALID_REQUEST.
@@ -35,11 +35,11 @@ pub enum FilterError {
 }
 
 impl Filter {
-    /// From the request's components: type, kind of match (0 exact, 1 default, 2 any) and name. `strict` leaves out
-    /// entities that have parts which no component asks for.
+    /// Builds a filter from the request's components: entity type, match type (0 exact, 1 default, 2 any) and
+    /// name. `strict` excludes entities that have parts which no component mentions.
     ///
     /// # Errors
-    /// As Kafka refuses.
+    /// In the same cases as Kafka.
     pub fn new<'a>(
         components: impl IntoIterator<Item = (&'a str, i8, Option<&'a str>)>,
         strict: bool,
@@ -68,7 +68,7 @@ impl Filter {
             });
         }
         if filter.ip.is_some() && (filter.user.is_some() || filter.client_id.is_some()) {
-            return invalid("An IP cannot go with a user or client id in a filter".to_owned());
+            return invalid("An IP cannot be combined with a user or client id in a filter".to_owned());
         }
         Ok(filter)
     }
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_filters_find() {
+    fn filters_match_the_expected_entities() {
         for (components, loose, strict) in [
             (&[][..], 5, 0),
             (&[("user", 0, Some("a"))], 2, 1),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn rejects_invalid_filters() {
         assert_eq!(found(&[("group", 2, None)], false), Err(FilterError::UnknownType("group".to_owned())));
         for components in [
             &[("", 2, None)][..],

@@ -1,16 +1,16 @@
-//! Whose rate counts, and how long a client waits.
+//! Client quotas: which quota applies to a client, and how long the client is throttled.
 //!
 //! # Files, in reading order
-//! 1. `entity`: to whom a quota is given: a user, a client id, both, or an address.
-//! 2. `set`: all quotas of the cluster, and which of them a client falls under.
-//! 3. `filter`: the question of DescribeClientQuotas.
-//! 4. `rate`: counts bytes, time and connections, and says how long to wait.
-//! 5. `counters`: finds the count that several connections share.
-//! 6. `bucket`: the same for topics made and deleted, which can be refused.
+//! 1. `entity`: the subject of a quota: a user, a client id, both, or an IP address.
+//! 2. `set`: all quotas of the cluster, and which of them applies to a client.
+//! 3. `filter`: the filter of a DescribeClientQuotas request.
+//! 4. `rate`: measures bytes, request time and connections, and computes throttle times.
+//! 5. `counters`: looks up the rate that several connections share.
+//! 6. `bucket`: the quota on topic creation and deletion, which can reject requests.
 //!
 //! # Invariants
-//! - A quota counts on each node by itself, as in Kafka: nothing here is sent to other nodes.
-//! - Nothing reads a clock. All times are milliseconds of one clock that never goes back.
+//! - As in Kafka, each node enforces quotas independently; nothing here is sent to other nodes.
+//! - Nothing here reads a clock. All times are milliseconds of one monotonic clock.
 
 mod bucket;
 mod counters;
@@ -28,18 +28,18 @@ pub use rate::Rate;
 pub use reservation::Reservation;
 pub use set::QuotaSet;
 
-/// What is limited.
+/// The type of a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QuotaKey {
-    /// Bytes a second that are produced.
+    /// Bytes produced per second.
     ProducerByteRate,
-    /// Bytes a second that are fetched.
+    /// Bytes fetched per second.
     ConsumerByteRate,
-    /// Time that requests take; 100 is one thread all the time.
+    /// Request processing time, as a percentage: 100 is one fully busy thread.
     RequestPercentage,
-    /// Partitions a second that are made or deleted.
+    /// Partitions created or deleted per second.
     ControllerMutationRate,
-    /// Connections a second from an address.
+    /// Connections per second from one address.
     ConnectionCreationRate,
 }
 
@@ -53,7 +53,7 @@ impl QuotaKey {
         Self::ConnectionCreationRate,
     ];
 
-    /// Kafka's name for it.
+    /// Returns Kafka's name for the key.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -1,46 +1,51 @@
-//! Counts what an entity uses, and says how long its next client waits.
+//! Measures an entity's usage and computes the throttle time of its clients.
 //!
-//! Everything that is counted is owed, and time pays it off at the rate of the quota. Who owes more than a second's
-//! quota waits until the rest is paid.
+//! This is a leaky bucket. Recorded usage is added to a balance, which drains at the quota's rate. If the
+//! balance exceeds one second's worth of quota, the client is throttled until the excess has drained.
 //!
-//! Kafka adds up eleven windows of a second instead and lets a client wait by how far the sum is over the limit. Idle
-//! time then saves up ten seconds' quota: a busy client spends it at once, and almost stands still until it leaves the
-//! windows. Several clients that share a quota are told the same short wait each, and together stay above the limit:
-//! by a third, for ten of them that send a tenth of a second's quota at a time. With a debt each is told the time that
-//! all before it need as well.
+//! Kafka instead sums eleven one-second windows and throttles by how far the sum exceeds the limit. That has
+//! two drawbacks. Idle time accumulates ten seconds of quota, which a busy client spends at once, and the
+//! client then almost stalls until that burst leaves the windows. Also, clients that share a quota each get
+//! the same short throttle time and together stay above the limit: by a third, for ten clients that each send
+//! a tenth of a second's quota at a time. With a balance, each client's throttle time includes the usage of
+//! all clients before it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::QuotaKey;
 
-/// Debts are kept in thousandths, so that a millisecond pays off something even at one byte a second.
+/// Balances are stored in thousandths, so that each millisecond drains something even at one byte per second.
 const PARTS: u64 = 1000;
 
-/// What may be owed without a wait: enough for the unevenness of any client, and little beside half a minute.
+/// Balance that is allowed without throttling, in milliseconds of quota. It is enough to absorb any client's
+/// burstiness, and small compared with half a minute.
 const FREE_MS: f64 = 1000.0;
 
-/// Requests wait no longer than Kafka's window: somebody else's heartbeats may come by the same connection.
+/// Maximum throttle time for the request quota, equal to Kafka's window, because the connection may also
+/// carry other users' heartbeats.
 const REQUEST_WAIT_MS_MAX: f64 = 1000.0;
 
 /// `throttle_time_ms` is a 32-bit number.
 const WAIT_MS_MAX: f64 = i32::MAX as f64;
 
-/// The count of one entity for one key, shared by its connections on all shards.
+/// The usage of one entity for one quota key, shared by its connections on all shards.
 ///
-/// Each number is atomic by itself. Two shards in the same instant may see each other's last amount paid by a
-/// millisecond too much, which nobody notices; no amount and no millisecond is lost or counted twice.
+/// Each field is individually atomic. If two shards update at the same instant, one may see the other's
+/// latest amount drained by one millisecond too much, which is negligible. No amount and no millisecond is
+/// lost or counted twice.
 #[derive(Debug)]
 pub struct Rate {
     key: QuotaKey,
     owed: AtomicU64,
     latest: AtomicU64,
-    /// What a millisecond pays off, as the bits of an `f64`: the limit when it was last asked for.
+    /// The amount drained per millisecond, as the bits of an `f64`. It comes from the most recently used
+    /// limit.
     pays: AtomicU64,
     paid_until_ms: AtomicU64,
 }
 
 impl Rate {
-    /// Nothing is owed yet.
+    /// Creates a rate with a zero balance.
     #[must_use]
     pub fn new(key: QuotaKey) -> Self {
         Self {
@@ -52,7 +57,7 @@ impl Rate {
         }
     }
 
-    /// Counts bytes, connections, or for `RequestPercentage` nanoseconds.
+    /// Records bytes, connections or, for `RequestPercentage`, nanoseconds.
     pub fn record(&self, amount: u64, now_ms: u64) {
         self.pay(now_ms);
         let amount = amount.saturating_mul(PARTS);
@@ -60,20 +65,22 @@ impl Rate {
         change(&self.owed, |owed| owed.saturating_add(amount));
     }
 
-    /// Takes back what was recorded and then not done: the bytes of a fetch that is answered empty, or a connection
-    /// that is closed again.
+    /// Removes usage that was recorded but did not happen: the bytes of a fetch that got an empty response,
+    /// or a connection that was rejected.
     pub fn take_back(&self, amount: u64) {
         change(&self.owed, |owed| owed.saturating_sub(amount.saturating_mul(PARTS)));
     }
 
-    /// How long the client that has just recorded something must wait; 0 for not at all. The limit is the quota's
-    /// value, in its own unit.
+    /// Returns the throttle time for the client that has just recorded usage, or 0. `limit` is the quota's
+    /// value in its own unit.
     ///
-    /// What can be taken back is let through whole when nothing was owed before it, or a batch larger than a second's
-    /// quota would never arrive. What cannot is done already: there the wait begins at once.
+    /// Usage that can be undone (fetches and connections) is admitted in full if the balance was zero before,
+    /// because otherwise a batch larger than one second's quota would never be delivered. Other usage has
+    /// already happened, so throttling starts immediately.
     #[must_use]
     pub fn throttle_ms(&self, limit: f64, now_ms: u64) -> u64 {
-        // A thousandth a millisecond is one a second. A percent of a second is ten million nanoseconds.
+        // One thousandth per millisecond is one unit per second. One percent of a second is ten million
+        // nanoseconds.
         let pays = if self.key == QuotaKey::RequestPercentage { limit * 1e7 } else { limit };
         if pays.is_nan() || pays <= 0.0 {
             return 0;
@@ -86,7 +93,7 @@ impl Rate {
         }
         let wait_ms = (self.owed.load(Ordering::Relaxed) as f64 - free) / pays;
         if self.key == QuotaKey::RequestPercentage && wait_ms > REQUEST_WAIT_MS_MAX {
-            // The rest is forgiven, or it would be asked for long after the client has become modest.
+            // Drop the excess, or the client would still be throttled long after it has slowed down.
             let kept = free + pays * REQUEST_WAIT_MS_MAX;
             self.owed.fetch_min(kept as u64, Ordering::Relaxed);
             return REQUEST_WAIT_MS_MAX as u64;
@@ -94,13 +101,13 @@ impl Rate {
         wait_ms.round().clamp(0.0, WAIT_MS_MAX) as u64
     }
 
-    /// Whether a new count would say the same.
+    /// Returns whether the balance is zero, which makes this equivalent to a new rate.
     pub(super) fn owes_nothing(&self, now_ms: u64) -> bool {
         self.pay(now_ms);
         self.owed.load(Ordering::Relaxed) == 0
     }
 
-    /// Pays off the time since the last payment. Only one caller gets each millisecond.
+    /// Drains the balance for the time since the last call. Each millisecond is drained by only one caller.
     fn pay(&self, now_ms: u64) {
         let passed_ms = now_ms.saturating_sub(self.paid_until_ms.fetch_max(now_ms, Ordering::Relaxed));
         if passed_ms > 0 {
@@ -111,7 +118,7 @@ impl Rate {
 }
 
 fn change(number: &AtomicU64, to: impl Fn(u64) -> u64) {
-    // It cannot fail: the answer is always a number.
+    // This cannot fail, because the closure always returns `Some`.
     let _ = number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |now| Some(to(now)));
 }
 
@@ -123,7 +130,8 @@ mod tests {
 
     const LIMIT: u64 = 1_000_000;
 
-    /// What clients get a second when each sends again as soon as it may. Times are milliseconds.
+    /// Returns the throughput per second when each client sends again as soon as it may. Times are in
+    /// milliseconds.
     fn achieved(key: QuotaKey, clients: usize, batch: u64, from: u64, until: u64) -> f64 {
         let rate = Rate::new(key);
         let start = 1_000_000;
@@ -173,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_modest_client_never_waits() {
+    fn client_below_its_quota_is_never_throttled() {
         let rate = Rate::new(QuotaKey::ProducerByteRate);
         for now in (0..60_000).step_by(500) {
             rate.record(LIMIT / 2, now);
@@ -182,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_time_saves_up_nothing() {
+    fn idle_time_accumulates_no_credit() {
         let rate = Rate::new(QuotaKey::ProducerByteRate);
         for now in [5, 1_000_000_000] {
             rate.record(3 * LIMIT, now);
@@ -194,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_limit_holds_at_once() {
+    fn new_limit_applies_immediately() {
         let rate = Rate::new(QuotaKey::ProducerByteRate);
         rate.record(100, 0);
         assert_eq!(rate.throttle_ms(1.0, 0), 99_000);
@@ -203,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_wait_a_second_at_most_and_are_forgiven() {
+    fn request_throttle_is_capped_at_one_second_and_the_excess_is_dropped() {
         let rate = Rate::new(QuotaKey::RequestPercentage);
         // A quarter of a thread is allowed, and a minute is used.
         rate.record(60_000_000_000, 10);
@@ -213,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_that_are_closed_again_do_not_count() {
+    fn rejected_connections_do_not_count() {
         let rate = Rate::new(QuotaKey::ConnectionCreationRate);
         let mut open = 0;
         for now in 0..10_000 {
@@ -236,15 +244,15 @@ mod tests {
                 scope.spawn(|| (0..=1000).for_each(|now| rate.record(10_000, now)));
             }
         });
-        // 40 MB and a little, less the second that has passed and the one that is free. A shard that is ahead may pay
-        // for nothing while nothing is owed yet, so that a few milliseconds can be missing.
+        // Slightly over 40 MB, minus the second that has passed and the second that is free. A shard that
+        // runs ahead may drain an empty balance, so a few milliseconds of draining can be missing.
         let wait = rate.throttle_ms(LIMIT as f64, 1000);
         assert!((38_000..=39_040).contains(&wait), "{wait}");
     }
 
     proptest! {
         #[test]
-        fn any_numbers_do(steps in proptest::collection::vec((any::<u64>(), any::<u64>(), any::<f64>()), 0..20)) {
+        fn handles_arbitrary_values(steps in proptest::collection::vec((any::<u64>(), any::<u64>(), any::<f64>()), 0..20)) {
             for key in QuotaKey::ALL {
                 let rate = Rate::new(key);
                 for (amount, now, limit) in &steps {

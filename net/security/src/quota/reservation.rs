@@ -1,14 +1,16 @@
-//! Gives the consumers that share a quota their turns in the order of their arrival. Owned by one connection.
+//! Serves consumers that share a quota in arrival order. Each connection owns one reservation.
 //!
-//! A fetch over the quota gets an empty response and a wait. If its bytes were then taken back, a consumer with
-//! small responses would use every gap, and one with large responses would never be served. So the bytes stay
-//! counted, and the connection's next fetch after the wait is served whatever the others owe.
+//! A fetch that exceeds the quota gets an empty response and a throttle time. If its bytes were then
+//! refunded, a consumer with small responses would use every gap, and one with large responses would starve.
+//! Instead the bytes stay charged, and the connection's next fetch after the throttle time is served
+//! regardless of the other consumers' usage.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::Rate;
 
-/// Bytes that a connection has paid for and not received yet. Atomic only because connections move between shards.
+/// Bytes that a connection has been charged for but has not received yet. Atomic only because connections
+/// move between shards.
 #[derive(Debug, Default)]
 pub struct Reservation {
     bytes: AtomicU64,
@@ -16,7 +18,8 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Counts a response of `bytes`. Returns 0 if it may be sent, else the milliseconds until one may be.
+    /// Charges a response of `bytes`. Returns 0 if it may be sent, or else the milliseconds until a response
+    /// may be sent.
     #[must_use]
     pub fn admit(&self, rate: &Rate, per_second: f64, bytes: u64, now_ms: u64) -> u64 {
         let reserved = self.bytes.load(Relaxed);
@@ -38,7 +41,7 @@ impl Reservation {
         wait_ms
     }
 
-    /// Gives back what is reserved: the connection is closed, or its quota has changed.
+    /// Refunds the reservation when the connection closes or its quota changes.
     pub fn cancel(&self, rate: &Rate) {
         rate.take_back(self.bytes.swap(0, Relaxed));
     }
@@ -80,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn an_early_retry_waits_and_a_closed_connection_owes_nothing() {
+    fn early_retry_is_throttled_and_closing_refunds_the_reservation() {
         let (rate, reservation) = (Rate::new(QuotaKey::ConsumerByteRate), Reservation::default());
         assert_eq!(reservation.admit(&rate, 100.0, 300, 0), 0);
         assert_eq!(reservation.admit(&rate, 100.0, 300, 0), 3_000);

@@ -1,4 +1,4 @@
-//! All quotas of the cluster, and which of them a client falls under.
+//! All quotas of the cluster, and which of them applies to a client.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,15 +6,17 @@ use std::sync::Arc;
 
 use super::{Entity, Filter, Name, QuotaKey};
 
-/// The quotas of every entity. A copy costs nothing until one of them changes.
+/// The quotas of all entities. Clones share their data until one is modified.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QuotaSet {
-    /// By name of the key, so that a key of a newer version survives. No entity is without quotas.
+    /// Values are keyed by name, so that keys from a newer version are preserved. Every entity here has at
+    /// least one quota.
     quotas: Arc<BTreeMap<Entity, BTreeMap<String, f64>>>,
 }
 
 impl QuotaSet {
-    /// Sets quotas of an entity, and removes those without a value. It takes what [`QuotaSet::check`] let through.
+    /// Sets an entity's quotas, and removes those whose value is `None`. The changes must have passed
+    /// [`QuotaSet::check`].
     pub fn alter(&mut self, entity: &Entity, changes: &[(String, Option<f64>)]) {
         let quotas = Arc::make_mut(&mut self.quotas);
         let mut values = quotas.remove(entity).unwrap_or_default();
@@ -29,16 +31,16 @@ impl QuotaSet {
         }
     }
 
-    /// Whether nobody has a quota.
+    /// Returns whether no quotas are defined.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.quotas.is_empty()
     }
 
-    /// Whether AlterClientQuotas may do this. A quota that is taken away may have any name, as in Kafka.
+    /// Validates an AlterClientQuotas entry. As in Kafka, a quota that is being removed may have any name.
     ///
     /// # Errors
-    /// The text that goes with INVALID_REQUEST.
+    /// The message for INVALID_REQUEST.
     pub fn check(entity: &Entity, changes: &[(String, Option<f64>)]) -> Result<(), String> {
         match entity {
             Entity { user: None, client_id: None, ip: None } => {
@@ -52,7 +54,7 @@ impl QuotaSet {
             Entity { user: None, client_id: None, .. } | Entity { ip: None, .. } => {}
             _ => {
                 return Err(
-                    "Invalid quota entity combination: an IP cannot go with a user or client id".to_owned()
+                    "Invalid quota entity combination: an IP cannot be combined with a user or client id".to_owned()
                 );
             }
         }
@@ -67,17 +69,17 @@ impl QuotaSet {
         Ok(())
     }
 
-    /// The quotas that DescribeClientQuotas asks for; the default filter asks for all.
+    /// Returns the quotas that match a DescribeClientQuotas filter. The default filter matches all.
     #[must_use]
     pub fn describe(&self, filter: &Filter) -> Vec<(Entity, BTreeMap<String, f64>)> {
         let found = self.quotas.iter().filter(|(entity, _)| filter.matches(entity));
         found.map(|(entity, values)| (entity.clone(), values.clone())).collect()
     }
 
-    /// The quota that a client falls under, and the entity whose traffic counts towards it.
+    /// Returns the quota that applies to a client, and the entity under which its usage is counted.
     ///
     /// ```text
-    /// quota given to                      counted together
+    /// quota defined for                   usage counted per
     /// 1 user           client id          this user with this client id
     /// 2 user           any client id      this user with this client id
     /// 3 user                              this user
@@ -88,8 +90,8 @@ impl QuotaSet {
     /// 8                any client id      this client id
     /// ```
     ///
-    /// A client without an id falls under "any client id". Kafka lets it pass there, and so lets clients leave out
-    /// their id to leave their quota.
+    /// A client without an id falls under "any client id". Kafka exempts such clients, which lets a client
+    /// escape its quota by omitting its id.
     #[must_use]
     pub fn limit(&self, key: QuotaKey, user: &str, client_id: &str) -> Option<(Entity, f64)> {
         if self.quotas.is_empty() {
@@ -123,7 +125,8 @@ impl QuotaSet {
         Some((counted, limit))
     }
 
-    /// How many connections a second an address may open. Each address counts by itself.
+    /// Returns the number of connections per second that an address may open. Each address is counted
+    /// separately.
     #[must_use]
     pub fn connection_rate(&self, ip: IpAddr) -> Option<(Entity, f64)> {
         if self.quotas.is_empty() {
@@ -141,7 +144,7 @@ impl QuotaSet {
     }
 }
 
-/// Kafka's types of the keys: some are whole numbers.
+/// Validates a value against Kafka's type for the key. Some keys require integers.
 fn check_value(entity: &Entity, key: &str, value: f64) -> Result<(), String> {
     let known = QuotaKey::from_name(key);
     let known = known.filter(|known| entity.ip.is_some() == (*known == QuotaKey::ConnectionCreationRate));
@@ -156,7 +159,7 @@ fn check_value(entity: &Entity, key: &str, value: f64) -> Result<(), String> {
     }
     match value_max {
         Some(value_max) if value > value_max => Err(format!("Proposed value for {key} is too large")),
-        // Values come through text and back; Kafka allows for the same error.
+        // Values may have been converted to text and back. Kafka allows the same rounding error.
         Some(_) if value.fract() > 1e-6 => Err(format!("{key} cannot be a fractional value")),
         _ => Ok(()),
     }
@@ -196,7 +199,7 @@ mod tests {
             (entity(None, Some("*")), &client),
         ];
         let mut quotas = QuotaSet::default();
-        // From the last to the first: each one takes over from the one after it.
+        // Set the levels from last to first, so that each one overrides the previous one.
         for (level, (given_to, counted)) in levels.iter().enumerate().rev() {
             set(&mut quotas, given_to, KEY, level as f64 + 1.0);
             assert_eq!(quotas.limit(KEY, "u", "c"), Some(((*counted).clone(), level as f64 + 1.0)));
@@ -212,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn who_shares_and_who_does_not() {
+    fn default_quotas_are_counted_per_user_or_client_id() {
         let mut quotas = QuotaSet::default();
         let counted =
             |quotas: &QuotaSet, user, client| quotas.limit(KEY, user, client).map(|(entity, _)| entity);
@@ -228,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses() {
+    fn address_quotas_match_normalized_addresses() {
         let mut quotas = QuotaSet::default();
         let key = QuotaKey::ConnectionCreationRate;
         set(&mut quotas, &address(None), key, 5.0);
@@ -241,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_alter() {
+    fn check_rejects_invalid_changes() {
         let user = entity(Some("u"), None);
         let mixed = Entity { ip: Some(Name::Default), ..user.clone() };
         let ip = address(Some("10.0.0.1"));
@@ -272,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_keeps_what_it_had() {
+    fn clone_is_unaffected_by_later_changes() {
         let mut quotas = QuotaSet::default();
         set(&mut quotas, &entity(Some("u"), None), KEY, 1.0);
         let before = quotas.clone();

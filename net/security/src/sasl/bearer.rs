@@ -1,12 +1,12 @@
-//! Whether a bearer's signed token (a JWT) is good, and who it is for.
+//! Validates OAuth bearer tokens (JWTs) and extracts their user name.
 //!
-//! The node owns one [`Keys`] and all shards read it. A thread beside it keeps the identity provider's public keys fresh
-//! (`keeper`); a check uses what is there and waits for nothing.
+//! The node owns one [`Keys`], which all shards read. A background thread refreshes the identity provider's
+//! public keys (`keeper`). Validation uses the current keys and never waits.
 //!
 //! # Invariants
-//! - Nothing in a token counts before its signature has been verified, except which key it names.
-//! - The key says which algorithms it may be used with, never the token: so there is neither `none` nor HMAC.
-//! - A token names our issuer, and one of our audiences if any is configured.
+//! - Nothing in a token is trusted before its signature has been verified, except the choice of key.
+//! - The key, never the token, determines the allowed algorithms, which rules out `none` and HMAC.
+//! - A token must name the configured issuer, and one of the configured audiences if there are any.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -26,66 +26,67 @@ use super::jwks::{Found, SetError};
 use super::keeper::{self, Shared};
 use super::server::Login;
 
-/// What good tokens look like, and where the keys for them are.
+/// The requirements for valid tokens, and the source of their keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The identity provider's key set: a path, or an `https` URL.
     pub jwks: String,
-    /// Who tokens may be for; one of these has to be in `aud`. Empty accepts any.
+    /// Accepted audiences; `aud` must contain one of them. If empty, any audience is accepted.
     pub audience: Vec<String>,
-    /// Who has to have made them: `iss`.
+    /// The required issuer (`iss`).
     pub issuer: String,
-    /// The claim that has the user's name: most often `sub`.
+    /// The claim that contains the user name, usually `sub`.
     pub subject_claim: String,
-    /// By how much the clocks of issuer and node may differ.
+    /// Allowed clock difference between the issuer and the node, in seconds.
     pub clock_skew_s: u64,
 }
 
-/// Why tokens cannot be taken with these settings.
+/// The reason why token validation cannot be set up with these settings.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// An empty name among the audiences.
+    /// One of the audiences is empty.
     #[error("an audience of the tokens is empty")]
     Audience,
-    /// Without it, nobody says whose word counts.
+    /// No issuer is configured, so there is no way to tell whose tokens to trust.
     #[error("the issuer of the tokens is not set")]
     Issuer,
-    /// Nobody would have a name.
+    /// No claim is configured for the user name.
     #[error("the claim with the user's name is not set")]
     SubjectClaim,
-    /// Anybody on the way could put keys of their own into the answer.
-    #[error("the key set is neither a path nor an https URL without a password in it")]
+    /// The key set's location is invalid or insecure. Without TLS, an attacker on the network could inject
+    /// keys.
+    #[error("the key set must be a path, or an https URL without a password")]
     Jwks,
     /// The file with the key set cannot be used.
     #[error("the key set cannot be read: {0}")]
     Read(#[from] ReadError),
-    /// The file is there, but it has no key for us.
+    /// The file exists but contains no usable key.
     #[error("the key set cannot be used: {0}")]
     Set(#[from] SetError),
-    /// No thread for the keys.
-    #[error("no thread can be started: {0}")]
+    /// The key refresh thread cannot be started.
+    #[error("cannot start the key refresh thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
-/// Why a token is not good.
+/// The reason why a token is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// The provider has not answered since the start.
+    /// No key set has been received from the provider since startup.
     #[error("there are no keys yet to check it with")]
     NoKeys,
-    /// Not three parts of base64 with JSON in the first two.
+    /// The token is not three base64 parts with JSON in the first two.
     #[error("it is not a signed JWT")]
     NotJwt,
-    /// Signed with something newer than what we have read, or by somebody else.
+    /// The token is signed with a key that is newer than the current key set, or with a foreign key.
     #[error("it is signed with an unknown key")]
     UnknownKey,
-    /// `none` and HMAC among them.
-    #[error("its algorithm does not go with its key")]
+    /// The algorithm is not allowed for the key. This includes `none` and HMAC.
+    #[error("its algorithm is not allowed for its key")]
     Algorithm,
-    /// Changed on the way, or forged.
+    /// The token was modified or forged.
     #[error("its signature is wrong")]
     Signature,
-    /// Not there, or of another type.
+    /// A claim is missing or has the wrong type.
     #[error("its claim {0:?} is missing or malformed")]
     Claim(String),
     /// Past `exp`.
@@ -94,11 +95,11 @@ pub enum TokenError {
     /// Before `nbf`.
     #[error("it is not valid yet")]
     NotYet,
-    /// Another `aud`.
-    #[error("it is for somebody else")]
+    /// `aud` contains none of the configured audiences.
+    #[error("its audience (aud) is not accepted")]
     Audience,
-    /// Another `iss`.
-    #[error("it is from somebody else")]
+    /// `iss` is not the configured issuer.
+    #[error("its issuer (iss) is not the configured one")]
     Issuer,
 }
 
@@ -113,15 +114,16 @@ pub struct Keys {
 struct Header {
     alg: String,
     kid: Option<String>,
-    /// Extensions that whoever reads the token has to know. We know none.
+    /// Extensions that the recipient must understand. None are supported.
     crit: Option<IgnoredAny>,
 }
 
 impl Keys {
-    /// Checks the settings and starts the thread that reads the keys.
+    /// Validates the settings and starts the thread that refreshes the keys.
     ///
-    /// A file is read at once, so that a wrong path shows at the start. A URL may answer later: until then no token is
-    /// good. `trusted` is a PEM file with authorities for the URL, besides those of the system.
+    /// A file is read immediately, so that a wrong path fails at startup. A URL may respond later, and all
+    /// tokens are rejected until it does. `trusted` is a PEM file with CAs for the URL, in addition to the
+    /// system's.
     pub fn start(settings: Settings, trusted: Option<PathBuf>) -> Result<Self, SettingsError> {
         if settings.audience.iter().any(String::is_empty) {
             return Err(SettingsError::Audience);
@@ -138,7 +140,7 @@ impl Keys {
         Ok(Self { settings, shared, keeper })
     }
 
-    /// Who the token is for. `now_ms` is Unix time.
+    /// Validates a token and returns its user. `now_ms` is Unix time.
     pub fn check(&self, token: &str, now_ms: u64) -> Result<Login, TokenError> {
         let (message, signature) = token.rsplit_once('.').ok_or(TokenError::NotJwt)?;
         let (header, claims) = message.split_once('.').ok_or(TokenError::NotJwt)?;
@@ -161,7 +163,8 @@ impl Keys {
         }
     }
 
-    /// Lets the keeper look for newer keys, sooner than it would. It minds that strangers can cause this.
+    /// Requests an early key refresh. The refresh thread rate-limits these, because unauthenticated clients
+    /// can trigger them.
     fn ask_for_keys(&self, error: TokenError) -> TokenError {
         if !self.shared.is_wanted.swap(true, Ordering::Relaxed) {
             self.keeper.unpark();
@@ -177,7 +180,8 @@ impl Keys {
         if end_ms <= now_ms {
             return Err(TokenError::Expired);
         }
-        // As in Kafka, `iat` must be there but may be ahead: it tells the provider's clock, and restricts nothing.
+        // As in Kafka, `iat` is required but may be in the future: it reflects the provider's clock and
+        // restricts nothing.
         time_ms(claims, "iat")?;
         if claims.contains_key("nbf") && time_ms(claims, "nbf")? > now_ms.saturating_add(skew_ms) {
             return Err(TokenError::NotYet);
@@ -199,12 +203,13 @@ impl Keys {
         if user.is_empty() || user.chars().any(char::is_control) {
             return Err(TokenError::Claim(subject_claim.clone()));
         }
-        // With the skew, like the check: a token that is taken has some time left.
+        // The expiry includes the clock skew, as the check does, so an accepted token always has some time
+        // left.
         Ok(Login { user: user.to_owned(), token: None, expires_at_ms: Some(end_ms), shown: None })
     }
 }
 
-/// JSON in base64.
+/// Decodes base64-encoded JSON.
 fn part<T: DeserializeOwned>(text: &str) -> Result<T, TokenError> {
     let json = URL_SAFE_NO_PAD.decode(text).map_err(|_| TokenError::NotJwt)?;
     serde_json::from_slice(&json).map_err(|_| TokenError::NotJwt)
@@ -214,11 +219,11 @@ fn text<'a>(claims: &'a Map<String, Value>, name: &str) -> Result<&'a str, Token
     claims.get(name).and_then(Value::as_str).ok_or_else(|| TokenError::Claim(name.to_owned()))
 }
 
-/// A time in milliseconds. Tokens have seconds, some with a fraction.
+/// Returns a time claim in milliseconds. Tokens use seconds, sometimes with a fraction.
 fn time_ms(claims: &Map<String, Value>, name: &str) -> Result<u64, TokenError> {
     let seconds = claims.get(name).and_then(Value::as_f64);
     match seconds {
-        // The cast ends at the largest number instead of overflowing.
+        // The cast saturates instead of overflowing.
         Some(seconds) if seconds >= 0.0 => Ok((seconds * 1000.0) as u64),
         _ => Err(TokenError::Claim(name.to_owned())),
     }

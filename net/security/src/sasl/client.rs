@@ -1,6 +1,7 @@
-//! One authentication from the client's end, for our own tools.
+//! The client side of a SASL exchange, for chronik's own tools.
 //!
-//! With SCRAM the server has to prove as well that it knows the password, and cannot make the client hash for ever.
+//! With SCRAM, the server must also prove that it knows the password, and the iteration count that it may
+//! demand is bounded.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -8,15 +9,15 @@ use std::ops::RangeInclusive;
 use super::oauthbearer::{self, UNDERSTOOD};
 use super::{Mechanism, hash, scram};
 
-/// What a server may ask for. Fewer would make the password easy to guess for whoever poses as the server; more would
-/// keep the client busy for seconds.
+/// The iteration counts that a server may demand. Fewer would let a fake server guess the password easily;
+/// more would keep the client busy for seconds.
 const ITERATIONS: RangeInclusive<u32> = 4096..=1_000_000;
 
-/// One authentication.
+/// The client state of one SASL exchange.
 pub struct ClientExchange {
     mechanism: Mechanism,
     user: String,
-    /// The password, or the bearer's token.
+    /// The password or the OAuth bearer token.
     secret: String,
     nonce: String,
     by_token: bool,
@@ -25,33 +26,33 @@ pub struct ClientExchange {
 
 enum State {
     Begin,
-    /// SCRAM: the proof is sent, and the server has to answer with this signature.
+    /// SCRAM: the proof has been sent, and the server must respond with this signature.
     Proved(Vec<u8>),
     Over,
 }
 
-/// Why a client does not go on.
+/// The reason why the client aborts the exchange.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// Not what the mechanism prescribes.
+    /// The message does not follow the mechanism's format.
     #[error("the server's message is malformed: {0}")]
     Malformed(&'static str),
     /// The server's nonce does not begin with ours.
     #[error("the server's answer belongs to another exchange")]
     OtherExchange,
-    /// Outside of what is safe.
+    /// The iteration count is outside the safe range.
     #[error("the server asks for {0} iterations")]
     Iterations(u32),
-    /// It does not know the password.
-    #[error("the server does not prove that it is the right one")]
+    /// The server does not know the password.
+    #[error("the server failed to prove that it knows the password")]
     Server,
-    /// A message after the end.
-    #[error("the server goes on after the end")]
+    /// A message arrived after the exchange ended.
+    #[error("the server sent a message after the exchange ended")]
     Over,
 }
 
 impl ClientExchange {
-    /// With a password: for PLAIN and SCRAM.
+    /// Creates an exchange that uses a password, for PLAIN or SCRAM.
     #[must_use]
     pub fn new(mechanism: Mechanism, user: &str, password: &str) -> Self {
         Self {
@@ -64,13 +65,14 @@ impl ClientExchange {
         }
     }
 
-    /// With a token from an identity provider: OAUTHBEARER.
+    /// Creates an OAUTHBEARER exchange with a token from an identity provider.
     #[must_use]
     pub fn bearer(token: &str) -> Self {
         Self::new(Mechanism::OauthBearer, "", token)
     }
 
-    /// With a delegation token: its id is the user, its HMAC in base64 the password. For SCRAM only.
+    /// Marks the credentials as a delegation token: the user is its id, and the password is its base64 HMAC.
+    /// For SCRAM only.
     #[must_use]
     pub fn by_token(mut self) -> Self {
         self.by_token = true;
@@ -83,7 +85,7 @@ impl ClientExchange {
         self
     }
 
-    /// Which mechanism to ask the server for.
+    /// Returns the mechanism to request from the server.
     #[must_use]
     pub fn mechanism(&self) -> Mechanism {
         self.mechanism
@@ -101,12 +103,13 @@ impl ClientExchange {
         }
     }
 
-    /// Takes the server's answer; gives what to send next, or nothing once the client is in.
+    /// Processes the server's response. Returns the next token to send, or `None` once the client is
+    /// authenticated.
     pub fn step(&mut self, answer: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
         match (std::mem::replace(&mut self.state, State::Over), self.mechanism) {
             (State::Begin, Mechanism::Plain) => Ok(None),
             (State::Begin, Mechanism::OauthBearer) if answer.is_empty() => Ok(None),
-            // The token is not good. The server says so in its own words once it has this.
+            // The token is invalid. After this acknowledgement, the server sends its error message.
             (State::Begin, Mechanism::OauthBearer) => Ok(Some(UNDERSTOOD.to_vec())),
             (State::Begin, _) => self.prove(answer).map(Some),
             (State::Proved(signature), _) => {
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_asks_for_too_much_or_too_little_is_refused() {
+    fn rejects_unsafe_iteration_counts_and_foreign_nonces() {
         let step = |answer: &str| client().step(answer.as_bytes()).map(|token| token.is_some());
         assert_eq!(step("r=abcd,s=c2FsdA==,i=4096"), Ok(true));
         assert_eq!(step("r=abcd,s=c2FsdA==,i=1000001"), Err(ClientError::Iterations(1_000_001)));

@@ -1,8 +1,8 @@
-//! What is stored of a password: enough to check it, not enough to log in with.
+//! The stored form of a password, which is enough to verify the password but not to authenticate with it.
 //!
-//! Lives in the metadata log as JSON, so its form is part of that log's format. There is one for each user and SCRAM
-//! mechanism; PLAIN is checked against the same ones. Functions that take a mechanism mean one of the two SCRAM ones,
-//! and use SHA-512 for any other.
+//! It is stored in the metadata log as JSON, so its layout is part of that log's format. There is one
+//! credential per user and SCRAM mechanism, and PLAIN is checked against the same credentials. Functions that
+//! take a mechanism expect one of the two SCRAM mechanisms, and use SHA-512 for any other.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -11,18 +11,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{Decoy, Mechanism, hash};
 
-/// How often a password may be hashed. The upper end keeps a login by PLAIN from taking a core for long.
+/// Allowed iteration counts. The upper bound keeps a PLAIN authentication from occupying a core for long.
 pub const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;
 
-/// No tool makes salts nearly as long; the metadata log should not carry whatever a request has.
+/// Maximum salt length. No tool generates salts nearly this long; the limit keeps arbitrary request data out
+/// of the metadata log.
 pub const SALT_BYTES_MAX: usize = 256;
 
-/// What is stored of one password.
+/// The stored form of one password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
     #[serde(with = "base64_text")]
     salt: Vec<u8>,
-    /// How often the password is hashed.
+    /// Number of hash iterations.
     pub iterations: u32,
     #[serde(with = "base64_text")]
     stored_key: Vec<u8>,
@@ -33,25 +34,25 @@ pub struct Credential {
     decoy_key: Vec<u8>,
 }
 
-/// Why a salted password cannot be stored. The texts are for the client that sent it.
+/// The reason why a salted password cannot be stored. The messages are for the client that sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialError {
-    /// Below the least of [`ITERATIONS`].
+    /// Below the minimum of [`ITERATIONS`].
     #[error("Too few iterations")]
     TooFewIterations,
-    /// Above the most of [`ITERATIONS`].
+    /// Above the maximum of [`ITERATIONS`].
     #[error("Too many iterations")]
     TooManyIterations,
     /// Empty, or longer than [`SALT_BYTES_MAX`].
     #[error("The salt has a wrong length")]
     Salt,
-    /// Not as long as the mechanism's hash.
+    /// The length differs from that of the mechanism's hash.
     #[error("The salted password has a wrong length")]
     SaltedPassword,
 }
 
 impl Credential {
-    /// For this password, with a new salt. `iterations` is brought into [`ITERATIONS`].
+    /// Creates a credential for a password, with a new salt. `iterations` is clamped to [`ITERATIONS`].
     #[must_use]
     pub fn of_password(mechanism: Mechanism, password: &str, iterations: u32) -> Self {
         let iterations = iterations.clamp(*ITERATIONS.start(), *ITERATIONS.end());
@@ -60,21 +61,22 @@ impl Credential {
         Self::with_keys(mechanism, salt, iterations, &salted)
     }
 
-    /// The same with a random secret for [`Self::as_decoy`]. Were the salts of unknown users made from the password
-    /// alone, a stranger could try out guesses against them at home.
+    /// Adds a random secret for [`Self::as_decoy`]. If the fake salts of unknown users were derived from the
+    /// password alone, an unauthenticated client could use them to test password guesses offline.
     #[must_use]
     pub fn with_decoy_secret(self) -> Self {
         Self { decoy_key: hash::random::<32>().to_vec(), ..self }
     }
 
-    /// To imitate unknown users with: as secret as this one, and as costly.
+    /// Returns the parameters for faking credentials of unknown users. They are as secret, and as expensive
+    /// to check, as this credential.
     #[must_use]
     pub fn as_decoy(&self) -> Decoy<'_> {
         let secret = if self.decoy_key.is_empty() { &self.server_key } else { &self.decoy_key };
         Decoy { secret, iterations: self.iterations }
     }
 
-    /// For a password that was salted by a client, as requests carry it.
+    /// Creates a credential from a password that the client has already salted, as sent in requests.
     pub fn of_salted_password(
         mechanism: Mechanism,
         salt: Vec<u8>,
@@ -107,7 +109,8 @@ impl Credential {
         }
     }
 
-    /// One that no password fits, and that is the same each time for the same name and secret.
+    /// Creates a fake credential that matches no password. It is deterministic for a given user name and
+    /// secret.
     pub(super) fn decoy(mechanism: Mechanism, secret: &[u8], iterations: u32, user: &str) -> Self {
         let seed = hash::hmac(mechanism, secret, user.as_bytes());
         let mut bits = [0; 17];
@@ -118,7 +121,8 @@ impl Credential {
         Self { salt, iterations, stored_key: seed.clone(), server_key: seed, decoy_key: Vec::new() }
     }
 
-    /// Whether this is the password. Takes milliseconds: not for a thread that serves others.
+    /// Returns whether `password` is correct. This takes milliseconds, so do not call it on a thread that
+    /// serves requests.
     #[must_use]
     pub fn is_password(&self, mechanism: Mechanism, password: &[u8]) -> bool {
         let salted = hash::salted_password(mechanism, password, &self.salt, self.iterations);
@@ -126,14 +130,14 @@ impl Credential {
         hash::is_equal(&hash::digest(mechanism, &client_key), &self.stored_key)
     }
 
-    /// Whether whoever made this proof for these messages has the password.
+    /// Returns whether the client's proof for these messages shows that it knows the password.
     pub(super) fn is_proof(&self, mechanism: Mechanism, messages: &[u8], proof: &[u8]) -> bool {
         let client_key = hash::xor(&hash::hmac(mechanism, &self.stored_key, messages), proof);
         proof.len() == hash::key_bytes(mechanism)
             && hash::is_equal(&hash::digest(mechanism, &client_key), &self.stored_key)
     }
 
-    /// By which the client sees that the server knows the password as well.
+    /// Returns the signature that proves to the client that the server also knows the password.
     pub(super) fn server_signature(&self, mechanism: Mechanism, messages: &[u8]) -> Vec<u8> {
         hash::hmac(mechanism, &self.server_key, messages)
     }
@@ -142,7 +146,7 @@ impl Credential {
         &self.salt
     }
 
-    /// Changes whenever the password does.
+    /// Returns the stored key, which changes whenever the password does.
     pub(super) fn stored_key(&self) -> &[u8] {
         &self.stored_key
     }
@@ -165,7 +169,7 @@ mod base64_text {
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-        // The cause would quote a part of the secret.
+        // Drop the underlying error, because it would quote part of the secret.
         STANDARD.decode(String::deserialize(deserializer)?).map_err(|_| D::Error::custom("not base64"))
     }
 }
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_in_the_metadata_log_stays() {
+    fn json_format_in_the_metadata_log_is_stable() {
         let json = concat!(
             r#"{"salt":"W22ZaJ0SNY7soEsUEjb6gQ==","iterations":4096,"#,
             r#""stored_key":"WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=","#,
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_password_fits() {
+    fn only_the_correct_password_matches() {
         for mechanism in [SHA_256, SHA_512] {
             let credential = Credential::of_password(mechanism, "pencil", 4096);
             assert!(credential.is_password(mechanism, b"pencil"));

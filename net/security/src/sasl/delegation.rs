@@ -1,11 +1,12 @@
-//! Delegation tokens: passwords with an end, which a user hands to the workers of a job instead of its own.
+//! Delegation tokens: expiring passwords that a user gives to the workers of a job instead of the user's own
+//! password.
 //!
-//! A token's password is the HMAC-SHA-512 of its id by the secret that all nodes have, in base64. It is shown by
-//! SCRAM with `tokenauth=true`. [`Token`] lives in the metadata log as JSON, so its form is part of that log's
-//! format.
+//! A token's password is the base64-encoded HMAC-SHA-512 of its id, keyed with the secret that all nodes
+//! share. Clients present it through SCRAM with `tokenauth=true`. [`Token`] is stored in the metadata log as
+//! JSON, so its layout is part of that log's format.
 //!
-//! Invariants: the HMAC is stored nowhere, and no node sends it to another; a token that was made with another
-//! secret lets nobody in.
+//! Invariants: the HMAC is never stored or sent between nodes. A token that was issued with a different
+//! secret cannot be used to authenticate.
 
 use std::fmt;
 use std::path::Path;
@@ -15,57 +16,58 @@ use serde::{Deserialize, Serialize};
 use super::credential::ITERATIONS;
 use super::{Credential, Mechanism, TokenCredential, hash, scram};
 
-/// Every bearer of a token can try out secrets against it, as fast as it can hash.
+/// Minimum secret length. Anyone who holds a token can test guesses for the secret offline, as fast as they
+/// can hash.
 const SECRET_BYTES_MIN: usize = 16;
 
-/// What the passwords of all tokens are made with.
+/// The secret from which all token passwords are derived.
 #[derive(Clone)]
 pub struct Secret(Vec<u8>);
 
-/// Whose a token is, and for how long. Names are those of users, times Unix milliseconds.
+/// The principals and lifetime of a token. Names are user names, and times are Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// As whom its bearer acts.
+    /// The user that the token's holder acts as.
     pub owner: String,
-    /// Who has asked for it.
+    /// The user who requested the token.
     pub requester: String,
-    /// Who may renew and end it, beside its owner.
+    /// The users who may renew and expire the token, in addition to its owner.
     pub renewers: Vec<String>,
-    /// When it was made.
+    /// Time of issue.
     pub issued_at_ms: u64,
-    /// When it ends unless it is renewed.
+    /// Expiry time, unless the token is renewed.
     pub expires_at_ms: u64,
-    /// When it ends at the latest.
+    /// Latest possible expiry time.
     pub expires_at_ms_max: u64,
 }
 
-/// What is stored of a token.
+/// The stored form of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// The name that its bearer logs in with.
+    /// The token id, which its holder uses as the SCRAM user name.
     pub id: String,
     /// See [`fingerprint`].
     pub fingerprint: String,
-    /// Whose it is.
+    /// The token's principals and lifetime.
     pub grant: Grant,
     sha256: Credential,
     sha512: Credential,
 }
 
-/// What a token is found by when a request names it by its HMAC.
+/// Returns the key for looking up a token when a request identifies it by its HMAC.
 #[must_use]
 pub fn fingerprint(hmac: &[u8]) -> String {
     scram::encode(&hash::digest(Mechanism::ScramSha256, hmac))
 }
 
 impl Grant {
-    /// Whether this user may renew and end the token.
+    /// Returns whether this user may renew and expire the token.
     #[must_use]
     pub fn is_kept_by(&self, user: &str) -> bool {
         self.owner == user || self.renewers.iter().any(|renewer| renewer == user)
     }
 
-    /// Whether this user sees the token without any right.
+    /// Returns whether this user may describe the token without any ACL.
     #[must_use]
     pub fn concerns(&self, user: &str) -> bool {
         self.requester == user || self.is_kept_by(user)
@@ -73,31 +75,32 @@ impl Grant {
 }
 
 impl Secret {
-    /// The text of a file, without the blanks around it.
+    /// Reads the secret from a file, trimming surrounding whitespace.
     ///
     /// # Errors
-    /// One line: what is wrong with the file.
+    /// A one-line description of the problem with the file.
     pub fn read(path: &Path) -> Result<Self, String> {
         let bytes = std::fs::read(path).map_err(|error| error.to_string());
-        // Not decoded: the bytes are the key of stored tokens, and a secret need not be text.
+        // Do not decode the bytes: they are the key for stored tokens, and a secret need not be text.
         bytes.and_then(|bytes| Self::new(&bytes)).map_err(|why| format!("{}: {why}", path.display()))
     }
 
-    /// As [`Self::read`], from what the file holds.
+    /// Like [`Self::read`], from the file's contents.
     ///
     /// # Errors
-    /// When it could be guessed.
+    /// If the secret is short enough to be guessed.
     pub fn new(text: &[u8]) -> Result<Self, String> {
         let secret = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text).trim_ascii();
         if secret.len() < SECRET_BYTES_MIN {
             return Err(format!(
-                "a secret has at least {SECRET_BYTES_MIN} characters; `openssl rand -base64 32` makes one"
+                "the secret must have at least {SECRET_BYTES_MIN} characters; generate one with `openssl \
+                 rand -base64 32`"
             ));
         }
         Ok(Self(secret.to_vec()))
     }
 
-    /// A new token. Takes milliseconds: not for a thread that serves others.
+    /// Issues a new token. This takes milliseconds, so do not call it on a thread that serves requests.
     #[must_use]
     pub fn issue(&self, grant: Grant) -> Token {
         let id = hash::random_text();
@@ -108,13 +111,13 @@ impl Secret {
         Token { id, fingerprint: fingerprint(&hmac), grant, sha256, sha512 }
     }
 
-    /// The HMAC of a token; none if it was made with another secret.
+    /// Returns a token's HMAC, or `None` if the token was issued with a different secret.
     #[must_use]
     pub fn hmac(&self, token: &Token) -> Option<Vec<u8>> {
         Some(self.sign(&token.id)).filter(|hmac| fingerprint(hmac) == token.fingerprint)
     }
 
-    /// What the bearer of a token is checked against.
+    /// Returns the credential that a token's holder is checked against.
     #[must_use]
     pub fn credential(&self, token: &Token, mechanism: Mechanism) -> Option<TokenCredential> {
         self.hmac(token)?;
@@ -142,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_good_by_its_own_secret_alone_and_stored_without_its_password() {
+    fn token_is_valid_only_with_its_secret_and_is_stored_without_its_password() {
         let secret = Secret::new(b"sixteen letters!").unwrap();
         let token = secret.issue(Grant {
             owner: "alice".into(),

@@ -1,7 +1,7 @@
-//! Reads a key set from where it is: a file, or an identity provider over HTTPS.
+//! Reads a JSON Web Key Set from a file, or from an identity provider over HTTPS.
 //!
-//! Blocks, for at most [`TIMEOUT`]: for `keeper`'s thread only. Takes no more than [`SET_BYTES_MAX`], and follows nobody
-//! to another host.
+//! Blocks for at most [`TIMEOUT`], so only the `keeper` thread calls it. It reads at most [`SET_BYTES_MAX`]
+//! bytes and never follows a redirect to another host.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use ureq::http::{Uri, header};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Proxy};
 
-/// Sets have some kilobytes.
+/// Maximum size of a key set. Real ones are a few kilobytes.
 const SET_BYTES_MAX: u64 = 1024 * 1024;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 const REDIRECTS_MAX: usize = 3;
 
-/// Where systems keep the authorities they trust: Debian and Alpine, Fedora, SUSE, others.
+/// Locations of the system CA bundle on Debian and Alpine, Fedora, SUSE, and others.
 const SYSTEM_AUTHORITIES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -29,13 +29,13 @@ const SYSTEM_AUTHORITIES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// Where a key set is.
+/// The location of a key set.
 #[derive(Debug)]
 pub enum Source {
     File(PathBuf),
     Provider {
         url: Uri,
-        /// A PEM file with authorities of one's own.
+        /// A PEM file with additional trusted CAs.
         trusted: Option<PathBuf>,
         proxy: Option<Proxy>,
     },
@@ -44,28 +44,28 @@ pub enum Source {
 /// Why a key set cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The file is not there or not readable.
+    /// The file is missing or unreadable.
     #[error("{0:?}: {1}")]
     File(PathBuf, std::io::Error),
-    /// More than any key set has.
+    /// The key set exceeds the size limit.
     #[error("it is too long")]
     TooLong,
-    /// Neither the system nor the settings name an authority.
-    #[error("there are no authorities to check the provider's certificate with")]
+    /// Neither the system nor the settings provide a CA.
+    #[error("there are no trusted CAs to verify the provider's certificate")]
     NoAuthorities,
-    /// A PEM file is not what it should be.
+    /// A CA file is unreadable or not valid PEM.
     #[error("{0:?}: {1}")]
     Authorities(PathBuf, rustls_pki_types::pem::Error),
-    /// The provider did not answer, or not with a key set.
-    #[error("the provider's answer: {0}")]
+    /// The HTTP request to the provider failed.
+    #[error("the request to the provider failed: {0}")]
     Http(#[from] ureq::Error),
-    /// To another host, to nowhere, or too often.
-    #[error("the provider sends us elsewhere")]
+    /// A redirect points to another host or has no valid location, or there are too many redirects.
+    #[error("the provider redirects to another host or an invalid location, or too many times")]
     Redirect,
 }
 
 impl Source {
-    /// A path or an `https` URL; nothing for other URLs, and for ones with a password in them.
+    /// Parses a path or an `https` URL. Returns `None` for other URLs, and for URLs that contain a password.
     pub fn new(text: &str, trusted: Option<PathBuf>) -> Option<Self> {
         if text.is_empty() {
             return None;
@@ -82,7 +82,8 @@ impl Source {
         matches!(self, Self::File(_))
     }
 
-    /// How often to read it. Providers announce a key long before they use it; a file is looked at for changes.
+    /// Returns the refresh interval. Providers publish a key long before they use it, whereas a file is
+    /// polled for changes.
     pub fn period_ms(&self) -> u64 {
         match self {
             Self::File(_) => 60_000,
@@ -124,7 +125,7 @@ fn read_url(agent: &Agent, mut url: Uri) -> Result<Vec<u8>, ReadError> {
     Err(ReadError::Redirect)
 }
 
-/// Where the provider sends us, if it is on the same host and port.
+/// Returns the target of a redirect if it has the same host and port.
 fn redirected(from: &Uri, location: &str) -> Option<Uri> {
     let authority = from.authority()?;
     let to: Uri = if location.starts_with('/') && !location.starts_with("//") {
@@ -135,7 +136,7 @@ fn redirected(from: &Uri, location: &str) -> Option<Uri> {
     (to.scheme_str() == Some("https") && to.authority() == Some(authority)).then_some(to)
 }
 
-/// Made for each reading, hourly: so new authorities count without a restart.
+/// Builds the HTTP agent. It is rebuilt for each hourly fetch, so that new CAs take effect without a restart.
 fn agent(authorities: &[Certificate<'static>], proxy: Option<Proxy>) -> Agent {
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(authorities))

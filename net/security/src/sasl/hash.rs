@@ -1,4 +1,4 @@
-//! The functions that SCRAM is made of, each with the hash of its mechanism, and random text.
+//! The SCRAM primitives, each using the hash function of its mechanism, and random text for salts and nonces.
 
 use std::num::NonZeroU32;
 
@@ -9,7 +9,7 @@ use super::Mechanism;
 /// The bytes that [`text`] takes its 130 bits from.
 const RANDOM_BYTES: usize = 17;
 
-/// How long the hash is, and with it every key.
+/// Returns the length of the mechanism's hash, which is also the length of every key.
 pub fn key_bytes(mechanism: Mechanism) -> usize {
     match mechanism {
         Mechanism::ScramSha256 => digest::SHA256_OUTPUT_LEN,
@@ -35,7 +35,7 @@ pub fn hmac(mechanism: Mechanism, key: &[u8], bytes: &[u8]) -> Vec<u8> {
     hmac::sign(&hmac::Key::new(algorithm, key), bytes).as_ref().to_vec()
 }
 
-/// PBKDF2, which the RFC calls `Hi`: the slow step, milliseconds.
+/// PBKDF2, which the RFC calls `Hi`. This is the slow step and takes milliseconds.
 pub fn salted_password(mechanism: Mechanism, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
     let algorithm = match mechanism {
         Mechanism::ScramSha256 => pbkdf2::PBKDF2_HMAC_SHA256,
@@ -52,12 +52,12 @@ pub fn salted_password(mechanism: Mechanism, password: &[u8], salt: &[u8], itera
     salted
 }
 
-/// Compares without telling by its time where the first difference is.
+/// Compares in constant time.
 pub fn is_equal(one: &[u8], other: &[u8]) -> bool {
     constant_time::verify_slices_are_equal(one, other).is_ok()
 }
 
-/// Each byte of one with that of the other; as long as the shorter one.
+/// Returns the bytewise XOR, with the length of the shorter input.
 pub fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
     one.iter().zip(other).map(|(one, other)| one ^ other).collect()
 }
@@ -74,8 +74,8 @@ pub fn random_text() -> String {
     text(random())
 }
 
-/// 130 bits as digits and small letters: what Kafka's own tools make salts and nonces of. Ours look the same, so that
-/// the salt of a user that does not exist stands out from no other.
+/// Encodes 130 bits as digits and lower-case letters, the format that Kafka's tools use for salts and nonces.
+/// With the same format, the fake salt of a nonexistent user cannot be told from a real one.
 pub fn text(mut bits: [u8; RANDOM_BYTES]) -> String {
     const BASE: u32 = 36;
     bits[0] &= 0b11;

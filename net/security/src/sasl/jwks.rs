@@ -1,7 +1,7 @@
 //! An identity provider's public keys, from its JSON Web Key Set.
 //!
-//! Immutable: `keeper` puts a new set in the place of the old one. Keys that we cannot use, or that are not for
-//! signatures, are left out, so that one of a new kind does not cost the others.
+//! A set is immutable; `keeper` replaces it as a whole. Unsupported keys and keys that are not for signatures
+//! are skipped, so that one key of a new type does not invalidate the others.
 
 use std::fmt;
 
@@ -25,21 +25,21 @@ struct Key {
     key: DecodingKey,
 }
 
-/// What a set has for a token.
+/// The result of looking up a token's key.
 pub enum Found<'a> {
     Key(&'a DecodingKey),
-    /// The key is there, but it is not for this algorithm.
+    /// The key exists, but not for this algorithm.
     OtherAlgorithm,
     Nothing,
 }
 
-/// Why a key set is of no use.
+/// The reason why a key set is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
-    /// No JSON object with a list of keys.
+    /// The text is not a JSON object with a list of keys.
     #[error("it is not a JSON Web Key Set")]
     NotJwks,
-    /// Most likely a mistake: nobody could log in with it.
+    /// The set has no usable key. This is most likely a mistake, because nobody could authenticate.
     #[error("it has no key for RSA or ECDSA signatures")]
     NoKeys,
 }
@@ -50,19 +50,20 @@ struct Listed {
 }
 
 impl KeySet {
-    /// Reads a set.
+    /// Parses a key set.
     pub fn parse(json: &[u8]) -> Result<Self, SetError> {
         let listed: Listed = serde_json::from_slice(json).map_err(|_| SetError::NotJwks)?;
         let keys: Vec<Key> = listed.keys.into_iter().filter_map(Key::new).collect();
         if keys.is_empty() { Err(SetError::NoKeys) } else { Ok(Self { keys }) }
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub fn key_count(&self) -> usize {
         self.keys.len()
     }
 
-    /// The key of this id. A token that names none gets the only key there is for its algorithm.
+    /// Finds the key with this id. A token without a key id matches only if there is exactly one key for its
+    /// algorithm.
     pub fn find(&self, id: Option<&str>, algorithm: Algorithm) -> Found<'_> {
         let is_named = |key: &&Key| id.is_none() || key.id.as_deref() == id;
         let mut fitting = self.keys.iter().filter(is_named).filter(|key| key.algorithms.contains(&algorithm));
@@ -96,8 +97,8 @@ impl Key {
     }
 }
 
-/// Writes the numbers of a key as RFC 7518 wants them. Providers add padding, use the standard base64 alphabet, keep
-/// the sign byte of Java's `BigInteger`, or drop the leading zeros of a coordinate.
+/// Normalizes the numbers in a key to RFC 7518. Some providers add padding, use the standard base64 alphabet,
+/// keep the sign byte of Java's `BigInteger`, or drop the leading zeros of a coordinate.
 fn normalize_numbers(key: &mut Value) {
     let coordinate_bytes = if key["crv"] == "P-384" { 48 } else { 32 };
     for (name, width) in [("n", 0), ("e", 0), ("x", coordinate_bytes), ("y", coordinate_bytes)] {
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_says_what_it_is_for() {
+    fn key_determines_its_allowed_algorithms() {
         let set = json!({ "keys": [
             { "kty": "RSA", "kid": "any", "n": "AQAB", "e": "AQAB" },
             { "kty": "RSA", "kid": "one", "alg": "PS256", "use": "sig", "n": "AQAB", "e": "AQAB" },
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_without_a_key_for_us_is_an_error() {
+    fn set_without_a_usable_key_is_an_error() {
         for (json, error) in [
             ("", SetError::NotJwks),
             ("[]", SetError::NotJwks),

@@ -1,7 +1,7 @@
-//! Keeps the identity provider's keys fresh: when to read them, and the thread that does.
+//! Refreshes the identity provider's keys: the schedule, and the thread that follows it.
 //!
-//! One plain thread for the node, because reading a URL blocks. It alone writes [`Shared::set`]. Whatever goes wrong,
-//! the last good set stays.
+//! Each node uses one ordinary thread for this, because fetching a URL blocks. Only that thread writes
+//! [`Shared::set`]. After any failure, the last valid set stays in use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,24 +14,25 @@ use super::bearer::SettingsError;
 use super::fetch::{ReadError, Source};
 use super::jwks::{KeySet, SetError};
 
-/// Tokens signed with unknown keys cost the provider no more than a request in this time, whoever sends them.
+/// Minimum interval between refreshes triggered by tokens with unknown keys, which limits the load that
+/// clients can put on the provider.
 const HURRIED_MS: u64 = 10_000;
 
-/// After a failure.
+/// Retry interval after a failed refresh.
 const RETRY_MS: u64 = 60_000;
 
-/// What the thread and the checks of tokens have in common.
+/// State shared between the refresh thread and token validation.
 #[derive(Default)]
 pub struct Shared {
     /// Empty until the first set has been read.
     pub set: ArcSwapOption<KeySet>,
-    /// A token names a key that is not in the set.
+    /// Set when a token names a key that is not in the set.
     pub is_wanted: AtomicBool,
-    /// Nobody checks tokens any more.
+    /// Set when the keys are no longer needed and the thread should exit.
     pub is_over: AtomicBool,
 }
 
-/// When to read the keys. Times are milliseconds of a clock that only rises.
+/// The refresh schedule. Times are milliseconds of a monotonic clock.
 #[derive(Debug)]
 struct Schedule {
     period_ms: u64,
@@ -44,7 +45,7 @@ impl Schedule {
         Self { period_ms, last_ms: None, next_ms: 0 }
     }
 
-    /// How long there is nothing to do; 0 means to read now.
+    /// Returns the time until the next refresh; 0 means refresh now.
     fn wait_ms(&self, now_ms: u64, is_wanted: bool) -> u64 {
         let hurried_ms = self.last_ms.map_or(0, |last_ms| last_ms.saturating_add(HURRIED_MS));
         let next_ms = if is_wanted { self.next_ms.min(hurried_ms) } else { self.next_ms };
@@ -58,11 +59,11 @@ impl Schedule {
     }
 }
 
-/// Reads when it is time to, and publishes what is new.
+/// Reads the key set on schedule and publishes it when it has changed.
 struct Keeper<Read> {
     read: Read,
     schedule: Schedule,
-    /// As read: most often it is the same again.
+    /// The last key set as raw bytes. It is usually unchanged.
     last: Vec<u8>,
 }
 
@@ -79,7 +80,7 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Keeper<Read> {
         Self { read, schedule: Schedule::new(period_ms), last: Vec::new() }
     }
 
-    /// Does what is due; returns how long to wait then.
+    /// Refreshes the keys if that is due, and returns how long to wait next.
     fn turn(&mut self, shared: &Shared, now_ms: u64) -> u64 {
         let wait_ms = self.schedule.wait_ms(now_ms, shared.is_wanted.load(Ordering::Relaxed));
         if wait_ms > 0 {
@@ -87,10 +88,11 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Keeper<Read> {
         }
         let result = self.refresh(shared);
         if let Err(error) = &result {
-            tracing::warn!(%error, "the keys for bearers' tokens cannot be read; known ones stay");
+            tracing::warn!(%error, "cannot refresh the keys for OAuth bearer tokens; the current keys stay in use");
         }
         self.schedule.has_read(now_ms, result.is_ok());
-        // Tokens that came meanwhile were checked against the old set. Whoever still misses a key will ask again.
+        // Tokens that arrived meanwhile were checked against the old set. If a key is still missing, the next
+        // token sets the flag again.
         shared.is_wanted.store(false, Ordering::Relaxed);
         self.schedule.wait_ms(now_ms, false)
     }
@@ -99,7 +101,7 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Keeper<Read> {
         let json = (self.read)()?;
         if json != self.last {
             let set = KeySet::parse(&json)?;
-            tracing::info!(keys = set.key_count(), "new keys for bearers' tokens");
+            tracing::info!(keys = set.key_count(), "loaded new keys for OAuth bearer tokens");
             shared.set.store(Some(Arc::new(set)));
             self.last = json;
         }
@@ -107,11 +109,11 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Keeper<Read> {
     }
 }
 
-/// Starts the thread. It ends after [`Shared::is_over`] when it is woken.
+/// Starts the refresh thread. It exits when it is woken after [`Shared::is_over`] has been set.
 pub fn start(source: Source, shared: &Arc<Shared>) -> Result<Thread, SettingsError> {
     let period_ms = source.period_ms();
     if source.is_file() {
-        // What is wrong with a file at the start is wrong with the settings.
+        // An unusable file at startup is a configuration error.
         shared.set.store(Some(Arc::new(KeySet::parse(&source.read()?)?)));
     }
     let shared = Arc::clone(shared);
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_keys_hurry_it_but_not_often() {
+    fn unknown_keys_trigger_a_rate_limited_refresh() {
         let count = Cell::new(0);
         let read = || {
             count.set(count.get() + 1);
@@ -150,7 +152,7 @@ mod tests {
         let shared = Shared::default();
         let mut keeper = Keeper::new(read, HOUR_MS);
         assert_eq!((keeper.turn(&shared, 5), count.get()), (HOUR_MS, 1));
-        assert_eq!((keeper.turn(&shared, 6), count.get()), (HOUR_MS - 1, 1), "woken for nothing");
+        assert_eq!((keeper.turn(&shared, 6), count.get()), (HOUR_MS - 1, 1), "spurious wake-up");
 
         for number in 0..1000 {
             shared.is_wanted.store(true, Ordering::Relaxed);

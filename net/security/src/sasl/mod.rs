@@ -1,20 +1,22 @@
-//! The exchanges by which a client says who it is: PLAIN, SCRAM-SHA-256 and -512, OAUTHBEARER, both sides of each.
+//! SASL authentication, client and server side: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER.
 //!
-//! Knows tokens, not sockets: whoever owns the connection hands each token in and sends what comes out.
+//! This module works on SASL tokens, not sockets. The owner of the connection passes in each token and sends
+//! the result.
 //!
 //! # Files, in reading order
-//! 1. [`server`]: one authentication as the server sees it, and what it asks of the node.
-//! 2. [`client`]: the same from the other end, for our own tools.
-//! 3. [`credential`]: what is stored of a password; `hash` has the functions under it.
-//! 4. [`plain`]: the costly check of a password, and the memory that spares it.
-//! 5. `scram`, `oauthbearer`: the texts of the messages.
-//! 6. [`bearer`]: whether a signed token is good.
-//! 7. `jwks`, `keeper`, `fetch`: the keys for that, when they are read again, and how.
-//! 8. [`delegation`]: passwords with an end, by which others act for a user.
+//! 1. [`server`]: the server side of one exchange, and the interface that it needs from the node.
+//! 2. [`client`]: the client side, for chronik's own tools.
+//! 3. [`credential`]: the stored form of a password; `hash` has the underlying functions.
+//! 4. [`plain`]: the expensive password check, and the cache that avoids it.
+//! 5. `scram`, `oauthbearer`: the message formats.
+//! 6. [`bearer`]: validation of OAuth bearer tokens.
+//! 7. `jwks`, `keeper`, `fetch`: the keys for that validation, their refresh schedule, and how they are
+//!    fetched.
+//! 8. [`delegation`]: delegation tokens, which are expiring passwords that let others act for a user.
 //!
 //! # Invariants
-//! - An unknown user and a wrong password give the same answer, after the same work.
-//! - A name counts only once its password, proof or signature has been verified.
+//! - An unknown user and a wrong password get the same response, after the same amount of work.
+//! - A user name is trusted only after its password, proof or signature has been verified.
 
 use std::fmt;
 
@@ -39,21 +41,21 @@ pub use hash::{random_text, salted_password};
 pub use plain::{PasswordCache, PasswordCheck};
 pub use server::{Decoy, Exchange, Login, Refusal, Step, TokenCredential, Verifiers};
 
-/// A way to say who one is.
+/// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mechanism {
-    /// Name and password as they are.
+    /// User name and password in clear text.
     Plain,
     /// A proof of the password, with SHA-256.
     ScramSha256,
     /// A proof of the password, with SHA-512.
     ScramSha512,
-    /// A token that somebody else has signed.
+    /// An OAuth bearer token signed by an identity provider.
     OauthBearer,
 }
 
 impl Mechanism {
-    /// All that there are.
+    /// All supported mechanisms.
     pub const ALL: [Self; 4] = [Self::Plain, Self::ScramSha256, Self::ScramSha512, Self::OauthBearer];
 
     /// The name that is used in messages and in settings.
@@ -67,13 +69,13 @@ impl Mechanism {
         }
     }
 
-    /// The mechanism of this very name.
+    /// Returns the mechanism with exactly this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.name() == name)
     }
 
-    /// Its number in the requests that describe and alter SCRAM credentials; the others have none.
+    /// Returns the mechanism's code in the SCRAM credential APIs, or `None` if it is not a SCRAM mechanism.
     #[must_use]
     pub const fn code(self) -> Option<i8> {
         match self {
@@ -83,13 +85,14 @@ impl Mechanism {
         }
     }
 
-    /// The mechanism with this number in those requests.
+    /// Returns the mechanism for a code from the SCRAM credential APIs.
     #[must_use]
     pub fn from_code(code: i8) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.code() == Some(code))
     }
 
-    /// More than any honest token has. Tokens with many groups in them are long.
+    /// Returns the maximum SASL token size, which exceeds that of any legitimate token. OAuth tokens that
+    /// list many groups are long.
     const fn token_bytes_max(self) -> usize {
         match self {
             Self::OauthBearer => 256 * 1024,

@@ -1,18 +1,19 @@
-//! The text of OAUTHBEARER's first message, from RFC 7628.
+//! The format of the first OAUTHBEARER message (RFC 7628).
 //!
-//! `n,[a=name],^Aauth=Bearer TOKEN^A[key=value^A]^A`, where `^A` is the byte 1. The other keys are passed over.
+//! `n,[a=name],^Aauth=Bearer TOKEN^A[key=value^A]^A`, where `^A` is the byte 1. Other keys are ignored.
 
 use super::scram::{self, Fault};
 
 const SEPARATOR: char = '\u{1}';
 
-/// The server's answer to a token that is not good. The client says [`UNDERSTOOD`], and only then the exchange fails.
+/// The server's response to an invalid token. The exchange fails only after the client has replied with
+/// [`UNDERSTOOD`].
 pub const INVALID_TOKEN: &[u8] = br#"{"status":"invalid_token"}"#;
 
-/// What a client answers to [`INVALID_TOKEN`].
+/// The client's reply to [`INVALID_TOKEN`].
 pub const UNDERSTOOD: &[u8] = &[1];
 
-/// What the client sends.
+/// The contents of the client's first message.
 pub struct Presented<'a> {
     pub act_as: Option<String>,
     pub token: &'a str,
@@ -22,7 +23,7 @@ pub struct Presented<'a> {
 pub fn presented(message: &[u8]) -> Result<Presented<'_>, Fault> {
     let scram::Headed { act_as, rest, .. } = scram::headed(message)?;
     let pairs = rest.strip_prefix(SEPARATOR).ok_or("nothing follows its header")?;
-    let pairs = pairs.strip_suffix("\u{1}\u{1}").ok_or("it has no end")?;
+    let pairs = pairs.strip_suffix("\u{1}\u{1}").ok_or("it is not terminated")?;
     let mut token = None;
     for pair in pairs.split(SEPARATOR) {
         let (key, value) = pair.split_once('=').ok_or("a part of it is not key=value")?;
@@ -41,7 +42,7 @@ pub fn message(token: &str) -> Vec<u8> {
 fn bearer(value: &str) -> Result<&str, Fault> {
     match value.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(token.trim_start_matches(' ')),
-        _ => Err("its token is not a bearer's"),
+        _ => Err("its token does not use the Bearer scheme"),
     }
 }
 

@@ -1,7 +1,8 @@
-//! PLAIN: a name and a password as they are, checked against the credentials of SCRAM.
+//! PLAIN: a clear-text user name and password, checked against the SCRAM credentials.
 //!
-//! The check takes milliseconds by design, so it runs on a thread that serves nobody else. A [`PasswordCache`] for the
-//! whole node remembers what has succeeded, or the clients that all come back after a restart would wait in a long row.
+//! The check takes milliseconds by design, so it runs on a dedicated thread. A node-wide [`PasswordCache`]
+//! remembers successful checks, so that clients that all reconnect after a restart do not wait in a long
+//! queue.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -12,10 +13,11 @@ use aws_lc_rs::hmac;
 use super::server::{self, Login, Refusal, Verifiers};
 use super::{Credential, Mechanism, hash};
 
-/// Successes in each of the two halves of a [`PasswordCache`]: 32 bytes each, for more users than most clusters have.
+/// Maximum number of entries in each half of a [`PasswordCache`]. At 32 bytes each, this covers more users
+/// than most clusters have.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// A password that waits to be checked.
+/// A pending password check.
 pub struct PasswordCheck {
     user: String,
     password: Vec<u8>,
@@ -24,13 +26,13 @@ pub struct PasswordCheck {
     is_known: bool,
 }
 
-/// Reads `[name] NUL user NUL password` and finds what to check it against.
+/// Parses `[name] NUL user NUL password` and looks up the credential to check against.
 pub(super) fn check(token: &[u8], verifiers: &dyn Verifiers) -> Result<PasswordCheck, Refusal> {
     let mut parts = token.split(|byte| *byte == 0);
     let (Some(act_as), Some(user), Some(password), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
     else {
-        return Err(Refusal::Malformed("it has not three parts"));
+        return Err(Refusal::Malformed("it does not have three parts"));
     };
     if user.is_empty() || password.is_empty() {
         return Err(Refusal::Malformed("user or password is empty"));
@@ -50,19 +52,21 @@ pub(super) fn check(token: &[u8], verifiers: &dyn Verifiers) -> Result<PasswordC
 }
 
 impl PasswordCheck {
-    /// The answer if the same password was right before, at the cost of one hash: saves the way to the other thread.
+    /// Returns the result if the same password was verified before. This costs one hash and avoids the round
+    /// trip to the other thread.
     #[must_use]
     pub fn remembered(&self, cache: &PasswordCache) -> Option<Login> {
         cache.contains(&cache.tag(self)).then(|| self.login())
     }
 
-    /// Checks the password: milliseconds.
+    /// Checks the password, which takes milliseconds.
     ///
-    /// An unknown user costs what one with the iterations of [`server::Decoy`] costs. Where users differ, hide the rest
-    /// by counting the delay of a refusal from the arrival of the token, not from the end of the check.
+    /// An unknown user costs as much as a user with the iteration count of [`server::Decoy`]. If users have
+    /// different counts, hide the remaining difference by measuring the failure delay from the arrival of the
+    /// token, not from the end of the check.
     pub fn run(self, cache: &PasswordCache) -> Result<Login, Refusal> {
         let tag = cache.tag(&self);
-        // Of many clients of one user that come at once, the first may be through by now.
+        // If many clients of one user arrive at once, the first check may have finished by now.
         if cache.contains(&tag) {
             return Ok(self.login());
         }
@@ -80,15 +84,16 @@ impl PasswordCheck {
     }
 }
 
-/// Remembers passwords that were right, as hashes with a key that only this process has.
+/// Cache of verified passwords, stored as hashes keyed with a secret that only this process has.
 ///
-/// The hash covers the credential too: once the password is changed, the old one is forgotten.
+/// The hash also covers the stored credential, so changing a password invalidates its cache entry.
 pub struct PasswordCache {
     key: hmac::Key,
     halves: Mutex<Halves>,
 }
 
-/// When the young half is full it becomes the old one, and what was in the old one is forgotten.
+/// Two generations of entries. When the young half is full, it replaces the old half, whose entries are
+/// dropped.
 #[derive(Default)]
 struct Halves {
     young: HashSet<Tag>,
@@ -98,7 +103,7 @@ struct Halves {
 type Tag = [u8; 32];
 
 impl PasswordCache {
-    /// Remembers nothing yet.
+    /// Creates an empty cache.
     #[must_use]
     pub fn new() -> Self {
         Self { key: hmac::Key::new(hmac::HMAC_SHA256, &hash::random::<32>()), halves: Mutex::default() }
@@ -106,7 +111,8 @@ impl PasswordCache {
 
     fn tag(&self, check: &PasswordCheck) -> Tag {
         let mut context = hmac::Context::with_key(&self.key);
-        // No two checks give the same bytes: a name has no zero in it, and the mechanism fixes the stored key's length.
+        // The encoding is unambiguous: a name contains no zero byte, and the mechanism fixes the length of
+        // the stored key.
         context.update(check.user.as_bytes());
         context.update(&[0, check.mechanism as u8]);
         context.update(check.credential.stored_key());

@@ -1,38 +1,38 @@
-//! The texts of SCRAM: the messages of RFC 5802 as Kafka restricts them, and names in them.
+//! The SCRAM message formats of RFC 5802, with Kafka's restrictions, and the encoding of names.
 //!
-//! Only `n,` as the header: there is no channel binding. Names are ASCII. Unknown extensions are passed over, except the
-//! one that demands to be understood (`m=`).
+//! The header must start with `n,`, because channel binding is not supported. Names are ASCII. Unknown
+//! extensions are ignored, except for the mandatory extension `m=`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// What is wrong with a message, in words for the log.
+/// Description of a malformed message, for the server log.
 pub type Fault = &'static str;
 
 /// The header that SCRAM and OAUTHBEARER begin with, and what follows it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Headed<'a> {
-    /// As sent, with both commas: the last message of SCRAM repeats it.
+    /// The header as sent, with both commas. SCRAM's final client message repeats it.
     pub header: &'a str,
-    /// As whom the client wants to act.
+    /// The authorization identity: the user that the client wants to act as.
     pub act_as: Option<String>,
     pub rest: &'a str,
 }
 
-/// Takes the header off a first message.
+/// Splits the header off a first message.
 pub fn headed(message: &[u8]) -> Result<Headed<'_>, Fault> {
     let message = ascii(message)?;
     let after_flag = message.strip_prefix("n,").ok_or("it does not begin with \"n,\"")?;
-    let (act_as, rest) = after_flag.split_once(',').ok_or("its header has no end")?;
+    let (act_as, rest) = after_flag.split_once(',').ok_or("its header is not terminated")?;
     let act_as = match act_as {
         "" => None,
-        text => Some(name(text.strip_prefix("a=").ok_or("its header has something unknown")?)?),
+        text => Some(name(text.strip_prefix("a=").ok_or("its header has an unknown field")?)?),
     };
     let header = message.strip_suffix(rest).unwrap_or(message);
     Ok(Headed { header, act_as, rest })
 }
 
-/// What a client says first, after the header.
+/// The client's first message, without the header.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ClientFirst<'a> {
     pub user: String,
@@ -54,7 +54,7 @@ pub fn client_first(rest: &str) -> Result<ClientFirst<'_>, Fault> {
     Ok(ClientFirst { user, nonce, by_token })
 }
 
-/// What a server answers.
+/// The server's first message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ServerFirst<'a> {
     pub nonce: &'a str,
@@ -67,17 +67,17 @@ pub fn server_first(message: &[u8]) -> Result<ServerFirst<'_>, Fault> {
     let mut fields = ascii(message)?.split(',');
     let nonce = printable(field(fields.next(), "r=")?)?;
     let salt = decode(field(fields.next(), "s=")?)?;
-    let iterations = field(fields.next(), "i=")?.parse().map_err(|_| "its iterations are no number")?;
+    let iterations = field(fields.next(), "i=")?.parse().map_err(|_| "its iteration count is not a number")?;
     fields.try_for_each(check_extension)?;
     Ok(ServerFirst { nonce, salt, iterations })
 }
 
-/// What a client says last.
+/// The client's final message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ClientFinal<'a> {
-    /// All but the proof: a part of what is proved.
+    /// The message without the proof. The proof covers this text.
     pub without_proof: &'a str,
-    /// The header of the first message once more.
+    /// The repeated header of the first message.
     pub header: Vec<u8>,
     pub nonce: &'a str,
     pub proof: Vec<u8>,
@@ -102,17 +102,17 @@ pub fn server_final(message: &[u8]) -> Result<Vec<u8>, Fault> {
     Ok(signature)
 }
 
-/// A name as it stands in a message.
+/// Escapes a name for use in a message.
 pub fn escaped(name: &str) -> String {
     name.replace('=', "=3D").replace(',', "=2C")
 }
 
-/// Bytes as they stand in a message.
+/// Encodes bytes for use in a message.
 pub fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// The name that was written with [`escaped`].
+/// Decodes a name that was written with [`escaped`].
 fn name(text: &str) -> Result<String, Fault> {
     let mut parts = text.split('=');
     let mut name = String::from(parts.next().unwrap_or_default());
@@ -150,7 +150,7 @@ fn decode(text: &str) -> Result<Vec<u8>, Fault> {
 
 fn check_extension(extension: &str) -> Result<(), Fault> {
     match extension.split_once('=') {
-        Some(("m", _)) => Err("it demands an extension"),
+        Some(("m", _)) => Err("it requires an unsupported extension"),
         Some((key, value)) if !key.is_empty() && !value.is_empty() => Ok(()),
         _ => Err("an extension is not key=value"),
     }
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_back_as_they_were() {
+    fn names_round_trip() {
         for text in ["alice", "a,b", "=", ",=2C", "=3D", "a=3D=,"] {
             assert_eq!(name(&escaped(text)).as_deref(), Ok(text));
         }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_headers_without_channel_binding_are_taken() {
+    fn accepts_only_headers_without_channel_binding() {
         let header =
             |text: &'static str| headed(text.as_bytes()).map(|headed| (headed.header, headed.act_as));
         assert_eq!(header("n,,n=u,r=x"), Ok(("n,,", None)));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn extensions_are_passed_over_unless_they_demand_to_be_understood() {
+    fn ignores_extensions_unless_they_are_mandatory() {
         assert_eq!(
             client_first("n=u,r=x,zz=1"),
             Ok(ClientFirst { user: "u".into(), nonce: "x", by_token: false })

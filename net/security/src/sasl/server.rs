@@ -1,12 +1,14 @@
-//! One authentication as the server sees it: a token in, what to do next out.
+//! The server side of a SASL exchange: takes a token and returns the next step.
 //!
-//! The connection owns the [`Exchange`] and drops it after the last step; the node answers for users and keys through
-//! [`Verifiers`]. No clock and no socket in here. Nothing is slow except the check of a plain password, which is handed
-//! out for a thread of its own.
+//! The connection owns the [`Exchange`] and drops it after the last step. The node supplies users and keys
+//! through [`Verifiers`]. This module uses no clock and no socket. The only slow operation is the PLAIN
+//! password check, which is returned to the caller to run on a separate thread.
 //!
 //! # Invariants
-//! - After the end, good or bad, each further token is refused: a last message cannot be sent twice.
-//! - A user that does not exist gets as far as one that does, and fails where a wrong password fails.
+//! - Once an exchange has succeeded or failed, every further token is rejected, so a final message cannot be
+//!   replayed.
+//! - An exchange for a nonexistent user proceeds like any other, and fails at the same step as a wrong
+//!   password.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -16,67 +18,68 @@ use super::oauthbearer::{self, INVALID_TOKEN, UNDERSTOOD};
 use super::plain::{self, PasswordCheck};
 use super::{Mechanism, bearer, hash, scram};
 
-/// Who has logged in.
+/// The result of a successful authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
     /// The name, without `User:`.
     pub user: String,
-    /// The id of the delegation token that it has shown: such a client may not ask for another one.
+    /// Id of the delegation token that the client used. Such a client may not request another token.
     pub token: Option<String>,
-    /// When what it showed ceases to be good, in Unix milliseconds.
+    /// Expiry time of the client's credential, in Unix milliseconds.
     pub expires_at_ms: Option<u64>,
-    /// What was stored of the user's password when the client proved that it has it. By now there may be another.
+    /// The stored credential that the client's password was verified against. It may have been changed since.
     pub shown: Option<Credential>,
 }
 
-/// What to do after a token.
+/// The next action after a token.
 pub enum Step {
     /// Send this; another token follows.
     Continue(Vec<u8>),
-    /// Send this; the client is in.
+    /// Send the final token; the client is authenticated.
     Done {
         /// The last token of the server.
         answer: Vec<u8>,
-        /// Who the client is.
+        /// The authenticated user.
         login: Login,
     },
-    /// Let a thread that serves nobody else run this: it takes milliseconds. The answer to a success is empty.
+    /// Run this check on a dedicated thread, because it takes milliseconds. On success, the response is
+    /// empty.
     CheckPassword(PasswordCheck),
-    /// Log it, tell the client no more than the mechanism, and close.
+    /// Log the reason, send the client an error that reveals only the mechanism, and close the connection.
     Refused(Refusal),
 }
 
-/// Why a client does not get in: for the log, not for the client.
+/// The reason why authentication failed. It is for the server log, not for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Not what the mechanism prescribes.
+    /// The message does not follow the mechanism's format.
     #[error("the message is malformed: {0}")]
     Malformed(&'static str),
-    /// Longer than any honest one.
+    /// The message is longer than any legitimate one.
     #[error("the message is too long")]
     TooLong,
-    /// Sent after the end.
+    /// A message arrived after the exchange ended.
     #[error("the exchange is over")]
     Over,
-    /// A wrong password, or no such user: nobody needs to know which.
+    /// The password is wrong or the user does not exist. The two cases are deliberately not distinguished.
     #[error("the password of {0:?} is wrong, or there is no such user")]
     Credentials(String),
-    /// Wants to act under another name than its own.
-    #[error("{0:?} asks to act as somebody else")]
+    /// The client requested an authorization identity other than its own.
+    #[error("{0:?} requested to act as another user")]
     ActAsOther(String),
-    /// The last message is not from the exchange that the first one began.
+    /// The final message does not belong to the exchange that the first message started.
     #[error("the last message belongs to another exchange")]
     OtherExchange,
-    /// The bearer's token is not good.
-    #[error("the token is not good: {0}")]
+    /// The OAuth bearer token is invalid.
+    #[error("the token is invalid: {0}")]
     Token(#[from] bearer::TokenError),
-    /// There are no keys to check a bearer's token with.
-    #[error("tokens are not taken here")]
+    /// No keys are configured for validating OAuth bearer tokens.
+    #[error("OAuth bearer tokens are not configured on this node")]
     NoTokens,
 }
 
 impl Refusal {
-    /// Names as long as a message would fill the log.
+    /// Creates a `Credentials` error. The name is truncated, so that long names cannot flood the server log.
     pub(super) fn credentials(user: &str) -> Self {
         Self::Credentials(shown(user))
     }
@@ -86,9 +89,9 @@ pub(super) fn shown(user: &str) -> String {
     user.chars().take(100).collect()
 }
 
-/// What the node knows.
+/// The credentials and keys that the node provides.
 pub trait Verifiers {
-    /// What is stored of the user's password, for one of the two SCRAM mechanisms. PLAIN asks for it too.
+    /// Returns the user's stored credential for one of the two SCRAM mechanisms. PLAIN uses it too.
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential>;
 
     /// The delegation token with this id.
@@ -97,42 +100,42 @@ pub trait Verifiers {
         None
     }
 
-    /// What bearers' tokens are checked with.
+    /// Returns the keys for validating OAuth bearer tokens.
     fn bearer(&self) -> Option<&bearer::Keys>;
 
-    /// What the credential of a user that does not exist is made from.
+    /// Returns the parameters for the fake credential of a nonexistent user.
     ///
-    /// The default differs between nodes and after a restart, by which a patient stranger can tell who exists: give a
-    /// secret of the cluster instead.
+    /// The default differs between nodes and across restarts, which lets a patient attacker find out which
+    /// users exist. Override it with a cluster-wide secret.
     fn decoy(&self) -> Decoy<'_> {
         static SECRET: LazyLock<[u8; 32]> = LazyLock::new(hash::random);
         Decoy { secret: &*SECRET, iterations: *ITERATIONS.start() }
     }
 }
 
-/// What unknown users are imitated with.
+/// The parameters for faking credentials of unknown users.
 pub struct Decoy<'a> {
-    /// Known to the cluster only.
+    /// A secret known only to the cluster.
     pub secret: &'a [u8],
-    /// As most users have.
+    /// The iteration count that most users have.
     pub iterations: u32,
 }
 
-/// What is stored of a delegation token.
+/// The stored credential of a delegation token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenCredential {
-    /// Of its HMAC, which serves as the password.
+    /// The credential for the token's HMAC, which serves as the password.
     pub credential: Credential,
-    /// As whom its bearer acts.
+    /// The user that the token's holder acts as.
     pub owner: String,
-    /// Its end, in Unix milliseconds.
+    /// Expiry time in Unix milliseconds.
     pub expires_at_ms: u64,
 }
 
-/// One authentication.
+/// The server state of one SASL exchange.
 pub struct Exchange {
     mechanism: Mechanism,
-    /// Ours for SCRAM.
+    /// The server's SCRAM nonce.
     nonce: String,
     state: State,
 }
@@ -141,13 +144,13 @@ enum State {
     Begin,
     /// SCRAM: the server has sent salt and nonce.
     Proof(Box<ExpectedProof>),
-    /// OAUTHBEARER: the client has been told and has to say that it understood.
+    /// OAUTHBEARER: the error has been sent, and the client must acknowledge it.
     Told(bearer::TokenError),
     Over,
 }
 
 struct ExpectedProof {
-    /// As the client gave it.
+    /// The user name as sent by the client.
     name: String,
     login: Login,
     credential: Credential,
@@ -159,7 +162,7 @@ struct ExpectedProof {
 }
 
 impl Exchange {
-    /// Before the first token.
+    /// Creates an exchange that is waiting for its first token.
     #[must_use]
     pub fn new(mechanism: Mechanism) -> Self {
         Self::with_nonce(mechanism, hash::random_text())
@@ -169,7 +172,7 @@ impl Exchange {
         Self { mechanism, nonce, state: State::Begin }
     }
 
-    /// Which mechanism the client has chosen.
+    /// Returns the mechanism that the client chose.
     #[must_use]
     pub fn mechanism(&self) -> Mechanism {
         self.mechanism
@@ -187,7 +190,7 @@ impl Exchange {
             (State::Begin, _) => self.challenge(token, verifiers, now_ms),
             (State::Proof(expected), mechanism) => expected.check(mechanism, token),
             (State::Told(error), _) if token == UNDERSTOOD => Err(Refusal::Token(error)),
-            (State::Told(_), _) => Err(Refusal::Malformed("it does not answer the error")),
+            (State::Told(_), _) => Err(Refusal::Malformed("it does not acknowledge the error")),
             (State::Over, _) => Err(Refusal::Over),
         };
         step.unwrap_or_else(Step::Refused)
@@ -208,7 +211,7 @@ impl Exchange {
         }
     }
 
-    /// SCRAM's first message: answers with salt, iterations and both nonces.
+    /// Processes SCRAM's first message, and responds with the salt, the iteration count and both nonces.
     fn challenge(&mut self, token: &[u8], verifiers: &dyn Verifiers, now_ms: u64) -> Result<Step, Refusal> {
         let scram::Headed { header, act_as, rest } = scram::headed(token).map_err(Refusal::Malformed)?;
         let first = scram::client_first(rest).map_err(Refusal::Malformed)?;
@@ -217,8 +220,9 @@ impl Exchange {
             return Err(Refusal::ActAsOther(shown(&name)));
         }
 
-        // Made for known users too, so that both take the same time.
-        // A token has another one than a user of its name: else equal salts would tell that there is no such user.
+        // Compute the decoy for known users too, so that both cases take the same time. A token gets a
+        // different decoy than a user of the same name, because equal salts would reveal that the user does
+        // not exist.
         let decoy = decoy(self.mechanism, verifiers, &format!("{}:{name}", first.by_token));
         let found = if first.by_token {
             verifiers
@@ -263,7 +267,7 @@ impl ExpectedProof {
     }
 }
 
-/// The credential of a user that does not exist.
+/// Returns the fake credential of a nonexistent user.
 pub(super) fn decoy(mechanism: Mechanism, verifiers: &dyn Verifiers, user: &str) -> Credential {
     let Decoy { secret, iterations } = verifiers.decoy();
     Credential::decoy(mechanism, secret, iterations, user)

@@ -1,4 +1,5 @@
-//! Both sides of each password mechanism against each other, and what a server makes of wrong messages.
+//! Runs the client and server of each password mechanism against each other, and tests the server's handling
+//! of invalid messages.
 
 use std::collections::HashMap;
 
@@ -19,7 +20,7 @@ struct Node {
 }
 
 impl Node {
-    /// Salted by the example of RFC 7677, so that nothing in a test is random but the nonces.
+    /// Uses the salt from the example in RFC 7677, so that only the nonces are random.
     fn with(users: &[(Mechanism, &str, &str)]) -> Self {
         let users = users.iter().map(|(mechanism, user, password)| {
             let salted = hash::salted_password(*mechanism, password.as_bytes(), SALT, 4096);
@@ -46,7 +47,7 @@ impl Verifiers for Node {
     }
 }
 
-/// Lets both sides talk until one of them ends it.
+/// Runs the exchange until one side ends it.
 fn log_in(node: &Node, mut client: ClientExchange) -> Result<Login, Refusal> {
     let mut server = Exchange::new(client.mechanism());
     let mut token = client.first();
@@ -70,7 +71,7 @@ fn refused(step: Step) -> Refusal {
     }
 }
 
-/// The text that the server sends on.
+/// Returns the server's challenge as text.
 fn continued(step: Step) -> String {
     match step {
         Step::Continue(answer) => String::from_utf8(answer).unwrap(),
@@ -88,8 +89,8 @@ fn names_and_codes_are_kafkas() {
     assert_eq!([0, 1, 2, 3].map(Mechanism::from_code), [None, Some(SHA_256), Some(SHA_512), None]);
 }
 
-/// The numbers of RFC 7677, section 3. Those for SHA-512 are the same exchange, computed with another library: no RFC
-/// has any.
+/// The test vectors of RFC 7677, section 3. No RFC has vectors for SHA-512, so those are for the same
+/// exchange, computed with another library.
 #[test]
 fn the_example_exchange_gives_the_known_numbers() {
     let proofs = [
@@ -125,7 +126,7 @@ fn the_example_exchange_gives_the_known_numbers() {
 }
 
 #[test]
-fn each_password_mechanism_lets_in_who_knows_the_password() {
+fn each_password_mechanism_accepts_only_the_correct_password() {
     let name = "a=b,c";
     let node = Node::with(&[(SHA_256, name, "pass,word="), (SHA_512, name, "pass,word=")]);
     for mechanism in [Mechanism::Plain, SHA_256, SHA_512] {
@@ -147,7 +148,7 @@ fn a_user_of_one_scram_mechanism_can_use_plain_but_not_the_other() {
 }
 
 #[test]
-fn an_unknown_user_gets_a_salt_of_its_own_that_stays() {
+fn unknown_user_gets_a_stable_unique_salt() {
     struct Cluster(&'static [u8]);
     impl Verifiers for Cluster {
         fn credential(&self, _: Mechanism, _: &str) -> Option<Credential> {
@@ -176,7 +177,7 @@ fn an_unknown_user_gets_a_salt_of_its_own_that_stays() {
         continued(step).split_once(',').unwrap().1.to_owned()
     };
     assert_eq!(of_token(), of_token());
-    assert_ne!(once, of_token(), "equal salts would tell that there is no such user");
+    assert_ne!(once, of_token(), "equal salts would reveal that the user does not exist");
     let known = Credential::of_password(SHA_512, "x", 8192);
     assert!(known.salt().len().abs_diff(26) < 5, "like those of known users");
 }
@@ -212,7 +213,7 @@ fn plain_has_three_parts_with_user_and_password() {
     }
 }
 
-/// Up to the client's last message: the server that waits for it, and the message.
+/// Runs an exchange up to the client's final message. Returns the waiting server and that message.
 fn before_the_end(node: &Node) -> (Exchange, String) {
     let mut server = Exchange::new(SHA_512);
     let mut client = ClientExchange::new(SHA_512, "alice", "secret");
@@ -265,7 +266,7 @@ fn an_extension_in_the_last_message_is_covered_by_the_proof() {
 }
 
 #[test]
-fn a_delegation_token_acts_as_its_owner_until_its_end() {
+fn delegation_token_acts_as_its_owner_until_it_expires() {
     let credential = Credential::of_password(SHA_256, "hmac", 4096);
     let mut node = Node::with(&[(SHA_256, "token-id", "password")]);
     node.token = Some(TokenCredential { credential, owner: "alice".into(), expires_at_ms: NOW_MS + 1 });
@@ -277,8 +278,8 @@ fn a_delegation_token_acts_as_its_owner_until_its_end() {
         login,
         Login { user: "alice".into(), token: Some("token-id".into()), expires_at_ms, shown: None }
     );
-    assert!(log_in(&node, client("hmac")).is_err(), "a token is no user");
-    assert!(log_in(&node, client("password").by_token()).is_err(), "a user is no token");
+    assert!(log_in(&node, client("hmac")).is_err(), "a token cannot authenticate as a user");
+    assert!(log_in(&node, client("password").by_token()).is_err(), "a user cannot authenticate as a token");
     node.token.as_mut().unwrap().expires_at_ms = NOW_MS;
     assert!(log_in(&node, client("hmac").by_token()).is_err(), "expired");
 }
@@ -327,7 +328,7 @@ fn what_is_logged_has_no_secret() {
     shown += &format!("{refusal} {refusal:?}");
     let salt = encode(SALT);
     assert!(!shown.contains("s3cret") && !shown.contains(&salt), "{shown}");
-    assert!(!Refusal::credentials("a\nb").to_string().contains('\n'), "no line of its own in the log");
+    assert!(!Refusal::credentials("a\nb").to_string().contains('\n'), "a name cannot start a new log line");
 }
 
 fn any_token() -> impl Strategy<Value = Vec<u8>> {
@@ -348,7 +349,7 @@ fn any_token() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_let_nobody_in(first in any_token(), second in any_token()) {
+    fn arbitrary_bytes_never_authenticate(first in any_token(), second in any_token()) {
         let node = Node::with(&[(SHA_256, "alice", "secret")]);
         for mechanism in Mechanism::ALL {
             let mut server = Exchange::new(mechanism);
@@ -363,7 +364,7 @@ proptest! {
     }
 
     #[test]
-    fn any_ascii_name_gets_in(name in "[ -~]{1,20}") {
+    fn any_ascii_name_is_accepted(name in "[ -~]{1,20}") {
         let first = format!("n,a={0},n={0},r=abc", escaped(&name));
         let step = Exchange::new(SHA_256).step(first.as_bytes(), &Node::default(), NOW_MS);
         prop_assert!(matches!(step, Step::Continue(_)));

@@ -1,7 +1,7 @@
-//! The keys and signatures that are accepted, in certificates and in the handshake. Pure.
+//! The key types and signature algorithms that are accepted in certificates and in the handshake. Pure.
 //!
-//! rustls's own checks of a handshake signature parse the certificate with a library that rejects version 1, and
-//! know no RSA-PSS keys. These work on the public key alone.
+//! rustls's own handshake signature checks parse the certificate with a library that rejects X.509 version 1,
+//! and do not support RSA-PSS keys. The checks here use only the public key.
 
 use std::sync::Arc;
 
@@ -97,7 +97,7 @@ pub(super) fn is_strong_signature(algorithm: &AlgorithmIdentifier<'_>) -> bool {
     }
 }
 
-/// The hash in RSA-PSS parameters, where SHA-1 is the default; none without parameters.
+/// Returns the hash in RSA-PSS parameters, which defaults to SHA-1, or `None` if there are no parameters.
 fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<String> {
     let parameters = RsaSsaPssParams::try_from(algorithm.parameters.as_ref()?).ok()?;
     Some(parameters.hash_algorithm_oid().to_id_string())
@@ -178,12 +178,12 @@ fn valid_if(is_valid: bool) -> Result<HandshakeSignatureValid, Error> {
 #[derive(Clone, Debug)]
 pub(super) struct PssKey {
     pair: Arc<RsaKeyPair>,
-    /// Those that the key allows; as a signer, the chosen one alone.
+    /// The schemes that the key allows. When used as a signer, only the chosen scheme.
     schemes: Vec<&'static PssScheme>,
 }
 
 impl PssKey {
-    /// None for any other kind of key.
+    /// Loads an RSA-PSS key. Returns `None` for any other key type.
     pub fn load(key: &PrivateKeyDer<'_>) -> Option<Self> {
         // PKCS #8 is a sequence of version, algorithm and the key proper.
         let (rest, _version) = Any::from_der(Any::from_der(key.secret_der()).ok()?.1.data).ok()?;
@@ -221,7 +221,8 @@ impl Signer for PssKey {
     }
 }
 
-/// Whether a certificate is that of the private key; true if the key does not tell.
+/// Returns whether a certificate matches the private key. Returns true if the key does not expose its public
+/// key.
 pub(super) fn is_certificate_of(certificate: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
     let Some(own) = key.public_key() else { return true };
     let both = SubjectPublicKeyInfo::from_der(&own).ok().zip(public_key(certificate).ok());

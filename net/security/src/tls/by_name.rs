@@ -1,7 +1,8 @@
-//! Which certificate a client is shown, by the host that it asks for (SNI). Belongs to one configuration.
+//! Selects the server certificate by the host name that the client requests (SNI). Each resolver belongs to
+//! one configuration.
 //!
-//! The listener's own is shown unless it is not for that host and another one is. The name decides nothing else:
-//! whom the listener trusts is the same for all.
+//! The listener's main certificate is used unless it does not cover that host and another one does. The name
+//! affects nothing else: the listener trusts the same CAs for all names.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use rustls::sign::CertifiedKey;
 use super::certificate::Name;
 use super::identity::Identity;
 
-/// Certificates and the hosts that each is for; the listener's own first.
+/// Certificates with the hosts that each one covers. The listener's main certificate is first.
 #[derive(Debug)]
 pub(super) struct ByName(Vec<(Vec<String>, Arc<dyn ResolvesServerCert>)>);
 
@@ -31,7 +32,7 @@ impl ResolvesServerCert for ByName {
     }
 }
 
-/// Whether one of a certificate's names stands for this host.
+/// Returns whether one of a certificate's names matches this host.
 pub(super) fn cover(names: &[String], host: &str) -> bool {
     let host = Name::of_host(host);
     let (is_address, host) = (matches!(host, Name::Ip(_)), host.to_string());
@@ -65,6 +66,6 @@ mod tests {
             assert_eq!((shaken.is_ok(), first.serves(host)), (gets_in, gets_in), "{host}");
         }
         write(3);
-        assert!(keeper.look().unwrap().unwrap().expires_at_s > first.expires_at_s, "the soonest end counts");
+        assert!(keeper.look().unwrap().unwrap().expires_at_s > first.expires_at_s, "the earliest expiry is reported");
     }
 }

@@ -1,4 +1,5 @@
-//! What a certificate says of itself: for whom it is, by whom, how long. Proves nothing: that is the work of `trust.rs`.
+//! Extracts a certificate's subject, issuer and validity period. Nothing is verified here; `trust.rs` does
+//! that.
 
 use std::net::IpAddr;
 
@@ -6,7 +7,7 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The parts of a certificate that decide here.
+/// The certificate fields that this crate uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Facts {
     /// Seconds since 1970.
@@ -18,16 +19,16 @@ pub(super) struct Facts {
     pub common_name: Option<String>,
     pub is_ca: bool,
     pub is_self_issued: bool,
-    /// With its algorithm, as in the certificate.
+    /// The public key with its algorithm, as encoded in the certificate.
     pub public_key: Vec<u8>,
-    /// For people only: rights are given by `names::subject_name`.
+    /// The issuer, for messages only. Authorization uses `names::subject_name`.
     pub issuer: String,
 }
 
-/// A host that a certificate is for (SAN).
+/// A subject alternative name (SAN).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Name {
-    /// In lower case, without the dot at the end; may begin with `*.`.
+    /// A DNS name in lower case, without a trailing dot. It may start with `*.`.
     Dns(String),
     Ip(IpAddr),
 }
@@ -42,7 +43,7 @@ impl std::fmt::Display for Name {
 }
 
 impl Name {
-    /// What people write for a host: a name or an address, the latter also in brackets.
+    /// Parses a host: a DNS name, or an IP address with or without brackets.
     pub fn of_host(host: &str) -> Self {
         let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
         match bare.parse::<IpAddr>() {
@@ -53,7 +54,8 @@ impl Name {
 
     fn of_san(name: &GeneralName<'_>) -> Option<Self> {
         match name {
-            // Nothing is normalized beyond what name constraints are checked on, and a DNS name is no address.
+            // Normalize no further than the form that name constraints are checked on, and never treat a DNS
+            // name as an address.
             GeneralName::DNSName(name) => {
                 let name = name.strip_suffix('.').unwrap_or(name);
                 let is_host = !name.ends_with('.') && matches!(Self::of_host(name), Self::Dns(_));
@@ -72,7 +74,7 @@ impl Name {
 }
 
 impl Facts {
-    /// `None` for what is no certificate.
+    /// Parses a certificate. Returns `None` if it is malformed.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let sans = parsed.subject_alternative_name().ok()?;
@@ -99,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_compared_as_people_write_them() {
+    fn equivalent_host_spellings_are_equal() {
         assert_eq!(Name::of_host("Node1.Example."), Name::Dns("node1.example".to_owned()));
         assert_eq!(Name::of_host("[::1]"), Name::of_host("::1"));
         assert_eq!(Name::of_host("::ffff:10.0.0.1"), Name::of_host("10.0.0.1"));

@@ -1,4 +1,4 @@
-//! What our own clients are set up with: the command line, the benchmark, fetches of keys over HTTPS.
+//! TLS configuration for chronik's own clients: the command line, the benchmark, and key fetches over HTTPS.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use super::trust::Trust;
 use super::verifier::{HostCheck, Verifier};
 use crate::client::{ClientSecurity, PemSource};
 
-/// How to recognise a server, and how to be recognised by it.
+/// Settings for verifying a server and authenticating to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientSettings {
-    /// The authorities that sign servers' certificates. Needed: the system's own list is never used.
+    /// The CAs that sign server certificates. Required, because the system's CA list is never used.
     pub trusted: Option<PathBuf>,
-    /// Certificate and key to show when the server asks for them.
+    /// Certificate and key to present when the server requests them.
     pub identity: Option<(PathBuf, PathBuf)>,
-    /// Whether the server's certificate must be for the host that was dialled.
+    /// Whether the server's certificate must name the host that the client connected to.
     pub verify_host: bool,
 }
 
@@ -41,7 +41,8 @@ pub fn client(settings: &ClientSettings) -> Result<Arc<ClientConfig>, TlsError> 
     configuration(trusted, identity, settings.verify_host)
 }
 
-/// The same from the settings of Kafka's tools, in which certificates and keys may stand themselves.
+/// Builds the configuration from the settings of Kafka's tools, which may contain certificates and keys
+/// inline.
 pub fn client_of(security: &ClientSecurity) -> Result<Arc<ClientConfig>, TlsError> {
     let read = |source: &PemSource, property: &str| match source {
         PemSource::File(path) => Ok::<_, TlsError>(Pem { bytes: pem::read(path)?, place: path.clone() }),
@@ -58,7 +59,7 @@ pub fn client_of(security: &ClientSecurity) -> Result<Arc<ClientConfig>, TlsErro
     configuration(trusted, identity, security.verify_host)
 }
 
-/// PEM, and where it stands: a file, or a property. It has no `Debug`: it may be a key.
+/// PEM data and its origin, a file or a property. It has no `Debug`, because it may be a key.
 struct Pem {
     place: PathBuf,
     bytes: Vec<u8>,
@@ -72,8 +73,8 @@ fn configuration(
     let Some(trusted) = trusted else {
         return Err(TlsError::new(
             "ssl.truststore.location",
-            "is not set, and the system's list of authorities is not used",
-            "name a PEM file with the certificate of the authority that signed the server's",
+            "is not set, and the system's list of CAs is not used",
+            "set it to a PEM file with the CA that signed the server's certificate",
         ));
     };
     let provider = Arc::new(super::cryptography::fastest());
@@ -81,7 +82,7 @@ fn configuration(
     let host_check = if verify_host { HostCheck::OrCommonName } else { HostCheck::Off };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
-        .map_err(|error| TlsError::new("TLS", error, "this is a fault of the program: report it"))?;
+        .map_err(|error| TlsError::new("TLS", error, "this is a bug: please report it"))?;
     let builder = builder
         .dangerous()
         .with_custom_certificate_verifier(Verifier::of_servers(&trust, &provider, host_check));

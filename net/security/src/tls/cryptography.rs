@@ -1,14 +1,15 @@
-//! Whose code does the arithmetic of TLS, for listeners, links and clients alike.
+//! Selects the crypto library for TLS on listeners, peer connections and clients.
 //!
-//! AWS-LC does all of it, with one exception. It uses the wide instructions for AES (VAES) only together with AVX-512.
-//! Where a processor has the first without the second, as AMD's Zen 3 and Intel's desktop processors do, ring encrypts
-//! the records of TLS 1.3: 0.13 s a GB instead of 0.26 (AES-128-GCM, records of 16 KiB, Zen 3).
+//! AWS-LC is used for everything, with one exception. It uses the vector AES instructions (VAES) only
+//! together with AVX-512. On processors that have VAES without AVX-512, such as AMD Zen 3 and Intel desktop
+//! processors, ring encrypts TLS 1.3 records instead: 0.13 s per GB rather than 0.26 (AES-128-GCM, 16 KiB
+//! records, Zen 3).
 //!
-//! Invariant: every processor offers the same suites in the same order.
+//! Invariant: the same cipher suites are offered, in the same order, on every processor.
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
 
-/// The fastest on this processor.
+/// Returns the fastest crypto provider for this processor.
 pub(super) fn fastest() -> CryptoProvider {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("vaes") && !is_x86_feature_detected!("avx512f") {
@@ -32,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_suites_are_the_same_whoever_encrypts() {
+    fn cipher_suites_are_the_same_for_both_libraries() {
         let names = |suites: &[rustls::SupportedCipherSuite]| {
             suites.iter().map(|suite| suite.suite()).collect::<Vec<_>>()
         };

@@ -1,4 +1,4 @@
-//! What is wrong with certificates and keys, in one line: where, what, and how to mend it.
+//! One-line errors for certificates and keys, giving the location, the problem and the fix.
 
 use std::fmt::Display;
 
@@ -12,13 +12,13 @@ pub struct TlsError {
 }
 
 impl TlsError {
-    /// `place` is a file or a setting. Nothing of a private key belongs into any of the three.
+    /// Creates an error. `place` is a file or a setting. No argument may contain any part of a private key.
     pub fn new(place: impl Display, wrong: impl Display, mend: impl Display) -> Self {
         Self { place: one_line(place), wrong: one_line(wrong), mend: one_line(mend) }
     }
 }
 
-/// Names in certificates and paths may hold line ends, which would forge lines of a log.
+/// Replaces control characters, because line breaks in certificate names or paths could forge log lines.
 fn one_line(text: impl Display) -> String {
     text.to_string().chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -1,20 +1,22 @@
-//! Which files and choices make up the identity of a listener. Plain values: nothing is read here.
+//! The files and settings that make up a listener's TLS identity. These are plain values; nothing is read
+//! here.
 
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Where certificates and keys lie. All files are PEM.
+/// The paths of certificates and keys. All files are PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
     /// The certificate: leaf first, then the intermediates.
     pub certificate: PathBuf,
     /// The certificate's private key, without a password.
     pub key: PathBuf,
-    /// Who may sign the certificates of peers.
+    /// The CAs that may sign the certificates of peers.
     pub trusted: Option<PathBuf>,
-    /// Lists of revoked certificates (CRLs). Each concerns what its own issuer has signed.
+    /// Certificate revocation lists (CRLs). Each one applies to the certificates of its own issuer.
     pub revoked: Option<PathBuf>,
-    /// More certificates, each with its key in the same file, for clients that ask for their hosts (SNI).
+    /// Additional certificates, each with its key in the same file, selected by the host name that the client
+    /// requests (SNI).
     pub by_name: Vec<PathBuf>,
 }
 
@@ -24,14 +26,14 @@ pub enum ClientAuth {
     /// Clients are not asked for a certificate.
     #[default]
     None,
-    /// Clients may come without a certificate. One that they do show must be good.
+    /// A client certificate is optional, but must be valid if it is presented.
     Requested,
-    /// Clients without a good certificate are turned away.
+    /// Clients without a valid certificate are rejected.
     Required,
 }
 
 impl ClientAuth {
-    /// From Kafka's words, in any case; `None` for others.
+    /// Parses Kafka's values, case-insensitively. Returns `None` for anything else.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         match word.trim().to_ascii_lowercase().as_str() {
@@ -51,7 +53,7 @@ impl FromStr for ClientAuth {
     }
 }
 
-/// A version of TLS. Older ones than these are broken.
+/// A supported TLS version. Older versions are insecure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsVersion {
     /// TLS 1.2.
@@ -61,7 +63,7 @@ pub enum TlsVersion {
 }
 
 impl TlsVersion {
-    /// From the words of Kafka's `ssl.enabled.protocols`; `None` for others.
+    /// Parses a value of Kafka's `ssl.enabled.protocols`. Returns `None` for anything else.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         match word.trim() {
@@ -80,21 +82,22 @@ impl FromStr for TlsVersion {
     }
 }
 
-/// How many clients come back without a full handshake, unless said otherwise. A session takes one to two KiB.
+/// Default number of cached sessions, which let clients reconnect without a full handshake. A session takes
+/// one to two KiB.
 const SESSIONS: usize = 10_000;
 
-/// All that makes up the identity of one listener.
+/// The TLS settings of one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// Certificate, key, and whom to trust.
+    /// Certificate, key and trusted CAs.
     pub files: Files,
     /// Whether clients need a certificate.
     pub client_auth: ClientAuth,
-    /// Versions to speak; none named means both.
+    /// Enabled TLS versions; empty enables both.
     pub versions: Vec<TlsVersion>,
-    /// Names as in `ssl.cipher.suites`, best first; none named means rustls's own choice.
+    /// Cipher suite names as in `ssl.cipher.suites`, most preferred first; empty selects rustls's defaults.
     pub ciphers: Vec<String>,
-    /// How many sessions are remembered, so that clients can come back cheaply. 0 turns this off.
+    /// Number of sessions cached for resumption. 0 disables resumption.
     pub sessions: usize,
     /// Kafka's `ssl.allow.dn.changes`: whether a reload may bring a certificate with another subject.
     pub allow_dn_changes: bool,
@@ -121,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kafkas_words_are_understood_and_no_others() {
+    fn parses_only_kafkas_values() {
         assert_eq!(ClientAuth::parse("required"), Some(ClientAuth::Required));
         assert_eq!(ClientAuth::parse(" Requested"), Some(ClientAuth::Requested));
         assert_eq!(ClientAuth::parse("optional"), None);

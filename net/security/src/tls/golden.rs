@@ -1,6 +1,6 @@
-//! Subjects of certificates as Java writes them: made by `new X500Principal(der).getName()` of JDK 25.
+//! Certificate subjects as Java formats them, generated with `new X500Principal(der).getName()` on JDK 25.
 
-/// What is special, the subject as DER in hexadecimal digits, and Java's text.
+/// Each case has a description, the subject as hex-encoded DER, and Java's output.
 pub(super) const JAVA_NAMES: [(&str, &str, &str); 16] = [
     (
         "usual",

@@ -1,5 +1,5 @@
-//! A certificate with its key, looked at before anybody else does: whether they fit, whether the certificate is
-//! valid now, whether its chain is whole. Each fault is found here, at the start, and not by the first client.
+//! A certificate with its key, validated before use: the key matches, the certificate is currently valid, and
+//! its chain is complete. Problems are therefore found at startup rather than by the first client.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::pem;
 use super::rejection::{ISSUE_COMMAND, Problem, Rejection};
 use super::trust::{Role, Trust};
 
-/// What we show to peers, and how we prove that it is ours.
+/// The certificate chain that is presented to peers, with its private key.
 pub(super) struct Identity {
     pub resolver: Arc<SingleCertAndKey>,
     pub chain: Vec<CertificateDer<'static>>,
@@ -25,7 +25,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// A certificate and the key that fits it, valid at `now`. The paths are for errors only.
+    /// Loads a certificate and its key, and checks that they match and are valid at `now`. The paths are used
+    /// only in errors.
     pub fn load(
         (certificate, certificate_bytes): (&Path, &[u8]),
         (key, key_bytes): (&Path, &[u8]),
@@ -39,11 +40,11 @@ impl Identity {
         let private = pem::key(key, key_bytes)?;
         let signer = match PssKey::load(&private) {
             Some(pss) => Arc::new(pss),
-            // The reason is left out: it could tell something about the key.
+            // Omit the reason, because it could reveal something about the key.
             None => provider.key_provider.load_private_key(private).map_err(|_| {
                 TlsError::new(
                     key.display(),
-                    "is no key of a known kind, or too short",
+                    "is not a supported key type, or is too short",
                     format!("use ECDSA P-256 or RSA 2048: {ISSUE_COMMAND}"),
                 )
             })?,
@@ -54,7 +55,8 @@ impl Identity {
         Ok(Self { resolver: Arc::new(SingleCertAndKey::from(certified)), chain, facts: leaf })
     }
 
-    /// Whether clients can follow the chain from the leaf to an authority. Returns a warning when only they know.
+    /// Checks that clients can build a chain from the leaf to a CA. Returns a warning if that depends on what
+    /// the clients trust.
     pub fn check_chain(
         &self,
         path: &Path,
@@ -65,11 +67,11 @@ impl Identity {
         let (leaf, others) = (&self.chain[0], &self.chain[1..]);
         if others.is_empty() && self.facts.is_self_issued {
             return Ok(Some(format!(
-                "{place}: has signed itself; each client must be told to trust this very file"
+                "{place}: is self-signed; each client must be configured to trust this exact file"
             )));
         }
-        // A listener's certificate may come from an authority that must not vouch for clients, and so is not in
-        // `trusted`. The last certificate of the file then stands for it.
+        // A listener's certificate may come from a CA that must not vouch for clients, and so is not in
+        // `trusted`. The last certificate in the file then serves as the trust anchor.
         let anchors: Vec<_> =
             trusted.into_iter().flat_map(Trust::certificates).chain(others.last()).cloned().collect();
         if anchors.is_empty() {
@@ -119,7 +121,7 @@ fn date(at_s: i64) -> String {
     ASN1Time::from_timestamp(at_s).map_or_else(|_| format!("second {at_s}"), |time| time.to_string())
 }
 
-/// Why peers would turn our own certificate away.
+/// Builds the error that explains why peers would reject this node's own certificate.
 pub(super) fn unfit(path: &Path, leaf: &Facts, rejection: &Rejection) -> TlsError {
     let place = path.display();
     match &rejection.problem {
@@ -138,7 +140,8 @@ pub(super) fn unfit(path: &Path, leaf: &Facts, rejection: &Rejection) -> TlsErro
             place,
             "the certificate is not meant for this use (extended key usage)",
             format!(
-                "have it issued for servers, and for links between nodes for clients too: {ISSUE_COMMAND}"
+                "have it issued for server authentication, and also for client authentication if it is used \
+                 between nodes: {ISSUE_COMMAND}"
             ),
         ),
         problem => TlsError::new(
@@ -149,7 +152,7 @@ pub(super) fn unfit(path: &Path, leaf: &Facts, rejection: &Rejection) -> TlsErro
     }
 }
 
-/// A whole handshake in memory. The two ends can go on to talk.
+/// Performs a complete handshake in memory and returns the two connected ends.
 pub(super) fn shake_hands(
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
@@ -166,7 +169,7 @@ pub(super) fn shake_hands(
     Ok((client, server))
 }
 
-/// Carries what one end has to say to the other; tells how many bytes that were.
+/// Transfers the pending TLS data from one end to the other. Returns the number of bytes.
 pub(super) fn pass(from: &mut Connection, to: &mut Connection) -> Result<usize, Error> {
     let mut bytes = Vec::new();
     while from.wants_write() {
@@ -190,7 +193,7 @@ mod tests {
     use super::super::tests::{HOST, Place, connect};
     use super::super::{Authority, ClientAuth, links, server};
 
-    /// The one line that an identity gives whose files are wrong.
+    /// Returns the error message for an identity with invalid files.
     fn fault(place: &Place) -> String {
         let fault = server(&place.settings(ClientAuth::None)).unwrap_err().to_string();
         fault.replace(&format!("{}/", place.folder.path().display()), "")

@@ -1,8 +1,10 @@
-//! New certificates without a restart. Whoever keeps the time asks [`Keeper::look`] once a minute, and
-//! [`Keeper::reload`] when an operator wants it now; connections take the present identity when they begin.
+//! Reloads certificates without a restart. The owner calls [`Keeper::look`] once a minute, and
+//! [`Keeper::reload`] when an operator requests it. Each new connection uses the identity that is current
+//! when it starts.
 //!
-//! Contents are compared, not dates or inodes: Kubernetes swaps a symbolic link above the files. Key and certificate
-//! are written one after the other, so a pair that does not fit is no more than a reason to look again.
+//! Changes are detected by file contents rather than timestamps or inodes, because Kubernetes swaps a
+//! symbolic link above the files. The key and the certificate are written one after the other, so a
+//! mismatched pair is simply checked again later.
 
 use std::sync::Arc;
 
@@ -15,25 +17,25 @@ use super::links::{self, LinkIdentity};
 use super::pem::Contents;
 use super::server::{self, ServerIdentity};
 
-/// What a reload has brought. To be logged.
+/// The result of a successful reload, for logging.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reloaded {
-    /// When the new certificate ends, in seconds since 1970.
+    /// Expiry time of the new certificate, in seconds since 1970.
     pub expires_at_s: i64,
-    /// What works, but perhaps not as meant.
+    /// Warnings about settings that work but may be unintended.
     pub warnings: Vec<String>,
 }
 
 type Build<T> = Box<dyn Fn(&Contents, Option<&T>) -> Result<(T, Reloaded), TlsError> + Send>;
 
-/// Keeps an identity up to date with its files. A bad state of them leaves the old identity in place.
+/// Keeps an identity up to date with its files. If the files are invalid, the old identity stays in use.
 pub struct Keeper<T = ServerIdentity> {
     files: Files,
     build: Build<T>,
     current: Arc<ArcSwap<T>>,
-    /// The contents that `current` was built from.
+    /// Fingerprint of the file contents that `current` was built from.
     fingerprint: [u8; 32],
-    /// The last fault told, so that it is not told again each minute.
+    /// The last reported error, so that it is not reported again every minute.
     fault: Option<TlsError>,
 }
 
@@ -53,7 +55,7 @@ impl Keeper<ServerIdentity> {
 }
 
 impl Keeper<LinkIdentity> {
-    /// Loads the identity of a node's links for the first time.
+    /// Loads the identity for a node's peer connections for the first time.
     pub fn for_links(files: Files) -> Result<Self, TlsError> {
         let paths = files.clone();
         Self::of(files, move |contents, _| {
@@ -80,14 +82,14 @@ impl<T> Keeper<T> {
         })
     }
 
-    /// Where connections find the present identity. Stays the same place for good.
+    /// Returns the shared handle to the current identity. The handle stays valid across reloads.
     #[must_use]
     pub fn current(&self) -> Arc<ArcSwap<T>> {
         Arc::clone(&self.current)
     }
 
-    /// Takes over what the files hold now, if that is new. `None` when there is nothing to tell: all is as before,
-    /// or still wrong in the same way.
+    /// Reloads the files if their contents have changed. Returns `None` if there is nothing to report: the
+    /// files are unchanged, or still have the same error.
     pub fn look(&mut self) -> Option<Result<Reloaded, TlsError>> {
         let answer = Contents::read(&self.files).and_then(|contents| {
             if contents.fingerprint() == self.fingerprint {
@@ -108,7 +110,7 @@ impl<T> Keeper<T> {
         }
     }
 
-    /// Takes over what the files hold now, new or not, and always says how that went. Stored sessions are dropped.
+    /// Reloads the files unconditionally and always returns the result. Cached sessions are dropped.
     pub fn reload(&mut self) -> Result<Reloaded, TlsError> {
         let answer = Contents::read(&self.files).and_then(|contents| self.take_over(&contents));
         self.fault = answer.as_ref().err().cloned();
@@ -123,7 +125,8 @@ impl<T> Keeper<T> {
     }
 }
 
-/// Whether the new certificate may stand in for the old one. Another name is more often a mixed-up file than a wish.
+/// Checks that the new certificate may replace the old one. A changed name is more often a wrong file than an
+/// intended change.
 fn succeeds(settings: &TlsSettings, old: &ServerIdentity, new: &ServerIdentity) -> Result<(), TlsError> {
     let place = settings.files.certificate.display();
     if !settings.allow_dn_changes && old.subject != new.subject {
@@ -131,7 +134,7 @@ fn succeeds(settings: &TlsSettings, old: &ServerIdentity, new: &ServerIdentity) 
         return Err(TlsError::new(
             place,
             wrong,
-            "set ssl.allow.dn.changes=true if that is meant, or restart",
+            "set ssl.allow.dn.changes=true if this is intended, or restart",
         ));
     }
     let lost = old.names.iter().find(|name| !new.names.contains(name));
@@ -140,7 +143,7 @@ fn succeeds(settings: &TlsSettings, old: &ServerIdentity, new: &ServerIdentity) 
         return Err(TlsError::new(
             place,
             wrong,
-            "set ssl.allow.san.changes=true if that is meant, or restart",
+            "set ssl.allow.san.changes=true if this is intended, or restart",
         ));
     }
     Ok(())
@@ -212,8 +215,8 @@ mod tests {
         place.write("node.pem", &new.certificate_pem);
         let fault = keeper.look().unwrap().unwrap_err().to_string();
         assert!(fault.contains("is not the key of the certificate"), "{fault}");
-        assert_eq!(keeper.look(), None, "the same fault is told once");
-        assert!(keeper.reload().is_err(), "but always to who asks");
+        assert_eq!(keeper.look(), None, "the same error is reported once");
+        assert!(keeper.reload().is_err(), "an explicit reload always reports it");
         place.write("node.key", "");
         assert!(keeper.look().unwrap().unwrap_err().to_string().contains("is empty"));
         assert_eq!(seen(&place, &current), before);

@@ -1,7 +1,9 @@
-//! What nodes are set up with among each other: one certificate for both directions, shown by both sides.
+//! TLS configuration for peer connections between nodes. Both sides present a certificate, and each node uses
+//! the same one for both directions.
 //!
-//! A certificate of the right authority is not enough. Clients may have one too, so each side must ask
-//! [`is_for_host`] whether the peer's is for the host of the node that the peer says it is.
+//! A certificate from a trusted CA is not sufficient, because clients may have one too. Each side must also
+//! call [`is_for_host`] to check that the peer's certificate covers the host of the node that the peer claims
+//! to be.
 
 use std::sync::Arc;
 
@@ -21,22 +23,23 @@ use super::rejection::ISSUE_COMMAND;
 use super::trust::{Role, Trust};
 use super::verifier::{HostCheck, Verifier};
 
-/// What nodes show each other, ready to use.
+/// A node's TLS identity for peer connections.
 pub struct LinkIdentity {
-    /// For nodes that dial us.
+    /// Configuration for inbound peer connections.
     pub server: Arc<ServerConfig>,
-    /// For dialling other nodes.
+    /// Configuration for outbound peer connections.
     pub client: Arc<ClientConfig>,
-    /// When the certificate ends, in seconds since 1970.
+    /// Expiry time of the certificate, in seconds since 1970.
     pub expires_at_s: i64,
     /// The hosts that the certificate is for (SAN).
     pub names: Vec<String>,
-    /// What works, but perhaps not as meant. To be logged once.
+    /// Warnings about settings that work but may be unintended. Log them once.
     pub warnings: Vec<String>,
 }
 
-/// Reads the files and builds both directions; the number is when the certificate ends, in seconds since 1970.
-/// Sessions are never resumed: links are few, and each must face the present authorities and revocations.
+/// Reads the files and returns the configurations for both directions, and the certificate's expiry time in
+/// seconds since 1970. Sessions are never resumed: peer connections are few, and each must be checked against
+/// the current CAs and revocation lists.
 pub fn links(files: &Files) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>, i64), TlsError> {
     let identity = from_contents(files, &Contents::read(files)?, UnixTime::now())?;
     Ok((identity.server, identity.client, identity.expires_at_s))
@@ -57,8 +60,8 @@ pub(super) fn from_contents(
     let Some(trust) = Trust::load(files, contents, now)?.map(Arc::new) else {
         return Err(TlsError::new(
             "tls.trusted",
-            "is not set, so no node can recognise another",
-            "name the certificate of the authority that signed the nodes': trusted = FILE",
+            "is not set, so nodes cannot verify each other",
+            "set it to the CA that signed the nodes' certificates: trusted = FILE",
         ));
     };
     let place = files.certificate.display();
@@ -105,8 +108,9 @@ pub(super) fn from_contents(
     })
 }
 
-/// Whether a subject alternative name of the certificate covers this host. A wildcard such as `*.example` stands for
-/// one label. The common name does not count: that is where clients have their user names.
+/// Returns whether a subject alternative name of the certificate covers this host. A wildcard such as
+/// `*.example` matches one label. The common name is ignored, because client certificates use it for the user
+/// name.
 #[must_use]
 pub fn is_for_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
     Facts::of(certificate)

@@ -1,5 +1,5 @@
-//! Certificates of our own making, for clusters without another authority. ECDSA P-256 throughout: its signatures
-//! cost a tenth of RSA's, and every client knows it.
+//! Issues certificates for clusters that have no other CA. All keys are ECDSA P-256, whose signatures cost a
+//! tenth as much as RSA's and which every client supports.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,27 +15,28 @@ use super::certificate::{Facts, Name};
 use super::error::TlsError;
 
 const DAY_S: u64 = 24 * 60 * 60;
-/// Dates in certificates end with the year 9999, and nobody plans further than this.
+/// Maximum validity in days. It is longer than anyone needs, and keeps dates below the X.509 limit of the
+/// year 9999.
 const DAYS_MAX: u32 = 36_500;
-/// The clocks of a cluster's machines and of its clients differ by no more, one hopes.
+/// Time by which certificates are backdated, to allow for clock differences among nodes and clients.
 const BACKDATED_S: u64 = 60 * 60;
 /// The longest common name that X.520 allows.
 const COMMON_NAME_CHARS_MAX: usize = 64;
 
-/// Signs certificates for nodes and clients.
+/// A CA that signs certificates for nodes and clients.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate_pem: String,
     expires_at_s: u64,
-    /// Whether clients know this authority, or need its certificate to find the one above it.
+    /// Whether this is a root CA. Otherwise, clients need its certificate to build a chain to the root.
     is_root: bool,
 }
 
 /// A certificate with its key, both PEM.
 pub struct Issued {
-    /// Leaf first, then what leads to the root.
+    /// The certificate chain, leaf first.
     pub certificate_pem: String,
-    /// PKCS#8, the only kind that Java reads. Secret.
+    /// The private key in PKCS#8, the only format that Java reads. Secret.
     pub key_pem: String,
 }
 
@@ -52,7 +53,7 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// A new authority that answers to nobody.
+    /// Creates a self-signed root CA.
     pub fn new(common_name: &str, days: u32) -> Result<Self, TlsError> {
         let (mut params, expires_at_s) = params(common_name, days, u64::MAX)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -62,23 +63,24 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(params, key), certificate_pem, expires_at_s, is_root: true })
     }
 
-    /// An authority made earlier, or somebody else's. The certificate comes first, then those above it, if any.
+    /// Loads an existing CA. `certificate_pem` has the CA's certificate first, followed by its issuers, if
+    /// any.
     pub fn load(certificate_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
         let unusable =
-            |wrong: &str| TlsError::new("certificate of the authority", wrong, "name its PEM file");
+            |wrong: &str| TlsError::new("CA certificate", wrong, "name its PEM file");
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(|_| unusable("holds no PEM certificate"))?;
-        let facts = Facts::of(&certificate).ok_or_else(|| unusable("cannot be understood"))?;
+        let facts = Facts::of(&certificate).ok_or_else(|| unusable("cannot be parsed"))?;
         if !facts.is_ca {
-            return Err(unusable("may not sign others"));
+            return Err(unusable("is not a CA and cannot sign certificates"));
         }
-        // The reason is left out: it could tell something about the key.
+        // Omit the reason, because it could reveal something about the key.
         let key = KeyPair::from_pem(key_pem)
-            .map_err(|_| TlsError::new("key of the authority", "is no PKCS#8 key as PEM", "name its file"))?;
+            .map_err(|_| TlsError::new("CA key", "is not a PKCS#8 key in PEM format", "name its file"))?;
         if facts.public_key != key.subject_public_key_info() {
             return Err(TlsError::new(
-                "key of the authority",
-                "is not that of its certificate",
+                "CA key",
+                "does not match the CA certificate",
                 "name its file",
             ));
         }
@@ -91,26 +93,26 @@ impl Authority {
         })
     }
 
-    /// What clients and nodes must trust.
+    /// Returns the CA certificate, which clients and nodes must trust.
     #[must_use]
     pub fn certificate_pem(&self) -> String {
         self.certificate_pem.clone()
     }
 
-    /// The secret that makes certificates. Whoever has it can be any node.
+    /// Returns the CA's private key. Anyone who has it can impersonate any node.
     #[must_use]
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// For a node: to serve clients, and to link with other nodes in both directions. `hosts` are the names and
-    /// addresses by which others reach it.
+    /// Issues a node certificate, for serving clients and for peer connections in both directions. `hosts`
+    /// are the names and addresses at which the node is reached.
     pub fn node(&self, hosts: &[String], days: u32) -> Result<Issued, TlsError> {
         let Some(first) = hosts.first() else {
             return Err(TlsError::new(
                 "hosts",
-                "none is named",
-                "give the names by which others reach the node",
+                "no host is given",
+                "list the names and addresses at which the node is reached",
             ));
         };
         let common_name: String = first.chars().take(COMMON_NAME_CHARS_MAX).collect();
@@ -127,7 +129,8 @@ impl Authority {
         self.issue(params)
     }
 
-    /// For a client, which becomes `User:CN=common_name`. It names no host, so it can pass for no node.
+    /// Issues a client certificate for the principal `User:CN=common_name`. It names no host, so it cannot be
+    /// used to impersonate a node.
     pub fn client(&self, common_name: &str, days: u32) -> Result<Issued, TlsError> {
         let (mut params, _) = params(common_name, days, self.expires_at_s)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -148,16 +151,17 @@ impl Authority {
     }
 }
 
-/// A subject and a time: from now for so many days, but never past `latest_s`, when the authority ends.
+/// Builds the subject and the validity period: `days` days from now, but not beyond `latest_s`, when the CA
+/// expires.
 fn params(common_name: &str, days: u32, latest_s: u64) -> Result<(CertificateParams, u64), TlsError> {
     let chars = common_name.chars().count();
     if common_name.trim().is_empty() || chars > COMMON_NAME_CHARS_MAX {
         let wrong = format!("has {chars} characters");
-        return Err(TlsError::new("common name", wrong, format!("give it 1 to {COMMON_NAME_CHARS_MAX}")));
+        return Err(TlsError::new("common name", wrong, format!("use 1 to {COMMON_NAME_CHARS_MAX} characters")));
     }
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     if days == 0 || latest_s <= now_s {
-        return Err(TlsError::new("days", "the certificate would be over at once", "allow it more time"));
+        return Err(TlsError::new("days", "the certificate would expire immediately", "specify at least one day, with a CA that has not expired"));
     }
     let expires_at_s = (now_s + u64::from(days.min(DAYS_MAX)) * DAY_S).min(latest_s);
     let mut name = DistinguishedName::new();
@@ -170,7 +174,8 @@ fn params(common_name: &str, days: u32, latest_s: u64) -> Result<(CertificatePar
     Ok((params, expires_at_s))
 }
 
-/// As DNS has it, with the underscores of container names, and `*` for a first label.
+/// Returns whether `name` is an IP address or a DNS name. Underscores, as in container names, and `*` as the
+/// first label are allowed.
 fn is_host(name: &str) -> bool {
     let is_label = |label: &str| {
         !label.is_empty()
@@ -203,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_ends_with_its_authority() {
+    fn certificate_expires_no_later_than_its_ca() {
         let authority = Authority::new("Test CA", 10).unwrap();
         let issued = authority.client("alice", 10_000).unwrap();
         let leaf = CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
@@ -211,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_for_names_that_cannot_be() {
+    fn rejects_invalid_names() {
         let authority = Authority::new("Test CA", 10).unwrap();
         let node = |host: &str| authority.node(&[host.to_owned()], 1);
         for host in ["", "node1:9092", "nöde", "a..b", "a b", "*.*.example"] {
@@ -229,10 +234,10 @@ mod tests {
     fn only_an_authority_with_its_own_key_is_loaded() {
         let (one, other) = (Authority::new("One", 10).unwrap(), Authority::new("Other", 10).unwrap());
         let error = Authority::load(&one.certificate_pem(), &other.key_pem()).unwrap_err().to_string();
-        assert!(error.contains("is not that of its certificate"), "{error}");
+        assert!(error.contains("does not match the CA certificate"), "{error}");
         let leaf = one.client("alice", 1).unwrap();
         let error = Authority::load(&leaf.certificate_pem, &leaf.key_pem).unwrap_err().to_string();
-        assert!(error.contains("may not sign others"), "{error}");
+        assert!(error.contains("is not a CA and cannot sign certificates"), "{error}");
         assert!(Authority::load("", "").is_err());
     }
 }

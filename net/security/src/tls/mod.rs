@@ -1,22 +1,23 @@
-//! Certificates, what rustls is set up with, and the names that certificates give. Opens no socket: `net` drives
-//! the connections, this module only says with which configuration, and who the peer is.
+//! Certificates, rustls configurations, and the names in certificates. This module opens no sockets: `net`
+//! drives the connections, and this module supplies their configuration and identifies the peer.
 //!
 //! # Files, in reading order
-//! 1. [`files`]: which files and choices make up an identity; `error`: the one line that says what is wrong.
-//! 2. `pem`: from files to certificates and keys. `certificate`: what a certificate says of itself.
-//! 3. `identity`: a certificate with its key, tried out before anybody else sees it.
-//! 4. [`mod@server`], [`mod@client`], [`mod@links`]: configurations for listeners, for clients, for nodes among each other.
-//!    `cryptography`: whose code they encrypt with.
-//! 5. `verifier`, `trust`: whether a peer's certificate is accepted, with `path`, `algorithms`, `revocation` and
-//!    `rejection`. [`names`], [`rules`]: from a client's certificate to its principal.
-//! 6. [`keeper`]: new files without a restart.
-//! 7. [`mint`]: certificates of our own making.
+//! 1. [`files`]: the files and settings that make up a TLS identity. `error`: one-line error messages.
+//! 2. `pem`: parses files into certificates and keys. `certificate`: the fields of a certificate.
+//! 3. `identity`: a certificate with its key, validated before it is used.
+//! 4. [`mod@server`], [`mod@client`], [`mod@links`]: configurations for listeners, clients and peer
+//!    connections. `cryptography`: the choice of crypto library.
+//! 5. `verifier`, `trust`: verification of a peer's certificate, with `path`, `algorithms`, `revocation` and
+//!    `rejection`. [`names`], [`rules`]: mapping of a client's certificate to its principal.
+//! 6. [`keeper`]: reloads changed files without a restart.
+//! 7. [`mint`]: issues certificates.
 //!
 //! # Invariants
-//! - Each configuration has its own store of sessions. A resumed session keeps the client's certificate without
-//!   looking at it again, so one that began on another listener, or under other files, must not be found.
-//! - A private key is in no error, no `Debug` and no log line.
-//! - No configuration uses the process's default cryptography: what another crate installs there changes nothing.
+//! - Each configuration has its own session store. A resumed session keeps the client's certificate without
+//!   verifying it again, so a session from another listener, or from before a reload, must not be found.
+//! - A private key never appears in an error, `Debug` output or a log line.
+//! - No configuration uses the process-wide default crypto provider, so a provider installed by another crate
+//!   has no effect.
 
 mod algorithms;
 mod by_name;

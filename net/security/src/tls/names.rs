@@ -1,5 +1,6 @@
-//! From a client's certificate to its principal. Kafka's ACLs hold the subject as Java's `X500Principal.getName()`
-//! writes it, so each character must be the same here, oddities included: other names match nobody's rights.
+//! Maps a client's certificate to its principal. Kafka ACLs contain the subject as Java's
+//! `X500Principal.getName()` formats it, so the output here must match character for character, including its
+//! quirks. Otherwise the name would match no ACL.
 
 use rustls_pki_types::CertificateDer;
 use x509_parser::der_parser::asn1_rs::{Any, Tag};
@@ -11,7 +12,7 @@ use super::error::TlsError;
 pub use super::rules::MappingRules;
 use crate::principal::Principal;
 
-/// The only types that Java writes as words here; all others are written as numbers.
+/// The only attribute types that Java writes as keywords. All others are written as OIDs.
 const WORDS: [(&str, &str); 9] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.6", "C"),
@@ -24,23 +25,24 @@ const WORDS: [(&str, &str); 9] = [
     ("0.9.2342.19200300.100.1.1", "UID"),
 ];
 
-/// Who a certificate is for, in Java's form of RFC 2253: last part first, `CN=alice,O=Example`.
+/// Returns a certificate's subject in Java's form of RFC 2253, last component first: `CN=alice,O=Example`.
 pub fn subject_name(certificate: &CertificateDer<'_>) -> Result<String, TlsError> {
     match X509Certificate::from_der(certificate) {
         Ok((_, parsed)) => Ok(java_name(parsed.subject())),
-        Err(_) => Err(TlsError::new("certificate", "cannot be understood", "have it issued again")),
+        Err(_) => Err(TlsError::new("certificate", "cannot be parsed", "have it issued again")),
     }
 }
 
-/// When a certificate ends, in seconds since 1970; `None` for what is no certificate. A resumed session is not
-/// checked against this by rustls: whoever accepts it must.
+/// Returns a certificate's expiry time in seconds since 1970, or `None` if it is malformed. rustls does not
+/// check expiry for a resumed session, so the caller must.
 #[must_use]
 pub fn expires_at_s(certificate: &CertificateDer<'_>) -> Option<i64> {
     Facts::of(certificate).map(|facts| facts.expires_at_s)
 }
 
-/// Who a client is by the certificates it has shown, leaf first. Without one it is `User:ANONYMOUS`; `None` when no
-/// rule fits its name, and then the connection must be closed.
+/// Returns a client's principal from its certificate chain, leaf first. A client without a certificate is
+/// `User:ANONYMOUS`. Returns `None` if no rule matches the subject, in which case the connection must be
+/// closed.
 #[must_use]
 pub fn principal(certificates: Option<&[CertificateDer<'_>]>, rules: &MappingRules) -> Option<Principal> {
     match certificates.and_then(<[_]>::first) {
@@ -66,8 +68,8 @@ fn java_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     }
 }
 
-/// The value, if its kind is one that Java takes for text. Java 17 still read all kinds as UTF-8, which garbles
-/// umlauts in the old ones; this is how later versions do it.
+/// Returns the value as text if Java treats its type as a string. Java 17 decoded all string types as UTF-8,
+/// which garbles umlauts in the legacy types; this follows later versions.
 fn text_of(value: &Any<'_>) -> Option<String> {
     match value.tag() {
         Tag::Utf8String => Some(String::from_utf8_lossy(value.data).into_owned()),
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_no_rule_fits_gives_no_principal() {
+    fn certificate_that_matches_no_rule_has_no_principal() {
         let authority = super::super::Authority::new("alice", 1).unwrap();
         let leaf =
             rustls_pki_types::pem::PemObject::from_pem_slice(authority.certificate_pem().as_bytes()).unwrap();

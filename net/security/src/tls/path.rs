@@ -1,18 +1,18 @@
-//! Certification path validation (RFC 5280, section 6) by AWS-LC's `X509_verify_cert`: signatures, the CA flag
-//! and `keyCertSign` of every issuer, path length, name constraints, policies and critical extensions.
+//! Certification path validation (RFC 5280, section 6) with AWS-LC's `X509_verify_cert`: signatures, the CA
+//! flag and `keyCertSign` of every issuer, path length, name constraints, policies and critical extensions.
 //!
-//! rustls's own validator rejects X.509 version 1 and takes every trusted certificate for a CA, so it is not used.
-//! Dates, key strength, purposes and revocation are checked in `trust.rs`.
+//! rustls's own validator is not used, because it rejects X.509 version 1 and treats every trusted
+//! certificate as a CA. Dates, key strength, purposes and revocation are checked in `trust.rs`.
 //!
-//! Invariants: this is the only module that calls C. A [`Parsed`] never changes after [`Parsed::new`]. AWS-LC's
-//! error queue, which aws-lc-rs shares, is empty when a function returns.
+//! Invariants: this is the only module that calls C. A [`Parsed`] never changes after [`Parsed::new`].
+//! AWS-LC's error queue, which aws-lc-rs shares, is empty when a function returns.
 
 use std::ffi::{CStr, c_int, c_long, c_ulong};
 use std::ptr::{self, NonNull};
 
 use aws_lc_sys as sys;
 
-/// Certificates between a leaf and its trust anchor.
+/// Maximum number of certificates between a leaf and its trust anchor.
 const DEPTH_MAX: c_int = 8;
 
 /// A certificate as AWS-LC has parsed it.
@@ -54,7 +54,7 @@ impl PathError {
 }
 
 impl Parsed {
-    /// None unless `der` is exactly one certificate.
+    /// Parses `der`. Returns `None` unless it is exactly one certificate.
     pub(super) fn new(der: &[u8]) -> Option<Self> {
         let (mut next, length) = (der.as_ptr(), c_long::try_from(der.len()).ok()?);
         // SAFETY: `next` points to `length` readable bytes. The result is null, or ours to free; it copies them.
@@ -69,8 +69,8 @@ impl Parsed {
         cleared(unsafe { sys::X509_get_extension_flags(self.0.as_ptr()) })
     }
 
-    /// Whether it may sign certificates: it has the CA flag, and `keyCertSign` if it names key usages; or it is a
-    /// self-signed certificate of version 1, which has no extensions to say so.
+    /// Returns whether this certificate may sign others. It must have the CA flag, and `keyCertSign` if it
+    /// lists key usages. A self-signed version 1 certificate also qualifies, since it has no extensions.
     pub(super) fn is_ca(&self) -> bool {
         // SAFETY: `self` owns a valid certificate.
         cleared(unsafe { sys::X509_check_ca(self.0.as_ptr()) }) == 1
@@ -81,7 +81,7 @@ impl Parsed {
         self.flags() & (sys::EXFLAG_INVALID | sys::EXFLAG_CRITICAL).cast_unsigned() == 0
     }
 
-    /// Whether the issuer that it names is the subject of `other`.
+    /// Returns whether this certificate's issuer name is the subject of `other`.
     pub(super) fn names_issuer(&self, other: &Self) -> bool {
         // SAFETY: both certificates are valid, and the names are borrowed from them for this call.
         let order = unsafe {
@@ -93,7 +93,7 @@ impl Parsed {
         cleared(order) == 0
     }
 
-    /// Whether the key of `issuer` has made its signature.
+    /// Returns whether this certificate was signed with the key of `issuer`.
     pub(super) fn is_signed_by(&self, issuer: &Self) -> bool {
         // SAFETY: both certificates are valid. The key is borrowed from `issuer`, and is not used if it is null.
         cleared(unsafe {
@@ -102,8 +102,8 @@ impl Parsed {
         })
     }
 
-    /// Validates a path from this certificate to `anchor`, whatever the time. Returns the positions in
-    /// `intermediates` of the certificates between the two, from the leaf's issuer on.
+    /// Validates a path from this certificate to `anchor`, ignoring validity dates. Returns the indexes in
+    /// `intermediates` of the certificates between the two, starting with the leaf's issuer.
     pub(super) fn path_to(&self, anchor: &Self, intermediates: &[&Self]) -> Result<Vec<usize>, PathError> {
         let failed = PathError(sys::X509_V_ERR_UNSPECIFIED);
         let (trusted, untrusted) =
@@ -125,7 +125,8 @@ impl Parsed {
             sys::X509_STORE_CTX_set0_trusted_stack(raw, trusted.0.cast());
             sys::X509_STORE_CTX_set_flags(raw, c_ulong::from(flags.cast_unsigned()));
             sys::X509_STORE_CTX_set_depth(raw, DEPTH_MAX);
-            // A client's common name is no host name, and a server's does not count under name constraints.
+            // Never check the common name: a client's is not a host name, and a server's is ignored under
+            // name constraints.
             let never = sys::X509_CHECK_FLAG_NEVER_CHECK_SUBJECT.cast_unsigned();
             sys::X509_VERIFY_PARAM_set_hostflags(sys::X509_STORE_CTX_get0_param(raw), never);
             if sys::X509_verify_cert(raw) == 1 {
@@ -176,7 +177,8 @@ struct Context {
 
 impl Drop for Context {
     fn drop(&mut self) {
-        // SAFETY: `self` owns both, and either may be null. The context borrows the store, so it goes first.
+        // SAFETY: `self` owns both, and either may be null. The context borrows the store, so it is freed
+        // first.
         unsafe {
             sys::X509_STORE_CTX_free(self.context);
             sys::X509_STORE_free(self.store);

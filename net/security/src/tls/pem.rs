@@ -1,5 +1,5 @@
-//! From PEM files to certificates and keys. All files of an identity are read once and together, so that what is
-//! compared, checked and served is the same.
+//! Parses PEM files into certificates and keys. All files of an identity are read once, together, so that the
+//! same contents are compared, validated and served.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -15,14 +15,14 @@ use super::certificate::Facts;
 use super::error::TlsError;
 use super::files::Files;
 
-/// What the files of an identity hold. Has no `Debug`: the key is in it.
+/// The contents of an identity's files. It has no `Debug`, because it includes the key.
 pub(super) struct Contents {
     pub certificate: Vec<u8>,
     pub key: Vec<u8>,
     pub trusted: Option<Vec<u8>>,
     pub revoked: Option<Vec<u8>>,
     pub by_name: Vec<Vec<u8>>,
-    /// About keys that others can read.
+    /// Warnings about keys that other users can read.
     pub warnings: Vec<String>,
 }
 
@@ -43,12 +43,12 @@ impl Contents {
         })
     }
 
-    /// Tells one content from another, without keeping the key for it.
+    /// Returns a hash of the contents, so that changes can be detected without keeping the key.
     pub fn fingerprint(&self) -> [u8; 32] {
         let mut context = Context::new(&SHA256);
         let files = [Some(&self.certificate), Some(&self.key), self.trusted.as_ref(), self.revoked.as_ref()];
         for file in files.into_iter().chain(self.by_name.iter().map(Some)) {
-            // The length keeps bytes that move from one file to the next from looking the same.
+            // Include the length, so that moving bytes from one file to the next changes the hash.
             context.update(&file.map_or(u64::MAX, |bytes| bytes.len() as u64).to_be_bytes());
             context.update(file.map_or(&[], Vec::as_slice));
         }
@@ -58,7 +58,7 @@ impl Contents {
     }
 }
 
-/// The text of a file. What is no text stays as it is, so that the error can name its kind.
+/// Reads a file as text. Binary contents are returned unchanged, so that a later error can name their format.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let bytes =
         File::open(expand_home(path)).and_then(file::read_bytes).map_err(|error| unreadable(path, &error))?;
@@ -69,8 +69,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     }
 }
 
-/// A warning if others can read the private key at `path`. It is used all the same: Kubernetes mounts secrets with
-/// mode 0644.
+/// Returns a warning if other users can read the private key at `path`. The key is still used, because
+/// Kubernetes mounts secrets with mode 0644.
 fn exposure(path: &Path) -> Option<String> {
     let about = std::fs::metadata(expand_home(path)).ok()?;
     let (place, mode) = (path.display(), about.mode() & 0o7777);
@@ -89,15 +89,16 @@ fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
     TlsError::new(place, format!("cannot be read: {error}"), remedy)
 }
 
-/// Whether more people than needed can read a key. A file of root may be shared with a group, if we are not root:
-/// Kubernetes hands secrets to a process without rights in this way and in no other.
+/// Returns whether a key's file mode is too permissive. A root-owned file may be group-readable if this
+/// process is not root, because that is the only way for Kubernetes to give secrets to an unprivileged
+/// process.
 fn is_open_to_others(mode: u32, owner: u32, us: Option<u32>) -> bool {
     let by_roots_grace = owner == 0 && us.is_some_and(|us| us != 0);
     let refused = if by_roots_grace { 0o037 } else { 0o077 };
     mode & refused != 0
 }
 
-/// The user this process runs as; asked of the kernel's own files, which saves a call that is not safe Rust.
+/// Returns this process's user id. Reading it from `/proc` avoids an unsafe call.
 fn own_user() -> Option<u32> {
     std::fs::metadata("/proc/self").ok().map(|about| about.uid())
 }
@@ -107,7 +108,7 @@ pub(super) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateD
     let found: Vec<CertificateDer<'static>> = all(path, bytes, "a certificate")?;
     for (index, certificate) in found.iter().enumerate() {
         if Facts::of(certificate).is_none() {
-            let which = format!("certificate {} in it cannot be understood", index + 1);
+            let which = format!("certificate {} in it cannot be parsed", index + 1);
             return Err(TlsError::new(path.display(), which, "have it issued again"));
         }
     }
@@ -126,7 +127,7 @@ pub(super) fn revocations(
 pub(super) fn key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = String::from_utf8_lossy(bytes);
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        let remedy = format!("take it off: openssl pkey -in {} -out NEW_FILE", path.display());
+        let remedy = format!("remove the password: openssl pkey -in {} -out NEW_FILE", path.display());
         return Err(TlsError::new(path.display(), "the private key has a password", remedy));
     }
     PrivateKeyDer::from_pem_slice(bytes).map_err(|error| no_use(path, bytes, "a private key", &error))
@@ -142,20 +143,21 @@ fn all<T: PemObject>(path: &Path, bytes: &[u8], wanted: &str) -> Result<Vec<T>, 
     Ok(found)
 }
 
-/// Why a file gives nothing, by what is in it instead. Names labels only, never content: it may be a key's.
+/// Builds the error for a file that lacks the wanted item, describing what it contains instead. Only PEM
+/// labels are quoted, never contents, which may be a key.
 fn no_use(path: &Path, bytes: &[u8], wanted: &str, error: &pem::Error) -> TlsError {
     let place = path.display();
     if bytes.iter().all(u8::is_ascii_whitespace) {
         return TlsError::new(place, "is empty", format!("write {wanted} into it, as PEM"));
     }
     if !matches!(error, pem::Error::NoItemsFound) {
-        return TlsError::new(place, "is damaged or cut off PEM", "copy the file again");
+        return TlsError::new(place, "is corrupt or truncated PEM", "copy the file again");
     }
     if let Some(label) = first_label(bytes) {
         return TlsError::new(place, format!("holds {label}, not {wanted}"), "name the right file");
     }
     let (what, remedy) =
-        binary_kind(bytes).unwrap_or(("no PEM", "name a file that has a line with -----BEGIN"));
+        binary_kind(bytes).unwrap_or(("not PEM", "name a file that has a line with -----BEGIN"));
     TlsError::new(place, format!("is {what}"), remedy)
 }
 
@@ -190,30 +192,30 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_the_wrong_kind_is_named_for_what_it_is() {
+    fn error_names_the_actual_file_format() {
         assert_eq!(wrong(b" \n"), "node.pem: is empty; write a certificate into it, as PEM");
         assert!(wrong(b"\xFE\xED\xFE\xED\0\0\0\x02").starts_with("node.pem: is a Java keystore; convert"));
         assert!(wrong(b"\x30\x82\x01\x01").starts_with("node.pem: is binary (DER or PKCS12); convert"));
-        assert!(wrong(b"hello").starts_with("node.pem: is no PEM; "));
+        assert!(wrong(b"hello").starts_with("node.pem: is not PEM; "));
         let key = b"-----BEGIN PRIVATE KEY-----\nMDEy\n-----END PRIVATE KEY-----\n";
         assert_eq!(wrong(key), "node.pem: holds PRIVATE KEY, not a certificate; name the right file");
-        assert!(wrong(b"-----BEGIN CERTIFICATE-----\nMDEy\n").contains("is damaged or cut off"));
+        assert!(wrong(b"-----BEGIN CERTIFICATE-----\nMDEy\n").contains("is corrupt or truncated"));
         let nonsense = b"-----BEGIN CERTIFICATE-----\nMDEy\n-----END CERTIFICATE-----\n";
-        assert!(wrong(nonsense).contains("certificate 1 in it cannot be understood"));
+        assert!(wrong(nonsense).contains("certificate 1 in it cannot be parsed"));
     }
 
     #[test]
-    fn a_key_with_a_password_says_how_to_take_it_off() {
+    fn error_for_an_encrypted_key_explains_how_to_decrypt_it() {
         let bytes = b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nMDEy\n-----END ENCRYPTED PRIVATE KEY-----\n";
         let error = key(Path::new("node.key"), bytes).unwrap_err().to_string();
         assert!(
-            error.starts_with("node.key: the private key has a password; take it off: openssl pkey"),
+            error.starts_with("node.key: the private key has a password; remove the password: openssl pkey"),
             "{error}"
         );
     }
 
     #[test]
-    fn who_may_read_a_key() {
+    fn detects_key_files_that_others_can_read() {
         assert!(!is_open_to_others(0o100_600, 7, Some(7)));
         assert!(is_open_to_others(0o100_640, 7, Some(7)));
         assert!(is_open_to_others(0o100_604, 7, Some(7)));

@@ -1,4 +1,4 @@
-//! Why a certificate is rejected, and a command that makes one which is accepted. Pure.
+//! The reasons for rejecting a certificate, and a command that issues an acceptable one. Pure.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use rustls::{CertificateError, OtherError};
 pub(super) const ISSUE_COMMAND: &str = "openssl req -x509 -newkey rsa:2048 -nodes -sha256 -days 365 -CA ca.pem -CAkey ca.key \
     -subj /CN=NAME -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST -keyout new.key -out new.pem";
 
-/// What is wrong with a certificate or its chain. The texts in it are subjects of certificates.
+/// A problem with a certificate or its chain. The strings are certificate subjects.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Problem {
     #[error("it cannot be parsed, or its chain is too long")]
@@ -49,7 +49,7 @@ pub(super) struct Rejection {
 
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The peer chooses the names, and their length.
+        // Truncate the names, because the peer controls their length.
         let text =
             format!("certificate '{:.300}' is rejected: {:.600}", self.subject, self.problem.to_string());
         write!(
@@ -63,7 +63,7 @@ impl fmt::Display for Rejection {
 impl std::error::Error for Rejection {}
 
 impl From<Rejection> for rustls::Error {
-    /// Where TLS has an alert for the problem, the peer gets that one.
+    /// If TLS has a specific alert for the problem, the peer receives that alert.
     fn from(rejection: Rejection) -> Self {
         Self::InvalidCertificate(match rejection.problem {
             Problem::Malformed => CertificateError::BadEncoding,

@@ -1,8 +1,8 @@
 //! The certificate revocation lists of `tls.revoked`. Pure.
 //!
-//! Every list counts, also several of one issuer, and also after its next update is due: a missing or late list
-//! must not lock all clients out, and must not let a revoked one in. The file is the operator's configuration, like
-//! the trusted certificates, so an entry counts without a check of the list's signature.
+//! Every list is applied, even if an issuer has several or a list is past its next update. A missing or
+//! outdated list must neither lock out all clients nor admit a revoked one. The file is operator
+//! configuration, like the trusted certificates, so the lists' signatures are not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -31,7 +31,7 @@ impl Revocations {
                 TlsError::new(path.display(), format!("list {} in it {problem}", index + 1), remedy)
             };
             let (_, list) = CertificateRevocationList::from_der(list)
-                .map_err(|_| wrong("cannot be understood", "have it issued again"))?;
+                .map_err(|_| wrong("cannot be parsed", "have it issued again"))?;
             // The only critical extension of an entry names another issuer.
             if list
                 .iter_revoked_certificates()

@@ -1,12 +1,13 @@
-//! Kafka's `ssl.principal.mapping.rules`: from a certificate's subject to a shorter name.
+//! Kafka's `ssl.principal.mapping.rules`, which map a certificate's subject to a shorter name.
 //!
-//! `RULE:pattern/replacement/` with `L` or `U` behind it for lower or upper case, or `DEFAULT` for the subject as it
-//! is; several are separated by commas, and the first whose pattern matches the whole subject counts. Names come out
-//! as in Kafka, which looks for the pattern again in the subject, from left to right, and replaces each find.
+//! A rule is either `RULE:pattern/replacement/`, optionally followed by `L` or `U` for lower or upper case,
+//! or `DEFAULT` for the unchanged subject. Rules are separated by commas, and the first one whose pattern
+//! matches the whole subject applies. As in Kafka, the pattern is then searched for again from left to right,
+//! and every match is replaced.
 
 use regex::{Captures, Regex, RegexBuilder};
 
-/// Compiled patterns may be this large; a rule is written by an operator, but may still be a mistake.
+/// Maximum size of a compiled pattern. Rules come from an operator, but may still be mistakes.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Rules in the order in which they are tried.
@@ -35,14 +36,14 @@ enum Piece {
 }
 
 impl Default for MappingRules {
-    /// The subject as it is.
+    /// Uses the subject unchanged.
     fn default() -> Self {
         Self { rules: vec![Rule::Default] }
     }
 }
 
 impl MappingRules {
-    /// Reads rules as Kafka writes them; the error says which part is wrong.
+    /// Parses rules in Kafka's syntax. The error says which part is invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut rules = Vec::new();
         let mut rest = text.trim();
@@ -67,12 +68,12 @@ impl MappingRules {
             };
         }
         if rules.is_empty() {
-            return Err("no rule is named, so no certificate would be let in; write DEFAULT".to_owned());
+            return Err("there are no rules, so every certificate would be rejected; write DEFAULT".to_owned());
         }
         Ok(Self { rules })
     }
 
-    /// The name that the first fitting rule gives; `None` when none fits, or when it leaves nothing of the name.
+    /// Returns the name from the first matching rule, or `None` if no rule matches or the result is blank.
     #[must_use]
     pub fn apply(&self, name: &str) -> Option<String> {
         self.rules.iter().find_map(|rule| rule.apply(name)).filter(|name| !name.trim().is_empty())
@@ -94,8 +95,8 @@ impl Rule {
     }
 }
 
-/// As Java's `replaceAll`. Other than the crate's own, it also finds the empty text right behind a find, so that
-/// `.*` is replaced twice.
+/// Works like Java's `replaceAll`. Unlike the regex crate, it also matches the empty string directly after a
+/// match, so `.*` is replaced twice.
 fn replace_all(pattern: &Regex, name: &str, replacement: &[Piece]) -> String {
     let mut replaced = String::new();
     let (mut copied, mut from) = (0, 0);
@@ -104,7 +105,7 @@ fn replace_all(pattern: &Regex, name: &str, replacement: &[Piece]) -> String {
         replaced.push_str(&name[copied..start]);
         replacement.iter().for_each(|piece| piece.write(&found, &mut replaced));
         copied = end;
-        // An empty find must not be found again.
+        // Advance past an empty match, so that it does not match again.
         let step = if start == end { name[end..].chars().next().map_or(1, char::len_utf8) } else { 0 };
         from = end + step;
         if from > name.len() {
@@ -124,7 +125,7 @@ impl Piece {
     }
 }
 
-/// What follows `RULE:`, and the rest behind the rule.
+/// Parses the rule after `RULE:`, and returns it with the remaining text.
 fn pattern_rule(text: &str) -> Result<(Rule, &str), String> {
     let unfinished = || format!("RULE:{text} lacks a '/': write RULE:pattern/replacement/");
     let (pattern, rest) = until_slash(text).ok_or_else(unfinished)?;
@@ -154,14 +155,14 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
 
 fn compile(java: &str, written: &str) -> Result<Regex, String> {
     RegexBuilder::new(java).size_limit(PATTERN_BYTES_MAX).build().map_err(|error| {
-        // The last line of the crate's message says what; those before it draw the place.
+        // The last line of the regex crate's message has the reason; the earlier lines point to the position.
         let text = error.to_string();
         let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        format!("the pattern '{written}' does not work here: {reason}")
+        format!("the pattern '{written}' is invalid or unsupported: {reason}")
     })
 }
 
-/// In Java `\d`, `\w` and `\s` mean ASCII only. Letting more through would give names that Kafka refuses.
+/// Restricts `\d`, `\w` and `\s` to ASCII, as in Java. Matching more would accept names that Kafka rejects.
 fn ascii_classes(pattern: &str) -> String {
     let mut java = String::with_capacity(pattern.len());
     let mut chars = pattern.chars();
@@ -184,8 +185,8 @@ fn ascii_classes(pattern: &str) -> String {
     java
 }
 
-/// Splits a replacement at its `$1`. As in Kafka, a number beyond the pattern's groups loses digits from its end,
-/// and is plain text when nothing helps.
+/// Splits a replacement at group references such as `$1`. As in Kafka, a number above the pattern's group
+/// count is shortened from the right until it fits, and is literal text if it never does.
 fn pieces(replacement: &str, groups: usize) -> Result<Vec<Piece>, String> {
     let mut pieces = Vec::new();
     let mut text = String::new();
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_refused_at_the_start() {
+    fn invalid_rules_are_rejected_at_startup() {
         for (rules, reason) in [
             ("", "write DEFAULT"),
             ("default", "expected DEFAULT or RULE:pattern/replacement/[L|U] at 'default'"),
@@ -286,7 +287,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_breaks_the_reader(rules in "(RULE:|DEFAULT|[a(.*)ö$1\\\\/,LU ]){0,12}", subject in "\\PC{0,20}") {
+        fn parser_never_panics(rules in "(RULE:|DEFAULT|[a(.*)ö$1\\\\/,LU ]){0,12}", subject in "\\PC{0,20}") {
             if let Ok(rules) = MappingRules::parse(&rules) {
                 let _ = rules.apply(&subject);
             }

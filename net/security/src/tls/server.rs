@@ -1,4 +1,5 @@
-//! What a listener is set up with. One configuration belongs to one listener and one state of its files.
+//! The TLS configuration of a listener. Each configuration belongs to one listener and one version of its
+//! files.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,17 +22,17 @@ use super::pem::Contents;
 use super::trust::{Role, Trust};
 use super::verifier::Verifier;
 
-/// Who a listener is, ready to serve.
+/// A listener's TLS identity, ready to serve.
 pub struct ServerIdentity {
-    /// For new connections. Has a store of sessions of its own.
+    /// Configuration for new connections. It has its own session store.
     pub config: Arc<ServerConfig>,
-    /// When the first of its certificates ends, in seconds since 1970.
+    /// Earliest expiry time of the listener's certificates, in seconds since 1970.
     pub expires_at_s: i64,
     /// The hosts that its certificates are for (SAN).
     pub names: Vec<String>,
     /// The certificate's subject, as Java writes it.
     pub subject: String,
-    /// What works, but perhaps not as meant. To be logged once.
+    /// Warnings about settings that work but may be unintended. Log them once.
     pub warnings: Vec<String>,
 }
 
@@ -46,14 +47,14 @@ impl fmt::Debug for ServerIdentity {
 }
 
 impl ServerIdentity {
-    /// Whether clients that dial `host` will take the certificate for it. Those that check no names always do.
+    /// Returns whether a certificate covers `host`. Clients that do not verify host names connect either way.
     #[must_use]
     pub fn serves(&self, host: &str) -> bool {
         cover(&self.names, host)
     }
 }
 
-/// Reads the files and builds the configuration; refuses what clients would refuse.
+/// Reads the files and builds the configuration. Rejects certificates that clients would reject.
 pub fn server(settings: &TlsSettings) -> Result<ServerIdentity, TlsError> {
     from_contents(settings, &Contents::read(&settings.files)?, UnixTime::now())
 }
@@ -99,7 +100,7 @@ pub(super) fn from_contents(
         config.cert_resolver = Arc::new(ByName::new(&identities));
     }
     config.session_storage = sessions(settings.sessions);
-    // Each ticket takes a place in the store: one is enough, as each handshake brings a new one.
+    // Each ticket takes a slot in the session store. One is enough, because every handshake issues a new one.
     config.send_tls13_tickets = 1;
     Ok(ServerIdentity {
         config: Arc::new(config),
@@ -118,12 +119,13 @@ fn build(
 ) -> Result<ServerConfig, TlsError> {
     Ok(ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(versions)
-        .map_err(|error| TlsError::new("ssl.cipher.suites", error, "leave it out"))?
+        .map_err(|error| TlsError::new("ssl.cipher.suites", error, "remove this setting"))?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::clone(&identity.resolver) as _))
 }
 
-/// In the server's memory and not in tickets: what is stored ends with the configuration it belongs to.
+/// Creates the session store. Sessions are kept in server memory rather than in tickets, so that they are
+/// dropped with their configuration.
 fn sessions(count: usize) -> Arc<dyn StoresServerSessions> {
     match count {
         0 => Arc::new(NoServerSessionStorage {}),
@@ -142,15 +144,15 @@ fn verifier(
     let Some(trust) = trust else {
         return Err(TlsError::new(
             "ssl_client_auth",
-            "asks clients for certificates, but no authority is trusted to sign them",
-            "name its certificate: trusted = FILE",
+            "asks clients for certificates, but no trusted CA is configured",
+            "set the CA's certificate: trusted = FILE",
         ));
     };
     Ok(Verifier::of_clients(trust, provider, Role::Client, client_auth == ClientAuth::Required))
 }
 
-/// Shakes hands with ourselves in each version. A key that no cipher suite fits is an error, or a warning when
-/// another version works.
+/// Performs a test handshake in each TLS version. A key that matches no cipher suite is an error, or only a
+/// warning if another version works.
 fn try_out(
     identity: &Identity,
     provider: &Arc<CryptoProvider>,
@@ -161,7 +163,7 @@ fn try_out(
     for &version in versions {
         let client = ClientConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(&[version])
-            .map_err(|error| TlsError::new("ssl.cipher.suites", error, "leave it out"))?
+            .map_err(|error| TlsError::new("ssl.cipher.suites", error, "remove this setting"))?
             .dangerous()
             .with_custom_certificate_verifier(Verifier::of_ourselves(provider))
             .with_no_client_auth();
@@ -174,13 +176,13 @@ fn try_out(
         return Err(TlsError::new(
             "ssl.cipher.suites",
             failures.join(", "),
-            "add suites for the key's kind (ECDSA or RSA), or leave it out",
+            "add suites for the key's type (ECDSA or RSA), or remove this setting",
         ));
     }
     Ok(failures)
 }
 
-/// The versions wanted, without those that have no cipher suite.
+/// Returns the requested TLS versions that have at least one cipher suite.
 fn versions(
     wanted: &[TlsVersion],
     provider: &CryptoProvider,
@@ -198,13 +200,13 @@ fn versions(
         return Err(TlsError::new(
             "ssl.cipher.suites",
             "has no suite for the versions in ssl.enabled.protocols",
-            "add one, or leave it out",
+            "add one, or remove this setting",
         ));
     }
     Ok(versions)
 }
 
-/// rustls's cryptography with the cipher suites of these names, in this order.
+/// Returns the crypto provider, restricted to the named cipher suites in the given order.
 fn provider(ciphers: &[String]) -> Result<CryptoProvider, TlsError> {
     let mut provider = super::cryptography::fastest();
     if ciphers.is_empty() {
@@ -218,7 +220,7 @@ fn provider(ciphers: &[String]) -> Result<CryptoProvider, TlsError> {
                 let names: Vec<String> = known.iter().map(iana_name).collect();
                 TlsError::new(
                     "ssl.cipher.suites",
-                    format!("'{name}' is not offered here"),
+                    format!("'{name}' is not supported"),
                     format!("choose from {}", names.join(", ")),
                 )
             })
@@ -227,7 +229,7 @@ fn provider(ciphers: &[String]) -> Result<CryptoProvider, TlsError> {
     Ok(provider)
 }
 
-/// rustls puts the version into the names of TLS 1.3's suites, everybody else does not.
+/// Returns the IANA name of a suite. Only rustls includes the version in the names of TLS 1.3 suites.
 fn iana_name(suite: &SupportedCipherSuite) -> String {
     format!("{:?}", suite.suite()).replacen("TLS13_", "TLS_", 1)
 }
@@ -239,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_clients_can_know_is_a_warning() {
+    fn chain_that_depends_on_client_trust_gives_a_warning() {
         let place = Place::new();
         let mut settings = place.settings(ClientAuth::None);
         settings.files.trusted = None;
@@ -260,12 +262,12 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_signed_itself_serves_with_a_warning() {
+    fn self_signed_certificate_is_accepted_with_a_warning() {
         let place = Place::new();
         place.write("node.pem", &place.authority.certificate_pem());
         place.write("node.key", &place.authority.key_pem());
         let identity = server(&place.settings(ClientAuth::None)).unwrap();
-        assert!(identity.warnings[0].contains("has signed itself"), "{:?}", identity.warnings);
+        assert!(identity.warnings[0].contains("is self-signed"), "{:?}", identity.warnings);
         assert!(identity.warnings[1].contains("names no host"), "{:?}", identity.warnings);
         assert!(links(&place.files()).unwrap_err().to_string().contains("names no host"));
     }
@@ -284,10 +286,10 @@ mod tests {
             rustls::CipherSuite::TLS13_AES_128_GCM_SHA256
         );
         assert!(
-            with(&["TLS_RSA_WITH_AES_128_CBC_SHA"]).unwrap_err().to_string().contains("is not offered here")
+            with(&["TLS_RSA_WITH_AES_128_CBC_SHA"]).unwrap_err().to_string().contains("is not supported")
         );
         let only_rsa = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
-        assert!(with(&[only_rsa]).unwrap_err().to_string().contains("add suites for the key's kind"));
+        assert!(with(&[only_rsa]).unwrap_err().to_string().contains("add suites for the key's type"));
         assert_eq!(with(&["TLS_AES_128_GCM_SHA256", only_rsa]).unwrap().warnings.len(), 1);
     }
 }

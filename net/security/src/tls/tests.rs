@@ -1,5 +1,5 @@
-//! Whole handshakes in memory: who gets in, and who does not. Certificates come from our own mint, and from rcgen
-//! where they must be wrong.
+//! Complete in-memory handshakes, testing who is accepted and who is rejected. Valid certificates come from
+//! `mint`, and deliberately invalid ones from rcgen.
 
 use std::fs::Permissions;
 use std::io::{Read, Write};
@@ -20,7 +20,7 @@ use super::*;
 /// The name that all test nodes have.
 pub(super) const HOST: &str = "node1.example";
 
-/// An authority, a node that it has signed, and a place for their files.
+/// A CA, a node certificate signed by it, and a directory for their files.
 pub(super) struct Place {
     pub folder: TempDir,
     pub authority: Authority,
@@ -66,7 +66,7 @@ impl Place {
         TlsSettings { files: self.files(), client_auth, ..TlsSettings::default() }
     }
 
-    /// A client that trusts this place, with a certificate or without.
+    /// Creates a client that trusts this CA, with an optional certificate.
     pub fn client(&self, issued: Option<&Issued>) -> Arc<ClientConfig> {
         let identity = issued.map(|issued| {
             (self.write("client.pem", &issued.certificate_pem), self.write("client.key", &issued.key_pem))
@@ -74,7 +74,7 @@ impl Place {
         client(&ClientSettings { trusted: Some(self.path("ca.pem")), identity, verify_host: true }).unwrap()
     }
 
-    /// A certificate that the mint would not make.
+    /// Issues an unusual certificate that `mint` would not issue.
     pub fn odd(&self, change: impl FnOnce(&mut CertificateParams)) -> Issued {
         let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
         params.extended_key_usages =
@@ -159,7 +159,7 @@ fn a_bad_certificate_ends_the_handshake_in_both_modes() {
         for (issued, reason) in
             [(&stranger, "BadSignature"), (&expired, "xpired"), (&servers_only, "Purpose")]
         {
-            // Our own client would refuse to show some of these, so it is built by hand.
+            // Our own client would refuse to present some of these, so build the configuration directly.
             let config =
                 ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
                     .with_safe_default_protocol_versions()
@@ -180,7 +180,7 @@ fn a_bad_certificate_ends_the_handshake_in_both_modes() {
 }
 
 #[test]
-fn a_revoked_certificate_is_turned_away_and_others_are_not() {
+fn rejects_only_the_revoked_certificate() {
     let place = Place::new();
     let (mallory, alice) =
         (place.authority.client("mallory", 1).unwrap(), place.authority.client("alice", 1).unwrap());
@@ -194,7 +194,7 @@ fn a_revoked_certificate_is_turned_away_and_others_are_not() {
     assert!(connect(&place.client(Some(&alice)), &identity.config).is_ok());
 }
 
-/// A list that takes these certificates back.
+/// Returns a CRL that revokes these certificates.
 pub(super) fn revocations(authority: &Authority, issued: &[&Issued]) -> String {
     let revoked_certs = issued
         .iter()
@@ -230,7 +230,7 @@ fn a_session_resumes_on_its_own_listener_and_on_no_other() {
         let nobody = place.client(None);
         let kind = |config: &Arc<ServerConfig>| {
             let (mut client, mut server) = connect(&nobody, config)?;
-            // TLS 1.3 sends what is needed to come back after the handshake.
+            // TLS 1.3 sends the session ticket after the handshake.
             talk(&mut server, &mut client, b"x");
             Ok(server.handshake_kind())
         };
@@ -272,7 +272,7 @@ fn records_may_arrive_cut_at_every_byte() {
 }
 
 #[test]
-fn nodes_know_each_other_and_tell_clients_apart() {
+fn nodes_verify_each_other_and_reject_client_certificates() {
     let place = Place::new();
     let (listening, dialling, expires_at_s) = links(&place.files()).unwrap();
     let (_, server) = connect(&dialling, &listening).unwrap();
@@ -284,23 +284,23 @@ fn nodes_know_each_other_and_tell_clients_apart() {
     assert!(connect(&place.client(None), &listening).is_err());
     let (_, server) =
         connect(&place.client(Some(&place.authority.client(HOST, 1).unwrap())), &listening).unwrap();
-    assert!(!is_for_host(&server.peer_certificates().unwrap()[0], HOST), "a client's common name is no host");
+    assert!(!is_for_host(&server.peer_certificates().unwrap()[0], HOST), "a client's common name is not a host");
 
     let other = place.authority.node(&["node2.example".to_owned(), "*.example".to_owned()], 1).unwrap();
     let wildcard = der(&other.certificate_pem);
     assert!(is_for_host(&wildcard, HOST));
     assert!(
         !is_for_host(&wildcard, "example") && !is_for_host(&wildcard, "a.b.example"),
-        "it stands for one label"
+        "a wildcard matches one label"
     );
     place.issue(&place.authority.node(&["*.example".to_owned()], 1).unwrap());
     let (listening, dialling, _) = links(&place.files()).unwrap();
     assert!(connect(&dialling, &listening).is_ok(), "one certificate for all nodes");
-    assert!(!super::by_name::cover(&["*.0.0.1".to_owned()], "10.0.0.1"), "a wildcard stands for no address");
+    assert!(!super::by_name::cover(&["*.0.0.1".to_owned()], "10.0.0.1"), "a wildcard never matches an address");
 }
 
 #[test]
-fn a_revoked_node_gets_no_link() {
+fn revoked_node_cannot_open_a_peer_connection() {
     let place = Place::new();
     let other = place.authority.node(&["node2.example".to_owned()], 1).unwrap();
     place.write("revoked.pem", &revocations(&place.authority, &[&other]));
@@ -315,10 +315,10 @@ fn a_revoked_node_gets_no_link() {
 }
 
 #[test]
-fn a_client_needs_an_authority_and_may_leave_out_the_host() {
+fn client_needs_a_ca_and_may_skip_host_verification() {
     let place = Place::new();
     let error = client(&ClientSettings::default()).unwrap_err().to_string();
-    assert!(error.contains("the system's list of authorities is not used"), "{error}");
+    assert!(error.contains("the system's list of CAs is not used"), "{error}");
 
     let identity = server(&place.settings(ClientAuth::None)).unwrap();
     assert!(identity.serves(HOST) && identity.serves("10.0.0.1") && !identity.serves("example"));
@@ -330,7 +330,7 @@ fn a_client_needs_an_authority_and_may_leave_out_the_host() {
     assert!(dial(true, "other.example").is_err());
     assert!(dial(false, "other.example").is_ok());
     place.write("ca.pem", &Authority::new("Another CA", 1).unwrap().certificate_pem());
-    assert!(dial(false, HOST).is_err(), "any host, but not any authority");
+    assert!(dial(false, HOST).is_err(), "the CA is verified even without host verification");
 }
 
 #[test]

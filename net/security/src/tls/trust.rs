@@ -1,16 +1,18 @@
-//! Decides whether a certificate chain is trusted, for listeners, peer connections and clients alike. Immutable,
+//! Decides whether a certificate chain is trusted, for listeners, peer connections and clients. Immutable,
 //! and shared by the shards.
 //!
-//! As in Kafka, a certificate is trusted if it is itself in the trust store, or if a path leads to a CA in it.
+//! As in Kafka, a certificate is trusted if it is itself in the trust store, or if it has a valid path to a
+//! CA in the trust store.
 //!
-//! Invariants
-//! - A trusted certificate that is no CA vouches for itself alone.
-//! - A self-signed certificate of version 1 has no CA flag. A node takes it for a CA only if it has issued the
-//!   node's own certificate: otherwise it may as well be a client's.
-//! - Purposes are not checked on a certificate that is itself trusted, as in Kafka.
-//! - Every certificate below the trust anchor is valid now, strongly signed, and allows the use. The anchor's own
-//!   dates and signature do not count (RFC 5280, section 6.1.1), as in Kafka.
-//! - Every key of the path is strong, and no certificate of it is revoked, the anchor included.
+//! Invariants:
+//! - A trusted certificate that is not a CA vouches only for itself.
+//! - A self-signed version 1 certificate has no CA flag. A node treats it as a CA only if it issued the
+//!   node's own certificate, because otherwise it could just as well be a client's certificate.
+//! - As in Kafka, purposes are not checked on a certificate that is itself trusted.
+//! - Every certificate below the trust anchor is currently valid, has a strong signature, and allows the
+//!   intended use. As in Kafka, the anchor's own dates and signature are not checked (RFC 5280, section
+//!   6.1.1).
+//! - Every key on the path is strong and no certificate on it is revoked, including the anchor.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,10 +28,10 @@ use super::pem::{self, Contents};
 use super::rejection::{Problem, Rejection};
 use super::revocation::Revocations;
 
-/// Certificates that a peer may send after its own.
+/// Maximum number of certificates that a peer may send in addition to its own.
 const INTERMEDIATES_MAX: usize = 10;
 
-/// What a certificate is shown for.
+/// The role in which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// A client of a listener.
@@ -44,29 +46,29 @@ pub(super) enum Role {
 #[derive(Debug, Default)]
 pub(super) struct Trust {
     anchors: Vec<(CertificateDer<'static>, Parsed)>,
-    /// Anchors of version 1 that vouch for themselves alone.
+    /// Version 1 anchors that vouch only for themselves.
     not_issuers: Vec<CertificateDer<'static>>,
     revoked: Revocations,
-    /// What works otherwise than it may seem to.
+    /// Warnings about settings that may not behave as expected.
     pub warnings: Vec<String>,
 }
 
-/// A certificate as both parsers see it.
+/// A certificate as parsed by both libraries.
 struct Presented<'a> {
     fields: X509Certificate<'a>,
     parsed: Parsed,
 }
 
 impl Trust {
-    /// `None` when no trust store is named.
+    /// Loads the trust store and revocation lists. Returns `None` if no trust store is configured.
     pub fn load(files: &Files, contents: &Contents, now: UnixTime) -> Result<Option<Self>, TlsError> {
         let (Some(path), Some(bytes)) = (&files.trusted, &contents.trusted) else {
             return match &files.revoked {
                 None => Ok(None),
                 Some(revoked) => Err(TlsError::new(
                     revoked.display(),
-                    "takes back certificates of authorities, but none is trusted",
-                    "name their certificates as well: trusted = FILE",
+                    "is a revocation list, but no trusted CA is configured",
+                    "also set the CA certificates: trusted = FILE",
                 )),
             };
         };
@@ -98,7 +100,8 @@ impl Trust {
             {
                 let (place, subject) = (revoked.display(), ca.subject());
                 warnings.push(format!(
-                    "{place}: has no list of '{subject}', whose certificates are all taken as valid"
+                    "{place}: has no revocation list for '{subject}', so none of its certificates are \
+                     treated as revoked"
                 ));
             }
         }
@@ -108,9 +111,9 @@ impl Trust {
     /// Trusts these certificates; `path` is where they come from.
     pub fn of(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
         let anchor = |(index, der): (usize, CertificateDer<'static>)| {
-            let wrong = || format!("certificate {} in it cannot be understood", index + 1);
+            let wrong = || format!("certificate {} in it cannot be parsed", index + 1);
             let parsed = Parsed::new(&der)
-                .ok_or_else(|| TlsError::new(path.display(), wrong(), "take it out of the file"))?;
+                .ok_or_else(|| TlsError::new(path.display(), wrong(), "remove it from the file"))?;
             Ok((der, parsed))
         };
         let anchors = certificates.into_iter().enumerate().map(anchor).collect::<Result<_, _>>()?;
@@ -128,8 +131,8 @@ impl Trust {
         self.certificates().any(|der| has(der)) || others.iter().any(|der| has(der))
     }
 
-    /// The encoded names by which a client chooses its certificate. Java looks for the issuer of its own among
-    /// them, also where that certificate is trusted itself.
+    /// Returns the encoded names from which a client selects its certificate. Java looks for its
+    /// certificate's issuer among them, even if that certificate is itself trusted.
     pub fn issuer_names(&self) -> Vec<Vec<u8>> {
         let names = |certificate: X509Certificate<'_>| {
             [certificate.subject(), certificate.issuer()].map(|name| name.as_raw().to_vec())
@@ -180,8 +183,8 @@ impl Trust {
             return Err(Problem::Path(format!("it has more than {INTERMEDIATES_MAX} certificates")));
         }
         let others: Vec<_> = others.iter().filter_map(Presented::new).collect();
-        // An unfit intermediate is left out, so that a path around it is found: chains often end with an expired
-        // or SHA-1 root.
+        // Skip an unacceptable intermediate, so that a path without it can be found. Chains often end with an
+        // expired or SHA-1 root.
         let (mut usable, mut problem) = (Vec::new(), None);
         for other in &others {
             let subject = || other.fields.subject().to_string();
@@ -195,8 +198,8 @@ impl Trust {
                 Err(_) => {}
             }
         }
-        // AWS-LC tries one issuer of a name only. So each anchor gets a validation of its own, and where
-        // intermediates are cross-signed, each of them comes first once.
+        // AWS-LC tries only one issuer per name. Each anchor is therefore validated separately, and
+        // cross-signed intermediates are rotated so that each one comes first once.
         let subjects: BTreeSet<_> = usable.iter().map(|one| one.fields.subject().as_raw()).collect();
         let orders = if subjects.len() < usable.len() { usable.len() } else { 1 };
         for (der, anchor) in &self.anchors {
@@ -210,7 +213,7 @@ impl Trust {
                 match self.check_path(&leaf, &usable, der, anchor) {
                     Ok(()) => return Ok(()),
                     Err(Problem::UnknownIssuer(_)) => {}
-                    // An anchor that only has the issuer's name does not hide the real reason.
+                    // An anchor that merely shares the issuer's name must not hide the real reason.
                     Err(Problem::BadSignature) if problem.is_some() => {}
                     Err(other) => problem = Some(other),
                 }
@@ -234,9 +237,10 @@ impl Trust {
         self.check_key(&ca)?;
         let parsed: Vec<&Parsed> = intermediates.iter().map(|one| &one.parsed).collect();
         let path = leaf.parsed.path_to(anchor, &parsed).or_else(|error| {
-            // AWS-LC finds no issuer for a leaf that has its CA's subject and no key identifier, which two
-            // `openssl req` with the same answers make, or that names the serial number of a CA certificate that was
-            // renewed since. Neither makes the path invalid.
+            // AWS-LC finds no issuer in two cases where the path is valid. One is a leaf with the same
+            // subject as its CA and no key identifier, which results from running `openssl req` twice with
+            // the same answers. The other is a leaf that names the serial number of a CA certificate that has
+            // since been renewed.
             let is_direct = error.is_unknown_issuer() && leaf.parsed.names_issuer(anchor);
             let is_plain = ca.name_constraints() == Ok(None)
                 && anchor.has_valid_extensions()
@@ -261,7 +265,7 @@ impl Trust {
         Ok(())
     }
 
-    /// What holds for every certificate below the anchor.
+    /// Runs the checks for every certificate below the anchor.
     fn check_issued(&self, certificate: &X509Certificate<'_>, now_s: i64) -> Result<(), Problem> {
         let subject = || certificate.subject().to_string();
         if now_s > certificate.validity().not_after.timestamp() {
@@ -276,7 +280,7 @@ impl Trust {
         self.check_key(certificate)
     }
 
-    /// What holds for the anchor too.
+    /// Runs the checks that also apply to the anchor.
     fn check_key(&self, certificate: &X509Certificate<'_>) -> Result<(), Problem> {
         if !is_strong_key(certificate.public_key()) {
             return Err(Problem::WeakKey(certificate.subject().to_string()));

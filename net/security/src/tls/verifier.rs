@@ -16,36 +16,37 @@ use super::certificate::{Facts, Name};
 use super::rejection::ISSUE_COMMAND;
 use super::trust::{Role, Trust};
 
-/// Rejections that are logged in one second. Anyone who reaches the port can cause one.
+/// Maximum number of rejections logged per second. Anyone who can reach the port can cause one.
 const LOGGED_PER_SECOND_MAX: u64 = 10;
 
-/// Which host a server's certificate must name.
+/// How a server's certificate is checked against the host name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HostCheck {
-    /// None: `ssl.endpoint.identification.algorithm` is empty.
+    /// No check: `ssl.endpoint.identification.algorithm` is empty.
     Off,
-    /// The one that was dialled, as a subject alternative name.
+    /// The host must be a subject alternative name.
     AlternativeNames,
-    /// The same, or as the common name of a certificate without DNS names, as Kafka's clients take it.
+    /// The host must be a subject alternative name or, as in Kafka's clients, the common name of a
+    /// certificate without DNS names.
     OrCommonName,
 }
 
-/// Checks peers.
+/// Verifies the certificates of peers.
 #[derive(Debug)]
 pub(super) struct Verifier {
-    /// None accepts every chain: for the handshake with ourselves, never for a peer.
+    /// `None` accepts every chain. It is used only for the self-test handshake, never for a peer.
     trust: Option<Arc<Trust>>,
     signatures: HandshakeSignatures,
     role: Role,
     host_check: HostCheck,
     is_required: bool,
     issuers: Vec<DistinguishedName>,
-    /// The second of the last rejection, and how many that second had.
+    /// The second of the last rejection, and the number of rejections in that second.
     logged: (AtomicU64, AtomicU64),
 }
 
 impl Verifier {
-    /// For the certificates of those who connect, in this role.
+    /// Creates a verifier for the certificates of connecting peers in this role.
     pub fn of_clients(
         trust: &Arc<Trust>,
         provider: &CryptoProvider,
@@ -56,12 +57,13 @@ impl Verifier {
         Arc::new(Self { trust: Some(Arc::clone(trust)), role, is_required, issuers, ..Self::new(provider) })
     }
 
-    /// For the certificates of servers.
+    /// Creates a verifier for server certificates.
     pub fn of_servers(trust: &Arc<Trust>, provider: &CryptoProvider, host_check: HostCheck) -> Arc<Self> {
         Arc::new(Self { trust: Some(Arc::clone(trust)), host_check, ..Self::new(provider) })
     }
 
-    /// Checks only that the server has its certificate's key: for trying out our own identity.
+    /// Creates a verifier that checks only that the server has its certificate's key, for testing this node's
+    /// own identity.
     pub fn of_ourselves(provider: &CryptoProvider) -> Arc<Self> {
         Arc::new(Self::new(provider))
     }

@@ -1,4 +1,5 @@
-//! Every API without the rights that it needs, with just these, and with the same on something else.
+//! Tests every API without its required permissions, with exactly those permissions, and with the same
+//! permissions on another resource.
 
 mod requests;
 mod rules;
@@ -34,7 +35,7 @@ use crate::security::identity::Identity;
 
 type Right<'a> = (Operation, ResourceType, &'a str);
 
-/// A client with just these rights.
+/// Returns a client with exactly these permissions.
 fn client(rights: &[Right<'_>]) -> Access {
     client_where(true, rights)
 }
@@ -56,7 +57,7 @@ fn client_where(enforce: bool, rights: &[Right<'_>]) -> Access {
     Access::new(&security, &state, &alice, IpAddr::from([10, 0, 0, 1]), "test")
 }
 
-/// A client with these needs of a request about `parts`.
+/// Returns a client with the permissions in `needs`, for a request that names `parts`.
 fn client_with(needs: &[Need], parts: &[&'static str]) -> Access {
     let rights = needs.iter().flat_map(|(operation, resource, name, _)| {
         let names = if *name == PARTS { parts.to_vec() } else { vec![*name] };
@@ -72,7 +73,7 @@ fn world() -> World {
     world
 }
 
-/// The errors in an answer.
+/// Returns the error codes in a response.
 fn errors(answer: &Response) -> BTreeSet<i16> {
     let code = Regex::new(r"error_code: (-?\d+)").unwrap();
     let shown = format!("{answer:?}");
@@ -87,7 +88,7 @@ fn encoded(rule: &Rule, version: i16, answer: Response) -> Vec<u8> {
     frame.into_slices().concat()
 }
 
-/// Each rule in each version that it is about.
+/// Runs `check` for each rule, in each version that the rule covers.
 fn for_each_rule(check: impl Fn(&Rule, i16)) {
     for rule in rules() {
         let served = rule.api.versions();
@@ -107,7 +108,7 @@ fn every_api_has_a_rule() {
 }
 
 #[test]
-fn just_the_rights_that_are_needed_are_enough() {
+fn required_permissions_are_sufficient() {
     let world = world();
     for_each_rule(|rule, version| {
         let access = client_with(rule.needs, &["mine"]);
@@ -119,10 +120,10 @@ fn just_the_rights_that_are_needed_are_enough() {
     });
 }
 
-/// Whichever right is missing, or is there for something else: its error, and nothing that depends on what
-/// exists.
+/// A permission that is missing, or granted on another resource, gives its specific error, and the response
+/// does not depend on which resources exist.
 #[test]
-fn each_right_that_is_missing_has_its_error() {
+fn each_missing_permission_gives_its_error() {
     let (world, empty) = (world(), World::new());
     for_each_rule(|rule, version| {
         for (missing, (operation, resource, name, code)) in rule.needs.iter().enumerate() {
@@ -152,17 +153,17 @@ fn each_right_that_is_missing_has_its_error() {
                 let is_by_id =
                     version >= 10 || format!("{:?}", (rule.ask)(version, &["mine"])).contains("000007");
                 if !is_by_id {
-                    assert_eq!(bytes, encoded(rule, version, refusal(&empty)), "{at}: it shows what exists");
+                    assert_eq!(bytes, encoded(rule, version, refusal(&empty)), "{at}: the response reveals what exists");
                 }
             }
         }
     });
 }
 
-/// Of a request about two things, one of which the client may use, the handler gets that one, and the answer
-/// has both.
+/// If a request names two resources and the client may use only one, the handler gets that one and the
+/// response covers both.
 #[test]
-fn a_request_goes_on_with_what_may_be_done() {
+fn partly_authorized_request_continues_with_its_allowed_part() {
     let world = world();
     for_each_rule(|rule, version| {
         let ask = |access: &Access, parts: &[&str]| {
@@ -173,7 +174,7 @@ fn a_request_goes_on_with_what_may_be_done() {
         }
         let access = client_with(rule.needs, &["mine"]);
         let Judged::Partly(request, refused) = ask(&access, &["mine", "theirs"]) else {
-            // One key, or all or nothing.
+            // These requests have a single key, or are atomic.
             assert!(
                 matches!(rule.api.name(), "FindCoordinator" | "AddPartitionsToTxn"),
                 "{}",
@@ -182,7 +183,7 @@ fn a_request_goes_on_with_what_may_be_done() {
             return;
         };
         assert_eq!(request, (rule.ask)(version, &["mine"]), "{}", rule.api.name());
-        // What a client without rights is told stands for the answer of the handler.
+        // Use the response for a client without permissions in place of the handler's response.
         let nobody = client_with(&rule.needs[..rule.needs.len() - 1], &[]);
         let (Judged::Refused(Some(answer)) | Judged::Partly(_, answer)) = ask(&nobody, &["mine"]) else {
             panic!("{}", rule.api.name());
@@ -197,9 +198,9 @@ fn a_request_goes_on_with_what_may_be_done() {
     });
 }
 
-/// Without lists, and where they are not enforced.
+/// Covers both disabled ACLs and ACLs that are not enforced.
 #[test]
-fn everything_goes_on_where_nothing_is_to_be_refused() {
+fn everything_is_allowed_unless_acls_are_enforced() {
     let world = world();
     for access in [Access::to_everything(), client_where(false, &[])] {
         for_each_rule(|rule, version| {
@@ -210,7 +211,7 @@ fn everything_goes_on_where_nothing_is_to_be_refused() {
     }
 }
 
-/// Java's producers are idempotent unless told otherwise.
+/// Java producers are idempotent by default.
 #[test]
 fn a_producer_that_may_write_to_one_topic_gets_its_id() {
     let ask = |rights: &[Right<'_>]| {
@@ -222,7 +223,7 @@ fn a_producer_that_may_write_to_one_topic_gets_its_id() {
 }
 
 #[test]
-fn topics_to_delete_show_no_more_than_the_client_may_see() {
+fn delete_topics_errors_reveal_only_what_the_client_may_describe() {
     let world = world();
     let rows = |rights: &[Right<'_>], request: Request| match judge(
         &client(rights),
@@ -253,7 +254,7 @@ fn topics_to_delete_show_no_more_than_the_client_may_see() {
 }
 
 #[test]
-fn listings_leave_out_what_may_not_be_seen() {
+fn listings_omit_what_the_client_may_not_describe() {
     let shown = |rights: &[Right<'_>], answer: Response| {
         let shown = format!("{:?}", finish(&client(rights), answer, None));
         ["mine", "theirs"].map(|name| shown.contains(name))
@@ -286,7 +287,7 @@ fn listings_leave_out_what_may_not_be_seen() {
 }
 
 #[test]
-fn the_configs_of_a_new_topic_need_a_right_of_their_own() {
+fn configs_of_a_new_topic_need_describe_configs() {
     let made = |right| {
         let row = CreatableTopicResult::default().with_name(TopicName(text("mine"))).with_num_partitions(4);
         let answer = Response::CreateTopics(CreateTopicsResponse::default().with_topics(vec![row]));

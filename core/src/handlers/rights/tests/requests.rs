@@ -1,4 +1,4 @@
-//! A request of each API, about the parts that a test names.
+//! Builds a request of each API for the resources (`parts`) that a test names.
 
 use chronik_net::codec::messages::{
     add_partitions_to_txn_request as add_partitions, alter_configs_request as alter_configs,
@@ -12,7 +12,7 @@ use chronik_net::codec::messages::{
 };
 use chronik_net::codec::{Request, StrBytes, TxnMarker, Uuid, WriteTxnMarkersRequest};
 
-/// The group and the transactional id of a request, where they are not its parts.
+/// The group id and transactional id of requests whose `parts` are other resources.
 pub(super) const OWNER: &str = "owner";
 
 /// Names of topics, groups, transactional ids or other things.

@@ -1,4 +1,4 @@
-//! What each API needs: Kafka 4.3.1's rules, error by error.
+//! The permissions that each API requires, with their error codes, as in Kafka 4.3.1.
 
 use chronik_net::codec::{ApiKey as Api, Request};
 use chronik_security::acl::CLUSTER_NAME as IT;
@@ -7,19 +7,19 @@ use chronik_security::acl::ResourceType::{self, Cluster, Group, Topic, Transacti
 
 use super::requests::{self as ask, OWNER};
 
-/// Stands for each name among a request's parts.
+/// Placeholder for each resource name in a request's `parts`.
 pub(super) const PARTS: &str = "";
 
-/// A right, on what, and the error where it is missing.
+/// An operation, its resource type and name, and the error code if the permission is missing.
 pub(super) type Need = (Operation, ResourceType, &'static str, i16);
 
-/// What a request needs: all of these rights. An API has a rule for each set that is enough.
+/// A set of permissions that together authorize a request. An API has one rule for each sufficient set.
 pub(super) struct Rule {
     pub(super) api: Api,
-    /// The first and the last version that the rule is about.
+    /// The first and last version that the rule covers.
     pub(super) versions: (i16, i16),
     pub(super) needs: &'static [Need],
-    /// A request of a version with these parts.
+    /// Builds a request for a version and resource names.
     pub(super) ask: fn(i16, &[&str]) -> Request,
 }
 
@@ -151,7 +151,8 @@ fn about_the_cluster() -> Vec<Rule> {
     ]
 }
 
-/// APIs that are not refused here: for everybody, judged by their handlers, or filtered afterwards.
+/// APIs that `judge` never denies: they are open to everyone, authorized by their handlers, or filtered
+/// afterwards.
 pub(super) const OTHERS: [Api; 25] = [
     Api::ConsumerGroupHeartbeat,
     Api::ConsumerGroupDescribe,

@@ -1,16 +1,16 @@
-//! `chronik-server cluster recover --unsafe`: after the loss of a majority, one stopped node goes on alone
-//! with what it has (core/docs/safety.md, rule 27).
+//! `chronik-server cluster recover --unsafe`: after a majority of the nodes is lost, turns one stopped node
+//! into a single-node cluster with the data that it has (core/docs/safety.md, rule 27).
 //!
-//! Every group that this node has a replica of gets this replica as its only voter, with all entries that it
-//! holds, the uncommitted ones too: they may have been acknowledged. What only the others had is lost. The
-//! other brokers are taken off the list, and with them their replicas; partitions that have none here stay
-//! without a leader until they are deleted.
+//! Each replica on this node becomes the only voter of its Raft group. It keeps all its entries, including
+//! uncommitted ones, because they may have been acknowledged. Entries that only the other nodes had are lost.
+//! The other brokers and their replicas are removed from the metadata. Partitions with no replica on this
+//! node stay leaderless until they are deleted.
 //!
-//! Each replica becomes a new incarnation: a fresh peer id and a leap of the term. If one of the others comes
-//! back with its old data, its messages are addressed to no replica here, and it leads only in an older term.
-//! Its data must be deleted all the same: among themselves the others may be a majority.
+//! Each replica becomes a new incarnation, with a new peer id and a much higher term. If another node returns
+//! with its old data, its messages match no replica here, and it can lead only in an older term. Its data
+//! must still be deleted, because the old nodes could form a majority among themselves.
 //!
-//! Nothing is changed but by one atomic step, the switch to newly written WALs; interrupted, it is run again.
+//! The only change is one atomic switch to newly written WALs. An interrupted recovery can be run again.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -44,24 +44,24 @@ pub struct Recovery<'a> {
     survey: Survey,
 }
 
-/// What goes on here, and what is given up.
+/// A summary of what the recovery keeps and what it abandons.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// The node that goes on.
+    /// The surviving node.
     pub node: NodeId,
-    /// The cluster.
+    /// The cluster id.
     pub cluster_id: String,
-    /// The nodes that are given up.
+    /// The nodes that are removed from the cluster.
     pub others: Vec<NodeId>,
-    /// Partitions that go on here.
+    /// Number of partitions that continue on this node.
     pub kept: usize,
     /// Partitions that have no replica here.
     pub elsewhere: Vec<String>,
-    /// Partitions of which this node has lost something as well, with the reason.
+    /// Partitions whose replica on this node is also corrupt, each with the reason.
     pub damaged: Vec<(String, String)>,
 }
 
-/// Surveys a recovery of this directory: what it would keep and give up. Changes nothing.
+/// Plans the recovery of a data directory and determines what it would keep and abandon. Changes nothing.
 ///
 /// # Errors
 /// See [`RepairError`].
@@ -71,7 +71,7 @@ pub fn survey<'a>(disk: &'a dyn Disk, data_dir: &'a Path) -> Result<Recovery<'a>
     survey_with(disk, data_dir, identity, template)
 }
 
-/// As [`survey`], with a WAL of these sizes.
+/// Like [`survey`], with the WAL sizes from `template`.
 pub(crate) fn survey_with<'a>(
     disk: &'a dyn Disk,
     data_dir: &'a Path,
@@ -97,7 +97,7 @@ pub(crate) fn survey_with<'a>(
 }
 
 impl Recovery<'_> {
-    /// What the recovery keeps and gives up.
+    /// Returns what the recovery keeps and abandons.
     #[must_use]
     pub fn survey(&self) -> &Survey {
         &self.survey
@@ -109,7 +109,7 @@ impl Recovery<'_> {
     /// See [`RepairError`]; nothing has been changed then.
     pub fn carry_out(self) -> Result<Survey, RepairError> {
         let Self { repair, data_dir, identity, template, survey } = self;
-        // ORDER: the files are durable as far as the checkpoint of the new WALs will say.
+        // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
         for (name, salvaged) in &repair.files {
             PartitionLog::sync_salvaged(repair.disk, &repair.store, name, salvaged)?;
         }
@@ -119,7 +119,7 @@ impl Recovery<'_> {
         Ok(survey)
     }
 
-    /// Makes every replica here the only one of its partition. Gives the metadata that say so.
+    /// Makes each replica on this node the only replica of its partition. Returns the updated metadata.
     fn partitions(&mut self, mut state: MetadataState) -> Result<MetadataState, RepairError> {
         let node = self.identity.node;
         let mut builder = SnapshotBuilder::new(node, self.identity.shards, Default::default());
@@ -146,7 +146,7 @@ impl Recovery<'_> {
         Ok(state)
     }
 
-    /// The sound prefix of a group; none when it was never written to.
+    /// Returns the valid prefix of a Raft group's log, or `None` if the group was never written to.
     fn prefix(
         &mut self,
         name: &PartitionIdentity,
@@ -176,7 +176,8 @@ impl Recovery<'_> {
         self.repair.files.extend(prefix.files.map(|files| (name, files)));
     }
 
-    /// The metadata group begins anew where its log ends, with an image that knows of this node alone.
+    /// Restarts the metadata Raft group at the end of its log, from a metadata image that contains only this
+    /// node.
     fn metadata(&mut self, mut prefix: Prefix, mut state: MetadataState) {
         if let Some(reason) = &prefix.damage {
             self.survey.damaged.push((metadata_identity().directory_name(), reason.clone()));
@@ -198,7 +199,7 @@ impl Recovery<'_> {
 }
 
 impl Prefix {
-    /// The term of its last entry.
+    /// Returns the term of the last entry.
     fn last_term(&self) -> Term {
         let in_files = || self.files.as_ref().and_then(|files| files.end).map(|end| end.term);
         let in_wal = self.entries.last().map(|entry| entry.term);
@@ -209,25 +210,25 @@ impl Prefix {
         self.state.hard.term = Term(self.known_term.0 + TERM_LEAP);
         self.state.peer = peer;
         self.state.configuration = sole_voter_configuration(peer);
-        // Changes of members in the log are behind this configuration, committed or not.
+        // This configuration supersedes all membership changes in the log, committed or not.
         self.state.configuration_index = self.last;
     }
 }
 
 fn apply(state: &mut MetadataState, command: &Command) {
     let applied = state.apply(command);
-    assert!(applied.is_ok(), "a recovery made a command that does not fit: {applied:?}");
+    assert!(applied.is_ok(), "recovery produced an invalid metadata command: {applied:?}");
 }
 
-/// The replica is the only one, with a configuration that is newer than all changes of members in its log:
-/// replicas that join later begin with it.
+/// Makes `replica` the partition's only replica. Its configuration is newer than all membership changes in
+/// its log, and replicas that join later start from it.
 fn place_alone(state: &mut MetadataState, id: Uuid, partition: i32, (replica, index): (Replica, RaftIndex)) {
     let replicas = vec![replica];
     apply(state, &Command::PlaceReplicas { id, partition, replicas: replicas.clone() });
     apply(state, &Command::CompletePlacement { id, partition, replicas, index });
 }
 
-/// Takes all other nodes out of the cluster. Gives this node's new id in the metadata group.
+/// Removes all other nodes from the cluster. Returns this node's new peer id in the metadata quorum.
 fn go_alone(state: &mut MetadataState, identity: &Identity) -> PeerId {
     let (node, peer) = (identity.node, state.next_ids().1);
     let directory = Uuid::from_bytes(identity.directory);

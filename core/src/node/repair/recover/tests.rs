@@ -1,6 +1,6 @@
-//! Recoveries of a small made-up node of three on a simulated disk: what goes on, under which names, and that
-//! an interrupted one has changed nothing or all. The whole way, server included, is in
-//! `tests/cluster_cli.rs`.
+//! Recoveries of one synthetic node of a three-node cluster on a simulated disk. They check which replicas
+//! continue and with which peer ids, and that an interrupted recovery is atomic. The end-to-end tests with a
+//! server are in `tests/cluster_cli.rs`.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::*;
 use crate::config::endpoint::Endpoint;
 use crate::metadata::command::{self, PartitionPlacement};
 
-/// The groups of `orders`: two that this node has a replica of, one that it has none of.
+/// The Raft groups of `orders`. This node has replicas of the first two only.
 const GROUPS: [RaftGroupId; 3] = [RaftGroupId(1), RaftGroupId(2), RaftGroupId(3)];
 
 fn register(node: i32) -> Command {
@@ -37,8 +37,8 @@ fn voters(peers: &[u64]) -> GroupState {
     GroupState { hard, peer: peers[0], configuration, ..GroupState::default() }
 }
 
-/// Node 1 of three, with the topic `orders`: five records in each of the two partitions, of which nothing is
-/// known to be committed.
+/// Creates node 1 of three, with the topic `orders`. Each of its two local partitions has five records, none
+/// of which is known to be committed.
 fn node_of_three() -> SimDisk {
     let disk = SimDisk::new(7);
     identity().store(&disk, Path::new(DATA)).unwrap();
@@ -68,7 +68,7 @@ fn node_of_three() -> SimDisk {
     for (group, peers) in GROUPS.iter().zip(&own).take(2) {
         wal.put_state(*group, &voters(peers));
         wal.put_entry(*group, RaftIndex(0), &empty(1, 3, 0));
-        // A change of members that is not to come back once the configuration is another one.
+        // A membership change that must not be applied after the recovery has replaced the configuration.
         wal.put_entry(*group, RaftIndex(1), &configuration_entry(2));
         for number in 0..5 {
             let entry = batch(number + 3, 3, number as i64, &[format!("{group} {number}").into_bytes()]);
@@ -93,14 +93,14 @@ fn run(disk: &SimDisk) -> Result<Survey, RepairError> {
 
 fn metadata_of(disk: &SimDisk) -> (GroupState, MetadataState) {
     let group = recovered(disk).groups[&RaftGroupId::METADATA].clone();
-    assert_eq!(group.entries, [], "all is in the image");
+    assert_eq!(group.entries, [], "all entries are in the metadata image");
     let state = group.state.unwrap();
     let metadata = image::decode(&state.snapshot_data).unwrap();
     (state, metadata)
 }
 
 #[test]
-fn a_survey_tells_and_changes_nothing() {
+fn survey_reports_and_changes_nothing() {
     let disk = node_of_three();
     let before = recovered(&disk);
     let data = Path::new(DATA);
@@ -120,7 +120,7 @@ fn a_survey_tells_and_changes_nothing() {
 }
 
 #[test]
-fn every_replica_goes_on_alone_under_another_name_with_all_that_it_holds() {
+fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
     let disk = node_of_three();
     let before = recovered(&disk);
     run(&disk).unwrap();
@@ -145,13 +145,13 @@ fn every_replica_goes_on_alone_under_another_name_with_all_that_it_holds() {
         assert_eq!(
             state.configuration_index,
             RaftIndex(7),
-            "no change of members in the log counts any more"
+            "earlier membership changes in the log are superseded"
         );
         let partition = &topic.partitions[at];
         assert_eq!(*partition.replicas, [Replica { node: NODE, peer: state.peer }]);
         assert!(!partition.is_reassigning());
     }
-    assert_eq!(topic.partitions[2].replicas.len(), 2, "what has no replica here is left as it was");
+    assert_eq!(topic.partitions[2].replicas.len(), 2, "a partition without a local replica is unchanged");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_second_recovery_finds_one_node() {
 }
 
 #[test]
-fn a_crash_at_any_write_leaves_three_or_one() {
+fn recovery_is_atomic_under_a_crash_at_any_write() {
     let before = node_of_three();
     for step in 1.. {
         let disk = before.crash(Survival::All);
@@ -186,7 +186,7 @@ fn a_crash_at_any_write_leaves_three_or_one() {
 }
 
 #[test]
-fn a_directory_that_was_never_started_is_none() {
+fn rejects_a_directory_that_was_never_started() {
     let disk = SimDisk::new(7);
     assert!(matches!(survey(&disk, Path::new(DATA)), Err(RepairError::NoData(_))));
 }

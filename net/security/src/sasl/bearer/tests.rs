@@ -1,4 +1,4 @@
-//! Tokens of a provider that the tests play themselves.
+//! Tests with tokens from a simulated identity provider.
 
 use std::io::Write;
 
@@ -28,7 +28,7 @@ impl Provider {
     fn rsa(algorithm: Algorithm, kid: &'static str) -> Self {
         let pair = KeyPair::generate(KeySize::Rsa2048).unwrap();
         let pkcs8: Pkcs8V1Der<'_> = pair.as_der().unwrap();
-        // The key proper follows 26 bytes that say that it is one of RSA.
+        // Skip the 26-byte PKCS #8 header that identifies the key as RSA.
         Self { algorithm, private: EncodingKey::from_rsa_der(&pkcs8.as_ref()[26..]), kid }
     }
 
@@ -97,7 +97,7 @@ fn claims() -> Value {
     json!({ "iss": "https://id.example", "aud": "kafka", "sub": "alice", "iat": NOW_S - 10, "exp": NOW_S + 300 })
 }
 
-/// The good claims with one changed; null takes it away.
+/// Returns the valid claims with one claim changed. Null removes the claim.
 fn claims_with(name: &str, value: Value) -> Value {
     let mut claims = claims();
     let map = claims.as_object_mut().unwrap();
@@ -130,7 +130,7 @@ fn check(keys: &Keys, token: &str) -> Result<Login, TokenError> {
 }
 
 #[test]
-fn tokens_of_each_kind_of_key_are_good() {
+fn accepts_tokens_for_each_key_type() {
     let providers =
         [Provider::rsa(Algorithm::RS256, "r"), Provider::rsa(Algorithm::PS512, "p"), Provider::ecdsa("e")];
     let keys = keys_of(&providers.each_ref());
@@ -152,7 +152,7 @@ fn the_token_does_not_choose_how_it_is_checked() {
     let unsigned = message(&json!({ "alg": "none", "kid": "r" }), &claims());
     assert_eq!(check(&keys, &format!("{unsigned}.")), Err(TokenError::Algorithm));
 
-    // The public key is known to all: as a secret for HMAC it would let anybody sign.
+    // The public key is known to everyone, so accepting it as an HMAC secret would let anybody sign tokens.
     let modulus = URL_SAFE_NO_PAD.decode(provider.jwk()["n"].as_str().unwrap()).unwrap();
     let forger =
         Provider { algorithm: Algorithm::HS256, private: EncodingKey::from_secret(&modulus), kid: "r" };
@@ -206,7 +206,7 @@ fn the_name_can_be_in_another_claim() {
 }
 
 #[test]
-fn a_token_that_was_changed_or_cut_is_not_good() {
+fn rejects_modified_or_truncated_token() {
     let provider = Provider::ecdsa("e");
     let keys = keys_of(&[&provider]);
     let token = provider.sign(&claims());
@@ -249,7 +249,7 @@ impl Verifiers for Node {
 }
 
 #[test]
-fn the_exchange_ends_well_with_a_good_token_and_in_two_steps_with_a_bad_one() {
+fn exchange_accepts_a_valid_token_and_rejects_an_invalid_one_in_two_steps() {
     let provider = Provider::ecdsa("e");
     let node = Node(Some(keys_of(&[&provider])));
     let step = |server: &mut Exchange, token: &[u8]| server.step(token, &node, NOW_S * 1000);
@@ -290,13 +290,13 @@ fn any_token() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn arbitrary_text_is_no_token() {
+fn rejects_arbitrary_text() {
     let keys = keys_of(&[&Provider::ecdsa("e")]);
     proptest!(|(token in any_token())| prop_assert!(check(&keys, &token).is_err()));
 }
 
 #[test]
-fn the_thread_ends_with_its_keys() {
+fn refresh_thread_exits_when_the_keys_are_dropped() {
     let keys = keys_of(&[&Provider::ecdsa("e")]);
     let shared = Arc::clone(&keys.shared);
     drop(keys);

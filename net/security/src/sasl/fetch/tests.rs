@@ -11,7 +11,7 @@ use tempfile::NamedTempFile;
 
 use super::*;
 
-/// Gives these answers, one for each connection, and tells which paths were asked for.
+/// Starts a provider that sends these responses, one per connection, and reports the requested paths.
 fn provider(answers: Vec<String>) -> (Source, Receiver<String>, NamedTempFile) {
     let identity = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).unwrap();
     let mut trusted = NamedTempFile::new().unwrap();
@@ -36,7 +36,7 @@ fn provider(answers: Vec<String>) -> (Source, Receiver<String>, NamedTempFile) {
             let tls = ServerConnection::new(Arc::clone(&config)).unwrap();
             let mut stream = BufReader::new(StreamOwned::new(tls, socket));
             let mut head = Vec::new();
-            // A client that does not trust us goes away before it asks.
+            // A client that does not trust the certificate disconnects before sending a request.
             while !head.ends_with(b"\r\n\r\n")
                 && stream.read_until(b'\n', &mut head).is_ok_and(|bytes| bytes > 0)
             {}
@@ -78,11 +78,11 @@ fn a_provider_that_fails_is_an_error() {
     assert!(matches!(source.read(), Err(ReadError::TooLong)));
     assert!(matches!(source.read(), Err(ReadError::Http(ureq::Error::StatusCode(503)))));
     assert!(matches!(source.read(), Err(ReadError::Redirect)), "elsewhere");
-    assert!(matches!(source.read(), Err(ReadError::Redirect)), "for ever");
+    assert!(matches!(source.read(), Err(ReadError::Redirect)), "endless redirects");
 }
 
 #[test]
-fn a_provider_with_an_unknown_certificate_is_not_asked() {
+fn sends_no_request_to_a_provider_with_an_untrusted_certificate() {
     let (source, paths, _trusted) = provider(vec![ok("{}")]);
     let Source::Provider { url, .. } = source else { unreachable!() };
     let (_, _, of_another) = provider(Vec::new());
@@ -92,7 +92,7 @@ fn a_provider_with_an_unknown_certificate_is_not_asked() {
 }
 
 #[test]
-fn nobody_is_followed_to_another_host() {
+fn does_not_follow_redirects_to_another_host() {
     let from = "https://id.example:8443/keys".parse().unwrap();
     let to = |location| redirected(&from, location).map(|url| url.to_string());
     assert_eq!(to("/a?b"), Some("https://id.example:8443/a?b".into()));
