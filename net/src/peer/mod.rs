@@ -4,7 +4,7 @@
 //! This module does not depend on Raft. A frame has a kind, a target shard, a group, a small fixed-size area
 //! and payload slices, none of which are interpreted here. Replies use the other node's own peer connections.
 //! When a peer connection breaks, the frames in flight are lost and the loss is reported. Frames are never
-//! reordered, duplicated or corrupted.
+//! duplicated or corrupted.
 //!
 //! # Files, in reading order
 //! - Pure, and also used by the simulator: [`frame`] (wire format), [`handshake`] (which nodes may connect),
@@ -27,9 +27,10 @@
 //! - 64 KiB: 45 µs, which is 1.45 GB/s.
 //!
 //! # Invariants
-//! - A peer connection delivers frames in the order they were sent, also across reconnects. The exception is
-//!   that other groups' frames may overtake a large frame that is sent in pieces. If a frame is lost, so are
-//!   all frames in flight at that moment, and [`link::LinkEvent::Down`] reports it.
+//! - A peer connection delivers frames in the order they were sent, also across reconnects. The only
+//!   exception is that, while a large frame is sent in pieces, small frames of other groups are sent ahead
+//!   (`pieces.rs`). If a frame is lost, so are all frames in flight at that moment, and
+//!   [`link::LinkEvent::Down`] reports it.
 //! - No data from the network is trusted before its checksum is verified, and no length before its bound is
 //!   checked. Memory is bounded by the limits on queue size, frame size and number of connections.
 //! - No borrow is held across an await, and sending never blocks the pump.
