@@ -1,8 +1,12 @@
 //! Computes one member's next reconciliation step towards its target assignment. Pure.
 //!
+//! A member that owns units outside its target stays at its epoch, in state `Unrevoked`, until it confirms
+//! that it has revoked them. It then moves to the target epoch and is assigned every target unit that is
+//! free. Its state is `Stable` if that is the whole target, and otherwise `Unreleased` until the remaining
+//! units are free.
+//!
 //! ```text
-//! owns units outside its target ─▶ Unrevoked, same epoch ─confirms the revocation───────────────┐
-//! otherwise ─▶ target epoch, with all free target units: Stable, or Unreleased until all are free ◀─┘
+//! Unrevoked (same epoch) ─▶ Unreleased (target epoch) ─▶ Stable (target epoch)
 //! ```
 
 use std::collections::BTreeSet;

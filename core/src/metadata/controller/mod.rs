@@ -11,7 +11,7 @@
 //!              commands empty  ──▶ send the response
 //!              else propose as one batch; when its entry is applied: committed(&state), publish,
 //!              then send the response once each awaited topic `is_ready(snapshot, topic)`, or soon after
-//! leadership lost, or a proposal rejected ──▶ fail waiting requests, drop the controller (or `abandon(&state)`)
+//! leadership lost, or a proposal rejected ──▶ fail the waiting requests, drop the controller
 //! ```
 
 use std::sync::Arc;
