@@ -1,11 +1,12 @@
-//! What a WAL turn costs: a write and an fdatasync on the ring, one write with O_DSYNC there, and both by a
-//! thread that blocks.
+//! Measures the cost of a WAL write in three variants: a write and an fdatasync on io_uring, one O_DSYNC
+//! write on io_uring, and a write and an fdatasync on a blocking thread.
 //!
-//! `cargo run --release -p chronik-wal --example turn_cost -- DIR [TURNS]` writes blocks that were written
-//! before, as WAL turns are, one after the other. "own" is CPU of this process, io-wq threads included;
-//! "machine" that of the whole machine meanwhile. The figures are in `disk::uring`'s module documentation.
+//! `cargo run --release -p chronik-wal --example turn_cost -- DIR [TURNS]` issues TURNS writes, one at a
+//! time. Like the WAL, it overwrites blocks that were written before. "own" is the CPU time of this process,
+//! including io-wq threads; "machine" is the CPU time of the whole machine during the run. The results are in
+//! the module documentation of `disk::uring`.
 
-#![allow(clippy::print_stdout, reason = "the figures are what it is for")]
+#![allow(clippy::print_stdout, reason = "printing the measurements is the purpose of this example")]
 
 use std::error::Error;
 use std::os::fd::{FromRawFd, IntoRawFd};
@@ -22,7 +23,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 
 const FILE_BYTES: u64 = 64 << 20;
 
-/// Own CPU, machine's busy time, both in seconds.
+/// Returns the CPU time of this process and the busy time of the machine, both in seconds.
 fn cpu() -> Outcome<(f64, f64)> {
     // SAFETY: an all-zero rusage is a valid value to be written over.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
@@ -36,7 +37,7 @@ fn cpu() -> Outcome<(f64, f64)> {
     Ok((seconds(usage.ru_utime) + seconds(usage.ru_stime), busy / 100.0))
 }
 
-/// What so many turns took.
+/// Measures the time and CPU that a series of writes takes.
 struct Meter {
     begun: Instant,
     before: (f64, f64),
@@ -57,7 +58,7 @@ impl Meter {
         let after = cpu()?;
         let micros = 1e6 / count as f64;
         println!(
-            "{:5} KiB {what:24} own {:6.1} us   machine {:6.1} us   wall {:6.1} us a turn, worst {:.1} ms",
+            "{:5} KiB {what:24} own {:6.1} us   machine {:6.1} us   wall {:6.1} us per write, worst {:.1} ms",
             turn_bytes >> 10,
             (after.0 - self.before.0) * micros,
             (after.1 - self.before.1) * micros,
@@ -96,7 +97,8 @@ async fn turns(path: &Path, dsync: bool, turn_bytes: usize, count: u64) -> Outco
     Ok(())
 }
 
-/// The same by a thread that blocks, woken by a channel, which rings an eventfd that the shard reads.
+/// Measures writes on a blocking thread. A channel wakes the thread, which signals completion through an
+/// eventfd that the shard reads.
 async fn turns_by_thread(path: &Path, turn_bytes: usize, count: u64) -> Outcome<()> {
     let file = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)?;
     let bell = rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC)?;

@@ -1,12 +1,13 @@
-//! What it costs to put bytes into a partition file, way by way: CPU seconds and wall seconds a GB.
+//! Measures the cost of each way of writing to a partition file, in CPU seconds and wall-clock seconds per
+//! GB.
 //!
-//! `cargo run --release -p chronik-wal --example write_cost -- DIR [MIB] [PIECE_KIB]` writes MIB to a file in
-//! DIR, in pieces, syncing every 64 MiB, once for each way, and then reads it through a mapping. "own" is the
-//! CPU of this process, "machine" that of the whole machine meanwhile (write-back and interrupts run in
-//! kernel threads), which says something on a quiet machine only. The figures are in `partition`'s module
-//! documentation.
+//! For each way, `cargo run --release -p chronik-wal --example write_cost -- DIR [MIB] [PIECE_KIB]` writes
+//! MIB MiB to a file in DIR, in chunks, syncing every 64 MiB, and then reads the file through a memory
+//! mapping. "own" is the CPU time of this process. "machine" is the CPU time of the whole machine during the
+//! run (write-back and interrupts run in kernel threads), which is meaningful only on an idle machine. The
+//! results are in the module documentation of `partition`.
 
-#![allow(clippy::print_stdout, reason = "the figures are what it is for")]
+#![allow(clippy::print_stdout, reason = "printing the measurements is the purpose of this example")]
 
 use std::alloc::{Layout, alloc_zeroed};
 use std::error::Error;
@@ -29,17 +30,17 @@ const RWF_DONTCACHE: i32 = 0x80;
 enum Way {
     /// fallocate of each piece, then pwritev through the page cache.
     Buffered,
-    /// The same over pages that are in the cache already.
+    /// Like `Buffered`, but over pages that are already in the page cache.
     BufferedAgain,
     /// fallocate of each piece, then pwritev with RWF_DONTCACHE.
     DontCache,
-    /// The same, but what is after the last page boundary of the piece goes through the cache.
+    /// Like `DontCache`, but the bytes after the last page boundary of each piece go through the page cache.
     DontCacheSplit,
     /// fallocate of each piece, a copy into an aligned buffer, one O_DIRECT write.
     Direct,
-    /// The same with one fallocate every 16 MiB.
+    /// Like `Direct`, but with one fallocate every 16 MiB.
     DirectAhead,
-    /// Over blocks that were written before.
+    /// O_DIRECT writes over blocks that were written before.
     DirectAgain,
 }
 
@@ -49,7 +50,7 @@ fn aligned(len: usize) -> &'static mut [u8] {
     unsafe { std::slice::from_raw_parts_mut(alloc_zeroed(layout), len) }
 }
 
-/// Own CPU, machine's busy time, both in seconds.
+/// Returns the CPU time of this process and the busy time of the machine, both in seconds.
 fn cpu() -> Outcome<(f64, f64)> {
     // SAFETY: an all-zero rusage is a valid value to be written over.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
@@ -96,7 +97,7 @@ fn write(path: &Path, way: Way, total: u64, piece: usize, source: &[u8], buffer:
         options.custom_flags(libc::O_DIRECT);
     }
     let file = options.open(path)?;
-    // Batches end anywhere; only O_DIRECT wants whole blocks.
+    // Batches can end at any byte; only O_DIRECT requires whole blocks.
     let piece = if direct { piece } else { piece - 1000 };
     let total = total / piece as u64 * piece as u64;
     let run = Run::begin()?;
@@ -152,7 +153,7 @@ fn write_all(file: &File, slices: &[IoSlice<'_>], at: u64, flags: i32) -> Outcom
     }
 }
 
-/// Reads into a buffer that is used again, as a pooled one would be.
+/// Reads the file into one reused buffer, as a buffer pool would.
 fn read_into(path: &Path, what: &str, total: u64, flags: (i32, i32), buffer: &mut [u8]) -> Outcome<()> {
     let file = OpenOptions::new().read(true).custom_flags(flags.0).open(path)?;
     let run = Run::begin()?;
@@ -160,7 +161,7 @@ fn read_into(path: &Path, what: &str, total: u64, flags: (i32, i32), buffer: &mu
     let mut at = 0;
     while at < total {
         let vector = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-        // SAFETY: the vector is to a live buffer.
+        // SAFETY: the iovec points to a live buffer.
         let count =
             unsafe { libc::preadv2(file.as_raw_fd(), &raw const vector, 1, at.cast_signed(), flags.1) };
         let count = u64::try_from(count).map_err(|_| std::io::Error::last_os_error())?;
@@ -183,7 +184,7 @@ fn read(path: &Path, what: &str, total: u64, leave: bool) -> Outcome<()> {
         map.advise_range(memmap2::Advice::PopulateRead, step, 1 << 20)?;
         if leave {
             let mut resident = [0u8; 256];
-            // SAFETY: the step lies within the mapping, and the vector holds a byte a page.
+            // SAFETY: the step lies within the mapping, and the vector holds one byte per page.
             unsafe {
                 libc::mincore(map.as_ptr().add(step).cast_mut().cast(), 1 << 20, resident.as_mut_ptr())
             };
@@ -192,7 +193,7 @@ fn read(path: &Path, what: &str, total: u64, leave: bool) -> Outcome<()> {
         sum = sum
             .wrapping_add(map[step..step + (1 << 20)].iter().step_by(64).map(|&byte| u64::from(byte)).sum());
         if leave {
-            // SAFETY: the mapping is shared and of a file: its pages come back when they are touched.
+            // SAFETY: this is a shared file mapping, so its pages are loaded again on access.
             unsafe { libc::madvise(map.as_ptr().add(step).cast_mut().cast(), 1 << 20, libc::MADV_DONTNEED) };
             // SAFETY: a call that takes no pointer.
             unsafe { libc::posix_fadvise(file.as_raw_fd(), step as i64, 1 << 20, libc::POSIX_FADV_DONTNEED) };
@@ -225,8 +226,8 @@ fn main() -> Outcome<()> {
     ];
     for way in ways {
         if way != Way::BufferedAgain && way != Way::DirectAgain {
-            // Freed pages go back to the host of a virtual machine in a while, and cost a fault there when
-            // used again.
+            // In a virtual machine, freed pages are returned to the host after a delay, and reusing them
+            // costs a page fault on the host.
             let _ = std::fs::remove_file(&path);
             std::thread::sleep(std::time::Duration::from_secs(5));
         }

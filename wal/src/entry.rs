@@ -1,17 +1,19 @@
-//! What a group keeps in its log and beside it: the vocabulary between Raft, the WAL and the partition files.
+//! The log entries and persistent state of a Raft group: the types shared by Raft, the WAL and the partition
+//! files.
 //!
-//! Pure data. `wal` knows no Raft: terms, votes and configurations are numbers and bytes to it.
+//! Pure data. `wal` does not depend on Raft and treats terms, votes and configurations as plain numbers and
+//! bytes.
 
 use bytes::Bytes;
 
 use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
 
-/// What an entry of a group's log is. The numbers are those of the WAL frame and of the `.raft` file.
+/// The kind of a Raft log entry. The numeric values are stored in WAL frames and in the `.raft` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// Appended by a new leader to open its term, or the filler for an entry that compaction removed. No
-    /// payload.
+    /// Appended by a new leader at the start of its term, or a placeholder for an entry that compaction
+    /// removed. No payload.
     Empty = 0,
     /// One Kafka record batch, byte for byte as consumers get it.
     Batch = 1,
@@ -21,13 +23,13 @@ pub enum EntryKind {
     ConfChange = 3,
     /// A Raft joint configuration change, protobuf `ConfChangeV2`.
     ConfChangeV2 = 4,
-    /// Every replica of a compacted topic's partition is compacted up to an offset: tombstones below it may
-    /// go. Payload: the offset, i64 little-endian.
+    /// Records that every replica of a compacted partition is compacted up to an offset, so tombstones below
+    /// that offset may be removed. Payload: the offset, i64 little-endian.
     CompactedTo = 5,
 }
 
 impl EntryKind {
-    /// The kind with this number, if there is one.
+    /// Returns the kind with this numeric value, if there is one.
     #[must_use]
     pub fn from_u8(number: u8) -> Option<Self> {
         Some(match number {
@@ -42,25 +44,25 @@ impl EntryKind {
     }
 }
 
-/// One entry of a group's log.
+/// One entry of a Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its place in the Raft log.
+    /// Index of the entry in the Raft log.
     pub index: RaftIndex,
-    /// The term it was proposed in; for a batch, also the leader epoch within its header.
+    /// The term in which the entry was proposed. For a batch, also the leader epoch in its header.
     pub term: Term,
-    /// What the payload is.
+    /// The kind of payload.
     pub kind: EntryKind,
-    /// A batch's base offset. For every other kind: the offset that the next batch gets.
+    /// The base offset of a batch. For every other kind, the offset that the next batch will get.
     pub base_offset: KafkaOffset,
     /// The payload.
     pub data: Bytes,
 }
 
 impl LogEntry {
-    /// The offset after this entry: what the next batch gets.
+    /// Returns the offset after this entry, which is the base offset of the next batch.
     ///
-    /// Reads a batch's last offset delta (bytes 23..27 of its header, big-endian); any other kind takes no
+    /// Reads a batch's last offset delta (bytes 23..27 of its header, big-endian). Other kinds consume no
     /// offset.
     #[must_use]
     pub fn next_offset(&self) -> KafkaOffset {
@@ -73,7 +75,7 @@ impl LogEntry {
         }
     }
 
-    /// The offset that is the payload, as [`offset_payload`] makes it; none for a payload of another length.
+    /// Decodes a payload created by [`offset_payload`]. Returns `None` if the payload has another length.
     #[must_use]
     pub fn payload_offset(&self) -> Option<KafkaOffset> {
         let field: [u8; 8] = self.data.as_ref().try_into().ok()?;
@@ -81,7 +83,7 @@ impl LogEntry {
     }
 }
 
-/// The payload of [`EntryKind::LogStart`] and [`EntryKind::CompactedTo`].
+/// Encodes the payload of [`EntryKind::LogStart`] and [`EntryKind::CompactedTo`].
 #[must_use]
 pub fn offset_payload(offset: KafkaOffset) -> Bytes {
     Bytes::copy_from_slice(&offset.0.to_le_bytes())
@@ -98,69 +100,75 @@ pub struct HardState {
     pub commit: RaftIndex,
 }
 
-/// Where a group's log begins: everything at or below `index` is gone, by retention or before a snapshot.
+/// The start of a Raft log. All entries at or below `index` have been removed by retention or replaced by a
+/// snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStart {
-    /// The last index that is gone.
+    /// Index of the last removed entry.
     pub index: RaftIndex,
-    /// Its term.
+    /// Term of the last removed entry.
     pub term: Term,
-    /// Kafka's log start offset. May lie within the first batch kept (DeleteRecords cuts at any offset).
+    /// Kafka's log start offset. May be inside the first retained batch, because DeleteRecords accepts any
+    /// offset.
     pub offset: KafkaOffset,
-    /// The offset that the entry after `index` starts at: at most `offset`.
+    /// Base offset of the entry after `index`. At most `offset`.
     pub base_offset: KafkaOffset,
 }
 
-/// The state of a group that must survive beside its entries. Written whole, so that the newest copy is
-/// enough.
+/// The persistent state of a Raft group, apart from its entries. Always written in full, so only the newest
+/// copy is needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
     /// Term, vote, commit.
     pub hard: HardState,
-    /// Where the log begins.
+    /// The start of the Raft log.
     pub log_start: LogStart,
-    /// The applied Raft configuration, opaque here, and the index that it belongs to.
+    /// The applied Raft configuration, opaque to this crate.
     pub configuration: Bytes,
-    /// Index of the entry that made `configuration`; entries at or below are not applied to it again.
+    /// Index of the entry that produced `configuration`. Entries at or below it are not applied to the
+    /// configuration again.
     pub configuration_index: RaftIndex,
     /// This replica's own Raft id.
     pub peer: PeerId,
-    /// State as of the log start, whose entries are no longer in the log (producer state, metadata image).
-    /// Opaque here.
+    /// State as of the log start, derived from entries that are no longer in the Raft log (producer state,
+    /// metadata image). Opaque to this crate.
     pub snapshot_data: Bytes,
 }
 
-/// How far a partition's files hold its log.
+/// The point up to which a partition's log has been written to its files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FlushPoint {
-    /// The last entry in the files.
+    /// Index of the last entry in the files.
     pub index: RaftIndex,
-    /// Its term.
+    /// Term of that entry.
     pub term: Term,
-    /// The offset after it.
+    /// The offset after that entry.
     pub next_offset: KafkaOffset,
-    /// Base offset (file name) of the segment that it lies in.
+    /// Base offset (file name) of the segment that contains that entry.
     pub segment_base: KafkaOffset,
-    /// Bytes of that segment up to and including it.
+    /// Size of that segment up to and including that entry, in bytes.
     pub position: u64,
 }
 
-/// Where the Raft driver puts what must become durable. `ShardWal` is the real one; tests have their own.
+/// The destination for everything that the Raft driver must make durable. `ShardWal` is the production
+/// implementation; tests have their own.
 ///
-/// Everything put since the last turn began lands in the turn that [`LogSink::filling_turn`] names.
+/// Everything added since the last WAL write began is part of the write that [`LogSink::filling_turn`]
+/// returns.
 pub trait LogSink {
-    /// Appends an entry. Any entry of the group at or above its index, put before, is thereby truncated.
-    /// `commit` is the group's commit index as known now.
+    /// Appends an entry. This truncates all previously appended entries of the group at or above its index.
+    /// `commit` is the group's current commit index.
     fn put_entry(&mut self, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry);
-    /// Writes the group's state; replaces the one before.
+    /// Writes the group's state, replacing the previous state.
     fn put_state(&mut self, group: RaftGroupId, state: &GroupState);
-    /// Notes that the group is gone; recovery forgets all of it.
+    /// Records that the group was removed. Recovery discards all its data.
     fn put_removed(&mut self, group: RaftGroupId);
-    /// Notes that the group's log goes on from this state alone: a removal and the state, in one turn.
+    /// Records that the group's Raft log restarts from this state alone. Adds a removal and the state to the
+    /// same WAL write.
     fn put_replaced(&mut self, group: RaftGroupId, state: &GroupState) {
         self.put_removed(group);
         self.put_state(group, state);
     }
-    /// The turn that these go to.
+    /// Returns the number of the WAL write that is being filled.
     fn filling_turn(&self) -> TurnNumber;
 }

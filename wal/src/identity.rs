@@ -1,17 +1,18 @@
-//! `meta.properties`: the owner of the data directory. Durable before the first vote (core/docs/safety.md,
-//! rule 8); read and written at start-up only, over the blocking [`Disk`].
+//! `meta.properties`, which identifies the owner of the data directory. The file is durable before the node's
+//! first vote (core/docs/safety.md, rule 8). It is read and written only at startup, through the blocking
+//! [`Disk`].
 //!
-//! Text in the manner of Kafka's file of the same name, one `key=value` a line, closed by a checksum of the
-//! lines above:
+//! The format follows Kafka's file of the same name: one `key=value` per line, followed by a checksum of the
+//! preceding lines:
 //!
 //! ```text
 //! version=1
-//! cluster.id=            (empty until the first committed metadata entry has minted it)
+//! cluster.id=            (empty until the first committed metadata entry assigns it)
 //! node.id=1
 //! directory.id=0f1e2d3c4b5a69788796a5b4c3d2e1f0
 //! shards=2
-//! wal.switch=0           (1 while `wal.new` is being put in the place of `wal`, see `reshard`)
-//! wal.dir=/fast/chronik  (from version 2 on, and only where the WALs lie elsewhere)
+//! wal.switch=0           (1 while `wal.new` is replacing `wal`, see `reshard`)
+//! wal.dir=/fast/chronik  (since version 2, and only if the WALs are in another directory)
 //! checksum=89abcdef
 //! ```
 
@@ -24,33 +25,34 @@ use crate::disk::{Disk, create_dirs_durably, read_file, replace_file, sync_paren
 use crate::frame::WalIdentity;
 use crate::types::{NodeId, RaftGroupId, ShardId};
 
-/// The newest format of the data directory. A newer one is refused (rule 25).
+/// The newest supported format version of the data directory. Newer versions are rejected (rule 25).
 pub const DIRECTORY_VERSION: u32 = 2;
-/// The format of a data directory that holds its WALs, which every version knows.
+/// Format version of a data directory that contains its own WALs. Every release supports it.
 const WITH_WAL_VERSION: u32 = 1;
-/// More shards than any machine has cores.
+/// Maximum number of shards: more than any machine has cores.
 pub const SHARDS_MAX: u16 = 1024;
-/// The longest file that is read: the format takes some 200 bytes, and a path.
+/// Maximum file size to read. The format needs about 200 bytes plus a path.
 const FILE_MAX: usize = 8192;
-/// The longest path that Linux takes.
+/// Maximum path length on Linux.
 const PATH_MAX: usize = 4095;
-/// A cluster id is Kafka's 22 characters; a foreign one may be longer.
+/// Maximum length of a cluster id. Kafka's ids have 22 characters; ids from elsewhere may be longer.
 const CLUSTER_ID_MAX: usize = 64;
 
 /// The owner of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster; none before this node has joined or formed one.
+    /// The cluster id. `None` until this node has joined or formed a cluster.
     pub cluster_id: Option<String>,
     /// The node's Kafka broker id.
     pub node: NodeId,
-    /// Random, made with the directory.
+    /// A random id, generated when the directory is created.
     pub directory: [u8; 16],
-    /// How many shards the groups are spread over (rule 20).
+    /// Number of shards over which the Raft groups are distributed (rule 20).
     pub shards: u16,
-    /// The WALs of `wal.new`, for `shards` shards, are whole and about to replace those of `wal`.
+    /// Whether the WALs in `wal.new`, written for `shards` shards, are complete and about to replace those in
+    /// `wal`.
     pub wal_switch: bool,
-    /// The directory that `wal` lies in, where that is not the data directory: an absolute path of one line.
+    /// The parent directory of `wal`, if it is not the data directory. An absolute path without line breaks.
     pub wal_dir: Option<PathBuf>,
 }
 
@@ -60,58 +62,61 @@ pub enum IdentityError {
     /// The file cannot be read or written.
     #[error("cannot {what} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The file is damaged.
-    #[error("{} is damaged: {why}; restore it from a copy, or remove the data directory if its replicas are elsewhere", path.display())]
+    /// The file is corrupt.
+    #[error("{} is corrupt: {why}; restore it from a backup, or remove the data directory if its partitions \
+         have replicas on other nodes", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Description of the corruption.
         why: String,
     },
-    /// Written by a newer program.
-    #[error("{} has version {version}, this program knows up to {DIRECTORY_VERSION}; start a newer one", path.display())]
+    /// The file was written by a newer release.
+    #[error("{} has version {version}, but this program supports only versions up to {DIRECTORY_VERSION}; use a \
+         newer release", path.display())]
     NewerVersion {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The version in the file.
         version: u32,
     },
-    /// The directory of another node.
+    /// The directory belongs to another node.
     #[error("{} belongs to node {found}, this is node {expected}; check node_id and data_dir", path.display())]
     OtherNode {
         /// The file.
         path: PathBuf,
-        /// The node that it belongs to.
+        /// The node id in the file.
         found: NodeId,
         /// The id of this node.
         expected: NodeId,
     },
-    /// The directory of another cluster.
-    #[error("{} belongs to cluster {found}, this one is {expected}; a node cannot change clusters with its data", path.display())]
+    /// The directory belongs to another cluster.
+    #[error("{} belongs to cluster {found}, but this cluster is {expected}; a node cannot move to another \
+         cluster with its data", path.display())]
     OtherCluster {
         /// The file.
         path: PathBuf,
-        /// The cluster that it belongs to.
+        /// The cluster id in the file.
         found: String,
         /// The cluster that was expected.
         expected: String,
     },
 }
 
-/// The file of a data directory.
+/// Returns the path of `meta.properties` in a data directory.
 #[must_use]
 pub fn identity_path(data_directory: &Path) -> PathBuf {
     data_directory.join("meta.properties")
 }
 
-/// A new random directory id (a version 4 UUID).
+/// Returns a new random directory id (a version 4 UUID).
 #[must_use]
 pub fn new_directory_id() -> [u8; 16] {
     let mut id: [u8; 16] = rand::random();
@@ -120,8 +125,8 @@ pub fn new_directory_id() -> [u8; 16] {
     id
 }
 
-/// The shard that a group lives on when there are so many. Group 0 is always on shard 0. Fixed for ever: the
-/// WALs are laid out by it.
+/// Returns the shard that owns a Raft group, given the number of shards. Group 0 is always on shard 0. This
+/// mapping must never change, because the WAL layout depends on it.
 #[must_use]
 pub fn shard_of(group: RaftGroupId, shards: u16) -> ShardId {
     let shard = group.0 % u64::from(shards.max(1));
@@ -129,36 +134,36 @@ pub fn shard_of(group: RaftGroupId, shards: u16) -> ShardId {
 }
 
 impl Identity {
-    /// The identity of a new data directory.
+    /// Creates the identity of a new data directory.
     #[must_use]
     pub fn new(node: NodeId, directory: [u8; 16], shards: u16) -> Self {
         Self { cluster_id: None, node, directory, shards, wal_switch: false, wal_dir: None }
     }
 
-    /// The directory that `wal` lies in.
+    /// Returns the parent directory of `wal`.
     #[must_use]
     pub fn wal_root<'a>(&'a self, data_directory: &'a Path) -> &'a Path {
         self.wal_dir.as_deref().unwrap_or(data_directory)
     }
 
-    /// What the WAL of a shard is marked with.
+    /// Returns the identity that is recorded in a shard's WAL.
     #[must_use]
     pub fn wal(&self, shard: ShardId) -> WalIdentity {
         WalIdentity { node: self.node, directory: self.directory, shard }
     }
 
-    /// Reads the identity of a data directory; none when it has none yet.
+    /// Reads the identity of a data directory. Returns `None` if it has none yet.
     ///
     /// # Errors
-    /// When the file cannot be read, is damaged or newer, or names another node.
+    /// If the file cannot be read, is corrupt, has a newer version, or belongs to another node.
     pub fn load(disk: &dyn Disk, data_directory: &Path, node: NodeId) -> Result<Option<Self>, IdentityError> {
         let path = identity_path(data_directory);
         let fail = |source| IdentityError::Io { what: "read", path: path.clone(), source };
         if !disk.exists(&path).map_err(fail)? {
             return Ok(None);
         }
-        // ORDER: nothing is built on an identity, or in a directory beside it, that a power cut might take
-        // back.
+        // ORDER: sync first, so that nothing depends on an identity file, or on a directory next to it, that
+        // a power failure could undo.
         disk.sync_dir(data_directory).map_err(|source| IdentityError::Io {
             what: "fsync",
             path: data_directory.to_path_buf(),
@@ -175,16 +180,16 @@ impl Identity {
         Ok(Some(identity))
     }
 
-    /// Writes the identity durably, replacing the one before; makes the data directory if it is missing.
+    /// Writes the identity durably, replacing the previous one. Creates the data directory if it is missing.
     ///
     /// # Errors
-    /// Of the disk.
+    /// If a disk operation fails.
     pub fn store(&self, disk: &dyn Disk, data_directory: &Path) -> Result<(), IdentityError> {
         let path = identity_path(data_directory);
         let write = || {
             create_dirs_durably(disk, data_directory)?;
-            // A killed process may have made the directory, without a sync of its parent. A process that may
-            // not read the parent did not make the directory.
+            // A killed process may have created the directory without syncing its parent. A process that
+            // lacks permission to read the parent did not create the directory.
             match sync_parent(disk, data_directory) {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                 synced => synced?,
@@ -194,10 +199,10 @@ impl Identity {
         write().map_err(|source| IdentityError::Io { what: "write", path: path.clone(), source })
     }
 
-    /// Checks the cluster id against the one that the node was told or met.
+    /// Checks the stored cluster id against the id that the node was configured with or received from a peer.
     ///
     /// # Errors
-    /// When the directory belongs to another cluster.
+    /// If the directory belongs to another cluster.
     pub fn check_cluster(&self, data_directory: &Path, expected: &str) -> Result<(), IdentityError> {
         match &self.cluster_id {
             Some(found) if found != expected => Err(IdentityError::OtherCluster {
@@ -236,18 +241,18 @@ impl Identity {
         let fields: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
         let field =
             |name: &str| fields.get(name).copied().ok_or_else(|| damaged(&format!("{name} is missing")));
-        // First of all the version: what follows may mean something else in a newer one.
-        let version: u32 = field("version")?.parse().map_err(|_| damaged("version is no number"))?;
+        // Check the version first, because the other fields may have a different meaning in a newer version.
+        let version: u32 = field("version")?.parse().map_err(|_| damaged("version is not a number"))?;
         if version > DIRECTORY_VERSION {
             return Err(ParseFault::Version(version));
         }
         let (body, checksum) = text.split_once("checksum=").ok_or_else(|| damaged("checksum is missing"))?;
         if checksum.trim_end() != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
-            return Err(damaged("the checksum does not fit"));
+            return Err(damaged("the checksum does not match"));
         }
         let cluster_id = field("cluster.id")?;
-        let node: i32 = field("node.id")?.parse().map_err(|_| damaged("node.id is no number"))?;
-        let shards: u16 = field("shards")?.parse().map_err(|_| damaged("shards is no number"))?;
+        let node: i32 = field("node.id")?.parse().map_err(|_| damaged("node.id is not a number"))?;
+        let shards: u16 = field("shards")?.parse().map_err(|_| damaged("shards is not a number"))?;
         let wal_switch = match field("wal.switch")? {
             "0" => false,
             "1" => true,
@@ -255,7 +260,7 @@ impl Identity {
         };
         let wal_dir = fields.get("wal.dir").map(PathBuf::from);
         if wal_dir.as_ref().is_some_and(|path| !is_storable(path)) {
-            return Err(damaged("wal.dir is no absolute path"));
+            return Err(damaged("wal.dir is not an absolute path"));
         }
         if node < 0 || shards == 0 || shards > SHARDS_MAX || cluster_id.len() > CLUSTER_ID_MAX {
             return Err(damaged("a value is out of range"));
@@ -263,7 +268,7 @@ impl Identity {
         Ok(Self {
             cluster_id: (!cluster_id.is_empty()).then(|| cluster_id.to_owned()),
             node: NodeId(node),
-            directory: parse_hex(field("directory.id")?).ok_or_else(|| damaged("directory.id is no id"))?,
+            directory: parse_hex(field("directory.id")?).ok_or_else(|| damaged("directory.id is not a valid id"))?,
             shards,
             wal_switch,
             wal_dir,
@@ -308,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_reads_as_documented() {
+    fn file_has_the_documented_format() {
         let disk = SimDisk::new(1);
         sample().store(&disk, Path::new(DATA)).unwrap();
         let contents = disk.contents(&identity_path(Path::new(DATA))).unwrap();
@@ -322,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wal_elsewhere_makes_a_directory_that_older_versions_refuse() {
+    fn separate_wal_dir_writes_a_version_that_older_releases_reject() {
         let identity = Identity { wal_dir: Some("/fast disk/a=b".into()), ..sample() };
         let disk = SimDisk::new(1);
         identity.store(&disk, Path::new(DATA)).unwrap();

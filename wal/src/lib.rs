@@ -1,36 +1,40 @@
-//! chronik's storage: record batches, the shard WAL, partition files, recovery.
+//! chronik's storage layer: record batches, the shard WAL, partition files and recovery.
 //!
-//! Knows neither Raft nor Kafka requests: terms, votes and configurations are numbers and bytes here.
-//! Everything is pure but for [`disk`], the only place that touches files (and [`disk::uring`], the only one
-//! that knows glommio).
+//! This crate knows nothing about Raft or Kafka requests: terms, votes and configurations are plain numbers
+//! and bytes here. All code is pure except [`disk`], the only module that accesses files. Only
+//! [`disk::uring`] uses glommio.
 //!
 //! ```text
-//! Raft entries ──▶ shard_wal ──▶ one write + one fdatasync a turn         durable: may be acknowledged
-//!       └────────▶ tail (memory) ──committed──▶ partition files, behind   large pieces, synced before a WAL segment is reused
+//! Raft entries ──▶ shard_wal ──▶ one write + one fdatasync per group commit  durable: may be acknowledged
+//!       └────────▶ tail (memory) ──committed──▶ partition files (write-behind)  large chunks, synced before a WAL segment is reused
 //! ```
 //!
+//! In identifiers, a *turn* is one WAL write (group commit), and *placing* is the direct write of a large
+//! batch into its partition file.
+//!
 //! # Files, in reading order
-//! 1. [`types`], [`entry`]: the numbers and the vocabulary shared by all crates.
-//! 2. [`batch`], [`records`], [`compress`]: Kafka's record batch v2: header view, checks, records, codecs.
-//! 3. [`producer_state`], [`epochs`]: what a partition remembers beside its records.
-//! 4. [`disk`]: blocking files behind a trait: the real ones, and simulated ones that tear, lose, flip and
-//!    fill.
-//! 5. [`frame`], [`shard_wal`], [`recovery`]: the WAL of a shard, its bytes, its segments, and reading it
-//!    back. [`write_cache`]: copies of batches that outlive the process until their WAL write is durable.
-//! 6. [`tail`]: the newest entries of a group in memory. 7. [`partition`]: the files of a partition, and
-//!    [`placing`]: what goes straight into them.
-//! 8. [`identity`], [`lock`], [`reshard`]: the owner of the data directory, its lock, a change of the number
+//! 1. [`types`], [`entry`]: the number types and data types shared by all crates.
+//! 2. [`batch`], [`records`], [`compress`]: Kafka's record batch v2: header view, validation, records,
+//!    codecs.
+//! 3. [`producer_state`], [`epochs`]: the state that a partition keeps in addition to its records.
+//! 4. [`disk`]: blocking file I/O behind a trait, with a real implementation and a simulated one that injects
+//!    torn writes, lost writes, bit flips and full disks.
+//! 5. [`frame`], [`shard_wal`], [`recovery`]: the WAL of a shard: its format, its segments and its recovery.
+//!    [`write_cache`]: copies of batches that survive a process crash until their WAL write is durable.
+//! 6. [`tail`]: the newest entries of a Raft group, in memory.
+//! 7. [`partition`]: the files of a partition. [`placing`]: direct writes into these files.
+//! 8. [`identity`], [`lock`], [`reshard`]: the owner of the data directory, its lock, and changing the number
 //!    of shards.
 //!
 //! # Invariants
-//! - A turn is all or nothing; turn n+1 is handed out only when n is durable; a durable block is never
-//!   written again while its segment lives.
-//! - A segment is used again only when all that matters in it is durable elsewhere, which is checked at that
-//!   very moment.
-//! - Partition files hold committed batches only, byte for byte Apache Kafka's, and are never cut while the
-//!   node runs.
-//! - What recovery cannot verify is a torn tail (above every durable mark) or damage (below one): never
-//!   silently skipped.
+//! - A WAL write is atomic. Write n+1 is issued only after write n is durable. A durable block is never
+//!   overwritten while its segment is in use.
+//! - A WAL segment is reused only when all its live data is durable elsewhere. This is checked at the moment
+//!   of reuse.
+//! - Partition files hold only committed batches, byte for byte as Apache Kafka writes them, and are never
+//!   truncated while the node runs.
+//! - Data that recovery cannot verify is either a torn tail (above every durable mark) or corruption (below a
+//!   durable mark). It is never silently skipped.
 //! - Every length read from a disk or a producer is checked before it is used.
 
 pub mod batch;

@@ -1,5 +1,5 @@
-//! The lock on a data directory: one process at a time. Taken first of all at start-up and held until the
-//! process ends; the kernel gives it back however that happens.
+//! The lock that restricts a data directory to one process at a time. It is acquired first at startup and
+//! held until the process exits. The kernel releases it however the process exits.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
 
-/// Holds a data directory as long as it lives.
+/// Holds the lock on a data directory until dropped.
 #[derive(Debug)]
 pub struct DirectoryLock {
     _file: File,
@@ -16,33 +16,33 @@ pub struct DirectoryLock {
 /// Why a data directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error(
-        "{} is in use by another chronik-server{}; stop it, or give this one another data_dir",
+        "{} is in use by another chronik-server{}; stop that server, or configure a different data_dir",
         directory.display(),
         holder.map(|pid| format!(" (process {pid})")).unwrap_or_default()
     )]
     Held {
         /// The data directory.
         directory: PathBuf,
-        /// Its process id, if it could be read.
+        /// Process id of the lock holder, if it could be read.
         holder: Option<u32>,
     },
-    /// The directory cannot be made or written.
-    #[error("cannot lock {}: {source}; may this process write there?", directory.display())]
+    /// The directory cannot be created or written.
+    #[error("cannot lock {}: {source}; check that this process has write permission", directory.display())]
     Io {
         /// The data directory.
         directory: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 impl DirectoryLock {
-    /// Makes the directory if it is missing and locks it, by `flock` on its file `.lock`.
+    /// Creates the directory if it is missing and locks it with `flock` on its `.lock` file.
     ///
     /// # Errors
-    /// When another process holds it, or it cannot be written.
+    /// If another process holds the lock, or the directory is not writable.
     pub fn acquire(directory: &Path) -> Result<Self, LockError> {
         let fail = |source| LockError::Io { directory: directory.to_path_buf(), source };
         std::fs::create_dir_all(directory).map_err(fail)?;
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_held_once_and_the_holder_is_named() {
+    fn second_lock_fails_and_names_the_holder() {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("data");
         let lock = DirectoryLock::acquire(&directory).unwrap();
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_is_no_directory_is_an_error() {
+    fn locking_a_regular_file_is_an_error() {
         let file = tempfile::NamedTempFile::new().unwrap();
         assert!(matches!(DirectoryLock::acquire(file.path()), Err(LockError::Io { .. })));
     }

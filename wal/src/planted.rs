@@ -1,65 +1,66 @@
-//! Bugs planted on purpose: with them the simulator of `tests/` proves that it finds such bugs.
+//! Planted bugs: deliberate faults with which the simulator in `tests/` proves that it detects such bugs.
 //!
-//! The correct code asks for each bug with [`is_planted`], which is `false` at compile time in release
-//! builds. In debug builds a thread may [`plant`] one for itself; only the simulator does.
+//! Production code checks for each bug with [`is_planted`], which is `false` at compile time in release
+//! builds. In debug builds a thread can [`plant`] a bug for itself; only the simulator does so.
 
 #[cfg(debug_assertions)]
 use std::cell::Cell;
 
-/// A bug.
+/// A bug that can be planted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     /// A new term or vote is not written.
     HardStateDropped,
     /// New entries do not replace the old ones at their indexes.
     TruncationSkipped,
-    /// A new leader knows no producers.
+    /// A new leader starts with empty producer state.
     ProducersForgotten,
-    /// A leader without its quorum goes on leading.
+    /// A leader that has lost its quorum does not step down.
     QuorumUnchecked,
-    /// A waiter for an entry accepts any entry at its index.
+    /// A request waiting for an entry accepts any entry at that index.
     WaiterByIndex,
-    /// Retention moves the log start of the leader alone.
+    /// Retention advances the log start on the leader only.
     TrimmedAlone,
-    /// A WAL segment is used again whatever it holds.
+    /// A WAL segment is reused even if it holds live data.
     RecycledEarly,
-    /// A tombstone goes when its time is up, whether or not every replica has it.
+    /// A tombstone is removed when it expires, even if not every replica has it.
     TombstoneRemovedEarly,
-    /// A transaction's end counts as written in a partition before it is committed there.
+    /// A transaction marker counts as written to a partition before it is committed there.
     MarkerNotAwaited,
-    /// Committed records are told apart by markers that are not committed.
+    /// Uncommitted transaction markers determine which records count as committed.
     StableOffsetAhead,
-    /// A transaction begins in a partition without the word of its coordinator.
+    /// A transaction begins in a partition without verification by its coordinator.
     ZombieAdmitted,
-    /// Offsets that were committed in an aborted transaction count.
+    /// Offsets that were committed in an aborted transaction take effect.
     AbortedOffsetsCount,
     /// Records of open transactions are compacted.
     OpenCompacted,
-    /// A turn is taken for whole though a batch that it placed never arrived in its file.
+    /// A WAL write counts as complete although one of its directly written batches never reached its file.
     PlacedUnchecked,
-    /// A turn is durable before the files that it placed batches into are.
+    /// A WAL write counts as durable before the files that received its direct writes are synced.
     PlacedNotSynced,
-    /// Batches are placed into the blocks of others that were replaced.
+    /// Direct writes reuse the blocks of batches that were replaced.
     PlacedTwice,
-    /// A start cuts off the batches that are placed beyond the checkpoint.
+    /// Startup truncates the directly written batches beyond the checkpoint.
     PlacedCutOff,
-    /// A segment is closed before the batches that are placed into it.
+    /// A segment is closed before write-behind has reached the batches written directly into it.
     PlacedLeftBehind,
-    /// A node serves by the rights that it knows, however long ago it heard of changes.
+    /// A node authorizes clients with its ACLs no matter how stale they are.
     RightsOutlived,
-    /// An image takes the place of the metadata log, and the rights from before it go on.
+    /// The old ACLs stay in effect after a metadata image replaces the metadata log.
     RightsOutliveImage,
-    /// A partition goes to a member of a group while another one has still to give it up.
+    /// A partition is assigned to a consumer group member before its previous owner has revoked it.
     AssignedWhileOwned,
     /// A heartbeat is answered before its records are committed.
     HeartbeatAnsweredEarly,
-    /// A member of a group is believed whatever epoch it names.
+    /// A consumer group member is accepted with any member epoch.
     AnyMemberEpoch,
-    /// When a classic group changes its protocol, what its members are still giving up is taken to be free.
+    /// When a classic consumer group changes its protocol, partitions that members are still revoking count
+    /// as unowned.
     ClaimsForgotten,
     /// Records of a share group are delivered and acknowledged before their state is committed.
     ShareAnsweredEarly,
-    /// Records that were acquired when their leader changed count as done.
+    /// Share group records that were in the acquired state during a leader change count as done.
     AcquiredCountAsDone,
     /// A replica that starts from an advanced log start loses the aborted transactions that began below it.
     AbortedForgotten,
@@ -67,21 +68,22 @@ pub enum Bug {
     CatchUpStateLost,
     /// A partition evicts producers when it has many.
     ProducersEvicted,
-    /// A large producer state is cut down to its transactions although no snapshot file has the rest.
+    /// A large producer state is reduced to its transactions although no snapshot file holds the rest.
     ProducerStateCut,
-    /// A transaction is verified by topic name, while its markers go by topic id.
+    /// A transaction is verified by topic name, while its markers use the topic id.
     VerifiedByName,
     /// A leader accepts records although its followers are low on disk space.
     DiskLowIgnored,
-    /// A follower that is out of disk space deletes records only when the entry that says so reaches it.
+    /// A follower that is out of disk space deletes records only when it receives the entry that moves the
+    /// log start.
     LogStartNotShared,
-    /// A node goes on although its data directory lacks entries that it has acknowledged.
+    /// A node keeps running although its data directory lacks entries that it has acknowledged.
     OutdatedDataIgnored,
     /// A batch is acknowledged when a majority of the voters have cached it.
     EarlyByMajority,
     /// A follower's report of cached entries counts as its synced acknowledgement.
     CachedCountsAsMatched,
-    /// A report of cached entries counts although it is of another term.
+    /// A report of cached entries counts although it is from another term.
     CachedInOldTerm,
     /// Batches are acknowledged early before every voter has synced a membership change.
     EarlyAfterChange,
@@ -91,13 +93,13 @@ pub enum Bug {
     CachedBehindGap,
     /// A cached batch is overwritten before its WAL write is durable.
     CacheOverwritten,
-    /// A start writes cached batches over the entries that the log has.
+    /// Startup overwrites existing Raft log entries with cached batches.
     StaleCacheReplayed,
     /// A transactional batch is acknowledged before it is committed.
     TransactionAcknowledgedEarly,
     /// The latest offset leaves out batches that were acknowledged early.
     LatestBehindAcknowledged,
-    /// Early acknowledgements go on while nothing is committed.
+    /// Early acknowledgements continue while nothing is committed.
     CacheWindowUnbounded,
     /// No zeros follow the last batch in a file from the segment pool.
     StaleBytesExposed,
@@ -114,29 +116,29 @@ thread_local! {
     static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-/// Plants a bug in everything that this thread does from now on, or none.
+/// Plants a bug for all subsequent work on this thread. `None` removes it.
 #[cfg(debug_assertions)]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);
 }
 
-/// Whether this bug is planted here.
+/// Returns whether this bug is planted on the current thread.
 #[cfg(debug_assertions)]
 #[must_use]
 pub fn is_planted(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
 }
 
-/// Bugs are planted in debug builds only.
+/// Does nothing: bugs can be planted only in debug builds.
 ///
 /// # Panics
-/// When one is to be planted all the same.
+/// If `bug` is not `None`.
 #[cfg(not(debug_assertions))]
 pub fn plant(bug: Option<Bug>) {
     assert!(bug.is_none(), "bugs are planted in debug builds only");
 }
 
-/// Whether this bug is planted here: never.
+/// Always returns `false` in release builds.
 #[cfg(not(debug_assertions))]
 #[must_use]
 #[inline(always)]

@@ -1,14 +1,14 @@
-//! A start with another number of shards (core/docs/safety.md, rule 20): all WALs are replayed and written
-//! anew, spread over the new shards, before anything is served. Blocks; at start-up only, under the lock of
-//! the data directory.
+//! Changes the number of shards at startup (core/docs/safety.md, rule 20). Before the node serves any
+//! request, all WALs are replayed and rewritten, distributed over the new shards. The functions block. They
+//! run only at startup, while the data directory is locked.
 //!
-//! This order makes it crash-safe: after a crash at any step, the next start sees the old WALs whole or the
-//! new ones whole:
+//! The following order makes the change crash-safe. After a crash at any step, the next startup sees either
+//! the complete old WALs or the complete new ones:
 //!
 //! ```text
-//! 1. write wal.new/<shard>/… whole and synced        meta.properties still says the old count: thrown away
-//! 2. meta.properties: new count, wal.switch=1        from here on the new WALs count
-//! 3. wal → wal.old, wal.new → wal, remove wal.old    finish_switch, at this start or the next one
+//! 1. write and sync all of wal.new/<shard>/…         discarded after a crash: meta.properties has the old count
+//! 2. meta.properties: new count, wal.switch=1        from here on the new WALs are authoritative
+//! 3. wal → wal.old, wal.new → wal, remove wal.old    finish_switch, at this startup or the next one
 //! 4. meta.properties: wal.switch=0
 //! ```
 
@@ -24,31 +24,32 @@ use crate::shard_wal::{PARTITIONS, ShardWal, WalConfig, WalError};
 use crate::types::{RaftGroupId, ShardId};
 use crate::write_cache::recover_with_cache;
 
-/// Why the WALs cannot be spread anew. The old ones are untouched, or the new ones are in place.
+/// Why the WALs cannot be redistributed. Either the old WALs are untouched or the new ones are in place.
 #[derive(Debug, thiserror::Error)]
 pub enum ReshardError {
-    /// Of a WAL.
+    /// A WAL cannot be read or written.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// Of `meta.properties`.
+    /// `meta.properties` cannot be read or written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Of the directories.
+    /// A directory operation failed.
     #[error("cannot put the new WALs in place: {0}")]
     Switch(#[from] io::Error),
-    /// Something is damaged: which replicas are suspect must first be settled with the old number of shards.
+    /// A WAL is corrupt. The affected replicas must first be determined with the old number of shards.
     #[error(
-        "the WAL of shard {0} is damaged; run `chronik-server log repair` before the number of shards is changed"
+        "the WAL of shard {0} is corrupt; run `chronik-server log repair` before changing the number of \
+         shards"
     )]
     Damaged(ShardId),
 }
 
-/// Makes the WALs of a data directory fit `shards`, and finishes what an earlier attempt began. To be called
-/// at every start, after the identity was loaded and before recovery. `template` gives the sizes; its
-/// directory and identity are not used.
+/// Redistributes the WALs of a data directory over `shards` shards, after completing any interrupted earlier
+/// attempt. Call this at every startup, after loading the identity and before recovery. `template` provides
+/// the sizes; its directory and identity are ignored.
 ///
 /// # Errors
-/// See [`ReshardError`]. Nothing is lost; the next start tries again.
+/// See [`ReshardError`]. No data is lost, and the next startup retries.
 pub fn reshard(
     disk: &dyn Disk,
     data_directory: &Path,
@@ -60,24 +61,24 @@ pub fn reshard(
     if identity.shards == shards {
         return Ok(identity);
     }
-    tracing::info!(from = identity.shards, to = shards, "spreading the WALs over another number of shards");
+    tracing::info!(from = identity.shards, to = shards, "redistributing the WALs because the number of shards changed");
     rewrite(disk, data_directory, identity, shards, template, None)
 }
 
-/// The sound rest of a damaged group. Replaces the group that recovery found.
+/// The valid remainder of a corrupt Raft group. Replaces the group that recovery found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mended {
-    /// Its state.
+    /// The group's state.
     pub state: GroupState,
-    /// Up to where its files count; they must be synced up to there.
+    /// The point up to which the group's partition files are valid. They must be synced up to this point.
     pub flushed: Option<FlushPoint>,
-    /// Its entries after that, or after the log start.
+    /// The entries after `flushed`, or after the log start if there is no flush point.
     pub entries: Vec<EntryLocation>,
 }
 
-/// Writes all WALs of a data directory anew, with `mended` in the place of the damaged groups, for `log
-/// repair`. Atomic, as a change of the number of shards is: until the very end the old WALs count, and with
-/// them the damage. A damaged group that is not in `mended` is forgotten.
+/// Rewrites all WALs of a data directory for `log repair`, replacing the corrupt Raft groups with `mended`.
+/// Like a change of the number of shards, this is atomic: the old WALs, including their corruption, stay
+/// authoritative until the final switch. A corrupt group that is not in `mended` is dropped.
 ///
 /// # Errors
 /// See [`ReshardError`].
@@ -110,16 +111,17 @@ fn rewrite(
     }
     create_dirs_durably(disk, &new)?;
     write_all(disk, &root, &identity, shards, template, mended)?;
-    // ORDER: every new WAL is durable, names included, before the identity says that they count.
+    // ORDER: every new WAL is durable, including its directory entries, before the identity file makes the
+    // new WALs authoritative.
     let identity = Identity { shards, wal_switch: true, ..identity };
     identity.store(disk, data_directory)?;
     finish_switch(disk, data_directory, identity)
 }
 
-/// Puts `wal.new` in the place of `wal` if the identity says that it counts.
+/// Replaces `wal` with `wal.new` if the identity records a pending switch.
 ///
 /// # Errors
-/// See [`ReshardError`]; the next call goes on.
+/// See [`ReshardError`]. The next call resumes the switch.
 pub fn finish_switch(
     disk: &dyn Disk,
     data_directory: &Path,
@@ -130,7 +132,8 @@ pub fn finish_switch(
     }
     let root = identity.wal_root(data_directory);
     let [wal, new, old] = ["wal", "wal.new", "wal.old"].map(|name| root.join(name));
-    // ORDER: `wal` gives way only while `wal.new` is there; once that has moved, `wal` is the new one.
+    // ORDER: `wal` is moved away only while `wal.new` exists. Once `wal.new` has been renamed, `wal` holds
+    // the new WALs.
     if disk.exists(&new)? {
         if disk.exists(&wal)? {
             if disk.exists(&old)? {
@@ -167,7 +170,8 @@ fn write_all(
     let mut writers = Vec::new();
     for shard in 0..shards {
         let mut config = shard_config(template, &wal_root.join("wal.new"), identity, ShardId(shard));
-        // Several WALs may go into one: it is over its bound then until its shard has recycled.
+        // Several WALs may be merged into one, which then exceeds its size limit until its shard has recycled
+        // segments.
         config.wal_max_bytes = u64::MAX / 4;
         let wal = ShardWal::open(disk, config, &mut Recovered::nothing())?;
         writers.push((wal, Vec::new()));
@@ -224,7 +228,7 @@ fn copy_group(
     }
     let segment = from.flushed.map(|point| point.segment_base);
     for location in &from.entries {
-        // What is placed stays where it is: the files begin at the same checkpoint.
+        // Directly written batches stay where they are, because the partition files keep the same checkpoint.
         match location.place {
             Some(place) if Some(place.segment_base) == segment => {
                 wal.copy_placed(reader.frame(group, location)?);
@@ -260,7 +264,7 @@ mod tests {
         Identity::new(wal.node, wal.directory, 1)
     }
 
-    /// A data directory of one shard with a log in it, and what the log holds.
+    /// Returns a data directory with one shard and a non-empty WAL, and a model of the WAL's contents.
     fn with_a_log(seed: u64) -> (SimDisk, Model) {
         let mut rig = Rig::fresh(seed);
         rig.script(25).unwrap();
@@ -275,7 +279,7 @@ mod tests {
         reshard(disk, Path::new(DATA), identity, shards, &small_config())
     }
 
-    /// All groups of all shards, each on the shard that it belongs to.
+    /// Returns the Raft groups of all shards, and checks that each is on the right shard.
     fn all_groups(disk: &SimDisk, shards: u16) -> Model {
         let identity = Identity::load(disk, Path::new(DATA), NodeId(1)).unwrap().unwrap();
         assert_eq!((identity.shards, identity.wal_switch), (shards, false));
@@ -290,7 +294,8 @@ mod tests {
         without_commit(model)
     }
 
-    /// The commit index moves from entries into the state; what is compared is all else.
+    /// Clears the commit index, which resharding moves from the entries into the state, so that everything
+    /// else can be compared.
     fn without_commit(mut model: Model) -> Model {
         for state in model.values_mut().filter_map(|group| group.state.as_mut()) {
             state.hard.commit = crate::types::RaftIndex(0);
@@ -310,7 +315,8 @@ mod tests {
         assert_eq!(names, ["meta.properties", "wal"], "nothing is left behind");
     }
 
-    /// Rule 20: killed at every write of the change, and again at every write of the start that finishes it.
+    /// Rule 20: crashes at every write of the change, and again at every write of the startup that completes
+    /// it.
     #[test]
     fn a_crash_at_any_write_of_the_change_loses_nothing() {
         let (disk, model) = with_a_log(2);
@@ -340,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_wal_is_not_spread() {
+    fn corrupt_wal_is_not_resharded() {
         let (disk, _) = with_a_log(3);
         let slots = disk.list_dir(Path::new("/data/wal/0")).unwrap();
         for entry in slots {

@@ -1,8 +1,8 @@
-//! Record batches for the WAL's tests: a sound v2 header around bytes that need not be records.
+//! Record batches for WAL tests: a valid v2 header followed by arbitrary bytes.
 
 use bytes::Bytes;
 
-/// A batch of `count` records from `base_offset`; its CRC holds.
+/// Returns a batch of `count` records starting at `base_offset`, with a valid CRC.
 pub(crate) fn batch(base_offset: i64, count: i32, records: &[u8]) -> Bytes {
     let mut batch = vec![0; 61 + records.len()];
     let length = i32::try_from(batch.len() - 12).expect("a small batch");

@@ -1,7 +1,7 @@
-//! The numbers of the log, each with a type of its own, so that the compiler refuses to mix them up.
+//! Newtypes for ids, indexes and offsets, so that the compiler rejects mixing them up.
 //!
-//! Shared by every crate above; holds no logic but what keeps the numbers honest.
-//! There is no `as` between these types: a conversion is a named method where it has a meaning.
+//! Shared by all dependent crates. The only logic here is checked arithmetic and conversion. These types are
+//! never converted with `as`: each meaningful conversion is a named method.
 
 use std::fmt;
 
@@ -32,7 +32,8 @@ number! {
     ShardId(u16)
 }
 number! {
-    /// A Raft group. Allocated by the metadata group and never used again; 0 is the metadata group itself.
+    /// The id of a Raft group. Allocated by the metadata quorum and never reused; 0 is the metadata quorum
+    /// itself.
     RaftGroupId(u64)
 }
 number! {
@@ -57,17 +58,17 @@ number! {
     LeaderEpoch(i32)
 }
 number! {
-    /// Sequence number of a WAL segment. Seeds the checksums of its frames; never used twice on a shard.
+    /// Sequence number of a WAL segment. Seeds the checksums of its frames, and is never reused on a shard.
     WalSeq(u64)
 }
 number! {
-    /// One write of a shard's WAL: everything that one fdatasync makes durable. Counted from 1 for each
-    /// shard.
+    /// Sequence number of a WAL write (a *turn*): the data that one fdatasync makes durable. Starts at 1 on
+    /// each shard.
     TurnNumber(u64)
 }
 
 impl RaftGroupId {
-    /// The group of the metadata log, on shard 0.
+    /// The Raft group of the metadata log, on shard 0.
     pub const METADATA: RaftGroupId = RaftGroupId(0);
 }
 
@@ -88,10 +89,10 @@ impl KafkaOffset {
 }
 
 impl Term {
-    /// The Kafka leader epoch of this term.
+    /// Returns the Kafka leader epoch of this term.
     ///
     /// # Panics
-    /// When the term does not fit in 31 bits: two thousand million elections of one partition.
+    /// If the term does not fit in 31 bits, which takes two billion elections for one partition.
     #[must_use]
     pub fn leader_epoch(self) -> LeaderEpoch {
         LeaderEpoch(i32::try_from(self.0).expect("a term fits a Kafka leader epoch"))
@@ -99,10 +100,10 @@ impl Term {
 }
 
 impl LeaderEpoch {
-    /// What Kafka writes where no epoch is known.
+    /// The value that Kafka writes when the epoch is unknown.
     pub const UNKNOWN: LeaderEpoch = LeaderEpoch(-1);
 
-    /// The Raft term of this epoch; none for −1.
+    /// Returns the Raft term of this epoch, or `None` for −1.
     #[must_use]
     pub fn term(self) -> Option<Term> {
         u64::try_from(self.0).ok().map(Term)

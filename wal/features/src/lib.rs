@@ -1,6 +1,6 @@
-//! Nothing but dependencies, so that every build agrees on their features.
+//! Contains only dependencies, so that every build enables the same features for them.
 //!
-//! Cargo gives a dependency the features that the selected packages ask for. `-p chronik-core` would
-//! therefore build `serde`, `rustix` and most of what rests on them once more after a build of the workspace,
-//! and the other way round. Every crate depends on this one, which asks for the union. `one_set_of_features`
-//! in `tests/` names what is missing here.
+//! Cargo enables the features that the selected packages request. Without this crate, `-p chronik-core` after
+//! a workspace build would rebuild `serde`, `rustix` and most crates that depend on them, and vice versa.
+//! Every crate depends on this one, which requests the union of all features. The test `one_set_of_features`
+//! in `tests/` reports features that are missing here.

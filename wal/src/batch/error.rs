@@ -1,108 +1,111 @@
-//! What can be wrong with a record batch, and which Kafka error code says so to the client.
+//! Record batch validation errors, and the Kafka error code that the client gets for each.
 
 use thiserror::Error;
 
 use crate::compress::CompressError;
 
-/// One record that the broker refuses, for the `RecordErrors` of a Produce response (KIP-467).
+/// A record that the broker rejects, for the `RecordErrors` of a Produce response (KIP-467).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordError {
-    /// Place of the record in its batch, from 0.
+    /// Zero-based index of the record in its batch.
     pub index: i32,
-    /// What is wrong with it.
+    /// The reason for the rejection.
     pub message: String,
 }
 
-/// Why a batch is refused. Each variant names the Kafka error code that a producer gets; see
+/// Why a batch is rejected. Each variant names the Kafka error code that the producer gets; see
 /// [`BatchError::kafka_code`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum BatchError {
-    /// Fewer bytes than the header or its length field calls for. INVALID_RECORD (87), as Kafka, which sees
-    /// no batch.
-    #[error("record batch is cut short: {have} bytes of {needed}")]
+    /// Fewer bytes than the header or its length field requires. INVALID_RECORD (87), as in Kafka, which
+    /// finds no batch in this case.
+    #[error("record batch is truncated: {have} bytes of {needed}")]
     Truncated {
-        /// Bytes that a whole one has.
+        /// Number of bytes required.
         needed: usize,
-        /// Bytes there are.
+        /// Number of bytes available.
         have: usize,
     },
-    /// Bytes after the batch; a producer sends exactly one a partition. INVALID_RECORD (87).
-    #[error("{extra} bytes follow the record batch, where a producer may send exactly one")]
+    /// Bytes follow the batch, but a producer must send exactly one batch per partition. INVALID_RECORD (87).
+    #[error("{extra} bytes follow the record batch, but a producer must send exactly one batch per partition")]
     TrailingBytes {
-        /// How many.
+        /// Number of trailing bytes.
         extra: usize,
     },
-    /// The length field cannot be right. CORRUPT_MESSAGE (2).
-    #[error("record batch length {length} is less than a header")]
+    /// The length field is invalid. CORRUPT_MESSAGE (2).
+    #[error("record batch length {length} is smaller than a batch header")]
     BadLength {
-        /// The field.
+        /// The value of the length field.
         length: i32,
     },
-    /// Another format. INVALID_RECORD (87) for the formats 0 and 1 of old clients, else CORRUPT_MESSAGE (2).
+    /// An unsupported format. INVALID_RECORD (87) for the formats 0 and 1 of old clients, otherwise
+    /// CORRUPT_MESSAGE (2).
     #[error(
-        "record batch has magic {magic}; only 2 is supported (message formats 0 and 1 ended with Kafka 4.0)"
+        "record batch has magic {magic}; only 2 is supported (message formats 0 and 1 were removed in Kafka \
+         4.0)"
     )]
     BadMagic {
-        /// The field.
+        /// The value of the magic byte.
         magic: i8,
     },
-    /// The bytes are not those that the producer summed. CORRUPT_MESSAGE (2), which clients retry.
+    /// The bytes do not match the producer's checksum. CORRUPT_MESSAGE (2), which clients retry.
     #[error("record batch CRC-32C is {computed:#010x} but its header says {stored:#010x}")]
     BadCrc {
-        /// What the header says.
+        /// The CRC in the header.
         stored: u32,
-        /// What the bytes give.
+        /// The CRC computed from the bytes.
         computed: u32,
     },
-    /// Larger than `max.message.bytes`. MESSAGE_TOO_LARGE (10), upon which the Java producer splits the
+    /// Larger than `max.message.bytes`. MESSAGE_TOO_LARGE (10), which makes the Java producer split the
     /// batch.
     #[error("record batch of {size} bytes exceeds max.message.bytes {limit}")]
     TooLarge {
-        /// The whole batch.
+        /// Size of the whole batch in bytes.
         size: usize,
         /// The limit.
         limit: usize,
     },
-    /// A codec number that means nothing. UNSUPPORTED_COMPRESSION_TYPE (76).
+    /// An unassigned codec number. UNSUPPORTED_COMPRESSION_TYPE (76).
     #[error("compression codec {codec} is unknown")]
     UnknownCompression {
         /// The number, 5 to 7.
         codec: u8,
     },
-    /// The payload does not decompress, or to too much. INVALID_RECORD (87): sending it again will not help.
+    /// The payload cannot be decompressed, or its output is too large. INVALID_RECORD (87), because a retry
+    /// would not help.
     #[error("records cannot be decompressed: {0}")]
     Decompression(#[from] CompressError),
-    /// A header field that contradicts the others or is not a producer's to set. INVALID_RECORD (87).
+    /// A header field contradicts the others, or a producer may not set it. INVALID_RECORD (87).
     #[error("record batch {field} is {value}: {rule}")]
     InvalidField {
-        /// Which.
+        /// The name of the field.
         field: &'static str,
         /// Its value.
         value: i64,
-        /// What should hold.
+        /// The rule that the value violates.
         rule: &'static str,
     },
     /// A record that cannot be parsed. INVALID_RECORD (87).
     #[error("record {index} of the batch is malformed: {reason}")]
     MalformedRecord {
-        /// Place of the record in its batch, from 0.
+        /// Zero-based index of the record in its batch.
         index: i32,
-        /// What is wrong.
+        /// The reason why parsing failed.
         reason: &'static str,
     },
-    /// Well-formed records that this topic refuses. INVALID_RECORD (87), with the list.
+    /// Well-formed records that this topic rejects. INVALID_RECORD (87), with a list of the records.
     #[error("{} of the batch's records are refused, first: {}", errors.len(), first(errors))]
     RefusedRecords {
-        /// The first [`RECORD_ERRORS_MAX`](super::RECORD_ERRORS_MAX) of them.
+        /// The first [`RECORD_ERRORS_MAX`](super::RECORD_ERRORS_MAX) rejected records.
         errors: Vec<RecordError>,
     },
-    /// Timestamps outside the topic's bounds, or set by the producer to LogAppendTime. INVALID_TIMESTAMP
-    /// (32), with the list when the records were looked at, and an empty one when only the header was.
+    /// Timestamps are outside the topic's bounds, or the producer set the timestamp type to LogAppendTime.
+    /// INVALID_TIMESTAMP (32). The list of records is empty if only the header was checked.
     #[error("timestamps are refused: {reason}")]
     InvalidTimestamp {
-        /// What is wrong, of the first.
+        /// The reason for the first rejection.
         reason: String,
-        /// The first [`RECORD_ERRORS_MAX`](super::RECORD_ERRORS_MAX) of the refused records.
+        /// The first [`RECORD_ERRORS_MAX`](super::RECORD_ERRORS_MAX) rejected records.
         errors: Vec<RecordError>,
     },
 }
@@ -112,7 +115,7 @@ impl BatchError {
         Self::InvalidField { field, value, rule }
     }
 
-    /// The error code of the Kafka protocol that a producer of this batch gets.
+    /// Returns the Kafka error code that the producer of this batch gets.
     #[must_use]
     pub fn kafka_code(&self) -> i16 {
         const CORRUPT_MESSAGE: i16 = 2;
@@ -135,7 +138,7 @@ impl BatchError {
         }
     }
 
-    /// The refused records, where they are known one by one.
+    /// Returns the rejected records, if they are known individually.
     #[must_use]
     pub fn record_errors(&self) -> &[RecordError] {
         match self {

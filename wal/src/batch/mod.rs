@@ -1,7 +1,7 @@
-//! The Kafka record batch, format v2 (magic 2), seen through its header. Pure; used on every shard, owned by
+//! Header-level access to Kafka record batches, format v2 (magic 2). Pure; used on every shard and owned by
 //! none.
 //!
-//! A batch is 61 bytes of header and then its records, compressed or not (KIP-98). All integers are
+//! A batch is a 61-byte header followed by its records, which may be compressed (KIP-98). All integers are
 //! big-endian:
 //!
 //! ```text
@@ -14,9 +14,9 @@
 //!
 //! Attributes: bits 0 to 2 compression, 3 timestamp type, 4 transactional, 5 control, 6 delete horizon.
 //!
-//! Invariants: no function here trusts a length before it has compared it with the bytes at hand; none
-//! allocates by one. [`peek`] reads any batch, [`validate_produced`] judges one from a client, [`assign`] and
-//! [`stamp_log_append_time`] are the only changes that a leader makes to a client's bytes.
+//! Invariants: every length is checked against the available bytes before use, and no allocation is sized by
+//! a length field. [`peek`] reads any batch, and [`validate_produced`] validates a batch from a client.
+//! [`assign`] and [`stamp_log_append_time`] are the only changes that a leader makes to a client's bytes.
 
 mod error;
 mod produce;
@@ -39,9 +39,9 @@ use crate::types::{KafkaOffset, LeaderEpoch};
 
 /// Bytes of a batch header; the records begin here.
 pub const HEADER_BYTES: usize = 61;
-/// Bytes before those that the length field counts: base offset and the length field itself.
+/// Number of leading bytes that the length field does not count: the base offset and the length field itself.
 pub const LENGTH_PREFIX_BYTES: usize = 12;
-/// The only batch format that there still is (Kafka 4.0 dropped the others).
+/// The only supported batch format (Kafka 4.0 dropped the older ones).
 pub const MAGIC: i8 = 2;
 /// First byte that the batch's CRC covers.
 pub const CRC_START: usize = 21;
@@ -59,7 +59,7 @@ pub(crate) const TRANSACTIONAL_BIT: i16 = 1 << 4;
 pub(crate) const CONTROL_BIT: i16 = 1 << 5;
 pub(crate) const DELETE_HORIZON_BIT: i16 = 1 << 6;
 
-/// The header as it lies in memory; see the layout above.
+/// The in-memory layout of a batch header; see the module documentation.
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 pub struct BatchHeader {
@@ -75,15 +75,15 @@ pub struct BatchHeader {
     pub crc: U32,
     /// Flags and codec.
     pub attributes: I16,
-    /// Offset of the last record less the base offset.
+    /// Offset of the last record minus the base offset.
     pub last_offset_delta: I32,
-    /// Timestamp that the records' deltas count from, ms.
+    /// Timestamp to which the records' deltas are relative, in ms.
     pub base_timestamp: I64,
-    /// Greatest timestamp of the records, ms; with LogAppendTime that of all of them.
+    /// Largest record timestamp, in ms. With LogAppendTime, the timestamp of every record.
     pub max_timestamp: I64,
-    /// Idempotent producer, −1 for none.
+    /// Id of the idempotent producer, or −1 for none.
     pub producer_id: I64,
-    /// Its epoch.
+    /// The producer epoch.
     pub producer_epoch: I16,
     /// Sequence number of the first record.
     pub base_sequence: I32,
@@ -96,24 +96,24 @@ const _: () = assert!(align_of::<BatchHeader>() == 1);
 const _: () = assert!(std::mem::offset_of!(BatchHeader, magic) == MAGIC_POSITION);
 const _: () = assert!(std::mem::offset_of!(BatchHeader, attributes) == CRC_START);
 
-/// Whose clock a batch's timestamps come from (`message.timestamp.type`).
+/// The source of a batch's timestamps (`message.timestamp.type`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum TimestampType {
-    /// The producer's.
+    /// The producer's clock.
     #[default]
     CreateTime,
-    /// The broker's, at append; the header's max timestamp stands for every record.
+    /// The broker's clock at append time. The header's max timestamp applies to every record.
     LogAppendTime,
 }
 
-/// A batch's header as plain numbers, copied out.
+/// The fields of a batch header, copied out as native integers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchInfo {
     /// Offset of the first record.
     pub base_offset: KafkaOffset,
-    /// Offset of the last record less the base offset. Never negative.
+    /// Offset of the last record minus the base offset. Never negative.
     pub last_offset_delta: i32,
-    /// The whole batch in bytes, the 12 that the length field does not count included. At least 61.
+    /// Total size of the batch in bytes, including the 12 that the length field does not count. At least 61.
     pub size_bytes: usize,
     /// Leader epoch that it was appended in.
     pub leader_epoch: LeaderEpoch,
@@ -121,13 +121,13 @@ pub struct BatchInfo {
     pub crc: u32,
     /// Flags and codec, raw.
     pub attributes: i16,
-    /// Timestamp that the records' deltas count from, ms.
+    /// Timestamp to which the records' deltas are relative, in ms.
     pub base_timestamp: i64,
-    /// Greatest timestamp of the records, ms; −1 for none.
+    /// Largest record timestamp in ms, or −1 for none.
     pub max_timestamp: i64,
-    /// Idempotent producer, −1 for none.
+    /// Id of the idempotent producer, or −1 for none.
     pub producer_id: i64,
-    /// Its epoch.
+    /// The producer epoch.
     pub producer_epoch: i16,
     /// Sequence number of the first record, −1 for none.
     pub base_sequence: i32,
@@ -136,22 +136,22 @@ pub struct BatchInfo {
 }
 
 impl BatchInfo {
-    /// The codec of the records.
+    /// Returns the compression codec of the records.
     ///
     /// # Errors
-    /// [`BatchError::UnknownCompression`] for the numbers 5 to 7, which no Kafka release has given out.
+    /// [`BatchError::UnknownCompression`] for the codes 5 to 7, which no Kafka release has assigned.
     pub fn compression(&self) -> Result<Compression, BatchError> {
         let codec = self.compression_code();
         Compression::from_code(codec).ok_or(BatchError::UnknownCompression { codec })
     }
 
-    /// The codec's number, known or not: 0 to 7.
+    /// Returns the codec's numeric code (0 to 7), whether or not it is a known codec.
     #[must_use]
     pub fn compression_code(&self) -> u8 {
         (self.attributes & COMPRESSION_MASK) as u8
     }
 
-    /// Whose clock the timestamps are from.
+    /// Returns the timestamp type.
     #[must_use]
     pub fn timestamp_type(&self) -> TimestampType {
         if self.attributes & TIMESTAMP_TYPE_BIT != 0 {
@@ -179,7 +179,7 @@ impl BatchInfo {
         self.attributes & DELETE_HORIZON_BIT != 0
     }
 
-    /// Whether an idempotent producer wrote it. Kafka takes every negative id for none.
+    /// Whether an idempotent producer wrote the batch. Kafka treats every negative id as no id.
     #[must_use]
     pub fn has_producer_id(&self) -> bool {
         self.producer_id > NO_PRODUCER_ID
@@ -197,7 +197,8 @@ impl BatchInfo {
         self.base_offset.plus(i64::from(self.last_offset_delta) + 1)
     }
 
-    /// Sequence number of the last record; after 2^31−1 comes 0. −1 when there is no base sequence.
+    /// Returns the sequence number of the last record, wrapping from 2^31−1 to 0, or −1 if there is no base
+    /// sequence.
     #[must_use]
     pub fn last_sequence(&self) -> i32 {
         if self.base_sequence < 0 {
@@ -207,7 +208,7 @@ impl BatchInfo {
     }
 }
 
-/// The sequence number `delta` after `sequence`, with 0 after 2^31−1. Neither may be negative.
+/// Returns `sequence + delta`, wrapping from 2^31−1 to 0. Neither argument may be negative.
 #[must_use]
 pub fn sequence_plus(sequence: i32, delta: i32) -> i32 {
     debug_assert!(sequence >= 0 && delta >= 0);
@@ -215,11 +216,12 @@ pub fn sequence_plus(sequence: i32, delta: i32) -> i32 {
     (sum & i64::from(i32::MAX)) as i32
 }
 
-/// Reads a batch's header. Needs only the header's bytes and checks only that it makes sense:
-/// length of at least a header, magic 2, no negative delta or count, offsets that do not overflow.
+/// Reads a batch's header. Needs only the header bytes and performs only sanity checks: the length covers at
+/// least a header, the magic is 2, no delta or count is negative, and the offsets do not overflow.
 ///
 /// # Errors
-/// [`BatchError::Truncated`] below 61 bytes; `BadLength`, `BadMagic`, `InvalidField` for nonsense.
+/// [`BatchError::Truncated`] for fewer than 61 bytes; `BadLength`, `BadMagic` or `InvalidField` if a check
+/// fails.
 pub fn peek(bytes: &[u8]) -> Result<BatchInfo, BatchError> {
     let size_bytes = announced_size(bytes)?;
     let Ok((header, _)) = BatchHeader::ref_from_prefix(bytes) else {
@@ -243,7 +245,7 @@ pub fn peek(bytes: &[u8]) -> Result<BatchInfo, BatchError> {
     Ok(info)
 }
 
-/// What must hold of any batch, so that the methods of [`BatchInfo`] cannot overflow.
+/// Checks the conditions that keep the methods of [`BatchInfo`] from overflowing.
 fn check_sense(info: &BatchInfo) -> Result<(), BatchError> {
     if info.last_offset_delta < 0 {
         let value = i64::from(info.last_offset_delta);
@@ -260,8 +262,8 @@ fn check_sense(info: &BatchInfo) -> Result<(), BatchError> {
     Ok(())
 }
 
-/// The whole size of the batch at the head of `bytes`, from its length field; magic checked when it is at
-/// hand.
+/// Returns the total size of the first batch in `bytes`, according to its length field. Also checks the magic
+/// byte if `bytes` includes it.
 fn announced_size(bytes: &[u8]) -> Result<usize, BatchError> {
     let Some(field) = bytes.get(8..LENGTH_PREFIX_BYTES) else {
         return Err(BatchError::Truncated { needed: HEADER_BYTES, have: bytes.len() });
@@ -278,10 +280,11 @@ fn announced_size(bytes: &[u8]) -> Result<usize, BatchError> {
     }
 }
 
-/// Cuts the first batch off: it, and what follows.
+/// Splits `bytes` into the first batch and the remainder.
 ///
 /// # Errors
-/// [`BatchError::Truncated`] when the first batch is not whole; `BadLength`, `BadMagic` when it is none.
+/// [`BatchError::Truncated`] if the first batch is incomplete; `BadLength` or `BadMagic` if `bytes` does not
+/// start with a batch.
 pub fn split_first(bytes: &[u8]) -> Result<(&[u8], &[u8]), BatchError> {
     let size = announced_size(bytes)?;
     if size > bytes.len() {
@@ -290,20 +293,21 @@ pub fn split_first(bytes: &[u8]) -> Result<(&[u8], &[u8]), BatchError> {
     Ok(bytes.split_at(size))
 }
 
-/// The whole batches of `bytes`, in order.
+/// Returns an iterator over the complete batches in `bytes`.
 #[must_use]
 pub fn batches(bytes: &[u8]) -> Batches<'_> {
     Batches { rest: bytes }
 }
 
-/// Iterator of [`batches`]. Ends quietly at a cut tail; yields an error once, then ends, at what is no batch.
+/// The iterator returned by [`batches`]. Ends without an error at a truncated final batch. At invalid data it
+/// yields one error and then ends.
 #[derive(Clone, Debug)]
 pub struct Batches<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Batches<'a> {
-    /// What has not been yielded: empty, or the cut tail.
+    /// Returns the bytes not yet yielded. After iteration, these are empty or the truncated final batch.
     #[must_use]
     pub fn rest(&self) -> &'a [u8] {
         self.rest

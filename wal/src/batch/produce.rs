@@ -1,17 +1,21 @@
-//! A batch on its way in: judged as Kafka's `LogValidator` and `UnifiedLog.append` judge it, then patched in
-//! place.
+//! Validates a produced batch as Kafka's `LogValidator` and `UnifiedLog.append` do, then patches it in place.
 //!
-//! Runs once per produced batch: the checks of the header and the CRC always, the walk over the records when
-//! they are not compressed. The header of a compressed batch is believed where that is as good as reading the
-//! records ([`must_open`]); the batch is then checked on the shard that owns the partition
-//! ([`validate_closed`]). Any other is read to its last record, by a helper thread: many clients write a
-//! greatest timestamp that is not that of their records, and retention and searches rely on it.
+//! Runs once per produced batch. The header and the CRC are always checked, and so are the records of an
+//! uncompressed batch. The header of a compressed batch is trusted when reading the records would add nothing
+//! ([`must_open`]); such a batch is validated on the shard that owns the partition ([`validate_closed`]). Any
+//! other compressed batch is decompressed and fully read on a helper thread. This is necessary because many
+//! clients write a max timestamp that does not match their records, and retention and timestamp searches rely
+//! on that field.
 //!
-//! Where this is stricter than Kafka: bytes after the batch are refused rather than cut off; LogAppendTime or
-//! a delete horizon set by a producer is always refused; offset deltas must be 0 to n−1; a transactional
-//! batch needs a producer id, and a producer id an epoch that is not negative. In 20,000 batches damaged at
-//! random under a right CRC, Kafka 4.3.1's `LogValidator` refused nothing that passes here, and passed
-//! nothing else that is refused.
+//! This module is stricter than Kafka in these cases:
+//! - Bytes after the batch are rejected, not truncated.
+//! - LogAppendTime or a delete horizon set by a producer is always rejected.
+//! - Offset deltas must be 0 to n−1.
+//! - A transactional batch needs a producer id, and a producer id needs a non-negative epoch.
+//!
+//! In a test with 20,000 randomly corrupted batches that had a valid CRC, Kafka 4.3.1's `LogValidator`
+//! rejected no batch that is accepted here. Apart from the cases above, it accepted no batch that is rejected
+//! here.
 
 use zerocopy::FromBytes;
 
@@ -23,25 +27,26 @@ use crate::compress::{Compression, DecompressCaps};
 use crate::records::{Records, glance};
 use crate::types::{KafkaOffset, LeaderEpoch};
 
-/// Most record errors that are listed for one batch. The Java producer fails every record of the batch either
-/// way, and a hostile one could make millions.
+/// Maximum number of record errors listed for one batch. The Java producer fails every record of the batch
+/// anyway, and a malicious producer could cause millions of errors.
 pub const RECORD_ERRORS_MAX: usize = 100;
 
-/// The CRC of a batch above this alone takes a shard longer than others may wait: a helper thread judges it.
+/// Size above which a batch is validated on a helper thread, because the CRC alone would block the shard for
+/// too long.
 const ELSEWHERE_BYTES: usize = 4 << 20;
 
-/// What a topic asks of a produced batch.
+/// A topic's requirements for a produced batch.
 #[derive(Clone, Copy, Debug)]
 pub struct ProduceLimits {
-    /// `max.message.bytes`: of the whole batch, header and compression included.
+    /// `max.message.bytes`: maximum size of the whole batch, including the header and after compression.
     pub max_message_bytes: usize,
-    /// `message.timestamp.type`. With LogAppendTime the producer's timestamps are not judged.
+    /// `message.timestamp.type`. With LogAppendTime the producer's timestamps are not validated.
     pub timestamp_type: TimestampType,
-    /// `message.timestamp.before.max.ms`: how far a timestamp may lie before `wall_ms`.
+    /// `message.timestamp.before.max.ms`: how far a timestamp may be before `wall_ms`.
     pub timestamp_before_max_ms: i64,
-    /// `message.timestamp.after.max.ms`: how far after.
+    /// `message.timestamp.after.max.ms`: how far a timestamp may be after `wall_ms`.
     pub timestamp_after_max_ms: i64,
-    /// The time now, Unix ms.
+    /// The current time, in Unix ms.
     pub wall_ms: i64,
     /// Whether each record needs a key (`cleanup.policy` has `compact`).
     pub key_required: bool,
@@ -61,12 +66,13 @@ impl Default for ProduceLimits {
     }
 }
 
-/// Whether a produced batch has to be opened before the topic takes it: its header does not tell enough about
-/// its records, or it is large. False for an uncompressed batch, which is walked anyway, and for an
-/// unreadable one, which the checks refuse.
+/// Returns whether a produced batch must be decompressed and fully validated before it is accepted: either
+/// its header does not say enough about its records, or it is large. Unless the batch is large, returns false
+/// for an uncompressed batch, whose records are validated anyway. Also returns false for an unreadable batch,
+/// which validation rejects.
 ///
-/// `header_is_right` says that the client that made it is known to write the greatest timestamp of the
-/// records there.
+/// `header_is_right` means that the producing client is known to write the records' true max timestamp into
+/// the header.
 #[must_use]
 pub fn must_open(batch: &[u8], limits: &ProduceLimits, header_is_right: bool) -> bool {
     let Ok(info) = peek(batch) else { return false };
@@ -84,16 +90,17 @@ pub fn must_open(batch: &[u8], limits: &ProduceLimits, header_is_right: bool) ->
     }
     let is_single = info.record_count == 1;
     let is_right = header_is_right || (is_single && info.max_timestamp == info.base_timestamp);
-    // The header does not have the least timestamp, nor which records are out of bounds.
+    // The header contains neither the smallest timestamp nor which records are out of bounds.
     let are_all_within = is_single || limits.timestamp_before_max_ms == i64::MAX;
     !is_right || !are_all_within || timestamp_fault(info.max_timestamp, limits).is_some()
 }
 
-/// Judges what a producer sent for one partition: exactly one whole, sound batch that the topic may take.
-/// Opens it when it is compressed: takes long, but little memory.
+/// Validates the data that a producer sent for one partition: it must be exactly one complete, valid batch
+/// that the topic accepts. Decompresses a compressed batch, which is slow but needs little memory.
 ///
-/// The result's `max_timestamp` is the records' own. Clients exist that put another one in the header, upon
-/// which Kafka corrects it: call [`store_max_timestamp`] with the result before the batch is stored.
+/// The result's `max_timestamp` is computed from the records. Some clients put a different value in the
+/// header, and Kafka corrects it. To do the same, call [`store_max_timestamp`] with the result before storing
+/// the batch.
 ///
 /// # Errors
 /// [`BatchError`]; its variants name the Kafka error codes.
@@ -102,11 +109,11 @@ pub fn validate_produced(batch: &[u8], limits: &ProduceLimits) -> Result<BatchIn
     judge_records(batch, info, limits)
 }
 
-/// As [`validate_produced`], for a compressed batch whose header is believed (see [`must_open`]). Others are
-/// walked.
+/// Like [`validate_produced`], but trusts the header of a compressed batch (see [`must_open`]). The records
+/// of an uncompressed batch are still validated.
 ///
 /// # Errors
-/// As [`validate_produced`].
+/// Same as [`validate_produced`].
 pub fn validate_closed(batch: &[u8], limits: &ProduceLimits) -> Result<BatchInfo, BatchError> {
     let info = check_header(batch, limits)?;
     if info.compression()? == Compression::None {
@@ -118,7 +125,7 @@ pub fn validate_closed(batch: &[u8], limits: &ProduceLimits) -> Result<BatchInfo
     }
 }
 
-/// All that can be said without the records, the CRC included.
+/// Performs all checks that need no record parsing, including the CRC.
 fn check_header(batch: &[u8], limits: &ProduceLimits) -> Result<BatchInfo, BatchError> {
     let info = peek(batch)?;
     if info.size_bytes > batch.len() {
@@ -152,7 +159,7 @@ pub fn check_crc(batch: &[u8]) -> Result<(), BatchError> {
     Ok(())
 }
 
-/// The fields of a client's header that contradict each other, or that are not a client's to set.
+/// Rejects header fields that contradict each other or that a client may not set.
 fn check_producers_header(info: &BatchInfo) -> Result<(), BatchError> {
     if info.base_offset != KafkaOffset(0) {
         return Err(BatchError::field("base offset", info.base_offset.0, "a producer must send 0"));
@@ -189,7 +196,7 @@ fn check_producers_header(info: &BatchInfo) -> Result<(), BatchError> {
     Ok(())
 }
 
-/// Reads every record, and gives the header with their greatest timestamp.
+/// Validates every record, and returns the header with the records' max timestamp.
 fn judge_records(batch: &[u8], info: BatchInfo, limits: &ProduceLimits) -> Result<BatchInfo, BatchError> {
     let mut judge = Judge::new(limits);
     if info.compression()? == Compression::None {
@@ -205,7 +212,7 @@ fn judge_records(batch: &[u8], info: BatchInfo, limits: &ProduceLimits) -> Resul
     Ok(BatchInfo { max_timestamp: judge.verdict()?, ..info })
 }
 
-/// What has been seen of a batch's records.
+/// Validation state accumulated over the records of a batch.
 struct Judge<'l> {
     limits: &'l ProduceLimits,
     index: i32,
@@ -236,12 +243,12 @@ impl<'l> Judge<'l> {
         Ok(())
     }
 
-    /// The greatest timestamp, unless the topic refuses a record.
+    /// Returns the max timestamp, or an error if the topic rejects a record.
     fn verdict(self) -> Result<i64, BatchError> {
         let errors = self.errors;
         match errors.first() {
             None => Ok(self.max_timestamp),
-            // As in Kafka, one bad timestamp makes the whole answer INVALID_TIMESTAMP.
+            // As in Kafka, one invalid timestamp makes the error for the whole batch INVALID_TIMESTAMP.
             Some(first) if self.any_timestamp => {
                 Err(BatchError::InvalidTimestamp { reason: first.message.clone(), errors })
             }
@@ -250,7 +257,7 @@ impl<'l> Judge<'l> {
     }
 }
 
-/// Why the topic refuses this record, if it does, and whether for its timestamp.
+/// If the topic rejects this record, returns whether its timestamp is the cause, and the reason.
 fn record_fault(timestamp: i64, has_key: bool, limits: &ProduceLimits) -> Option<(bool, String)> {
     if limits.key_required && !has_key {
         return Some((false, "a compacted topic cannot accept a record without a key".to_owned()));
@@ -258,7 +265,8 @@ fn record_fault(timestamp: i64, has_key: bool, limits: &ProduceLimits) -> Option
     timestamp_fault(timestamp, limits).map(|message| (true, message))
 }
 
-/// Why a timestamp lies outside the topic's bounds, if it does. A record without one passes.
+/// Returns an error message if the timestamp is outside the topic's bounds. A record without a timestamp is
+/// accepted.
 fn timestamp_fault(timestamp: i64, limits: &ProduceLimits) -> Option<String> {
     if limits.timestamp_type == TimestampType::LogAppendTime || timestamp == NO_TIMESTAMP {
         return None;
@@ -271,20 +279,21 @@ fn timestamp_fault(timestamp: i64, limits: &ProduceLimits) -> Option<String> {
     Some(format!("timestamp {timestamp} is outside [{earliest}, {latest}]"))
 }
 
-/// Writes base offset and leader epoch into a batch, in place. Neither is covered by its CRC.
+/// Writes the base offset and leader epoch into a batch, in place. The CRC covers neither.
 ///
 /// # Panics
-/// When `batch` is shorter than a header: it has not been validated.
+/// If `batch` is shorter than a header, which means that it was not validated.
 pub fn assign(batch: &mut [u8], base_offset: KafkaOffset, leader_epoch: LeaderEpoch) {
     let header = header_mut(batch);
     header.base_offset.set(base_offset.0);
     header.leader_epoch.set(leader_epoch.0);
 }
 
-/// Makes LogAppendTime of a batch: attribute bit 3, `wall_ms` as max timestamp, CRC computed anew.
+/// Converts a batch to LogAppendTime: sets attribute bit 3, stores `wall_ms` as the max timestamp and
+/// recomputes the CRC.
 ///
 /// # Panics
-/// When `batch` is shorter than a header: it has not been validated.
+/// If `batch` is shorter than a header, which means that it was not validated.
 pub fn stamp_log_append_time(batch: &mut [u8], wall_ms: i64) {
     let header = header_mut(batch);
     header.attributes.set(header.attributes.get() | TIMESTAMP_TYPE_BIT);
@@ -292,11 +301,11 @@ pub fn stamp_log_append_time(batch: &mut [u8], wall_ms: i64) {
     store_crc(batch);
 }
 
-/// Puts the max timestamp that [`validate_produced`] found into the header where another one stands, with a
-/// new CRC. Does nothing, and sums nothing, in the ordinary case that they agree.
+/// Writes the max timestamp that [`validate_produced`] found into the header and recomputes the CRC. Does
+/// nothing in the usual case that the header already has this value.
 ///
 /// # Panics
-/// When `batch` is shorter than a header: it has not been validated.
+/// If `batch` is shorter than a header, which means that it was not validated.
 pub fn store_max_timestamp(batch: &mut [u8], info: &BatchInfo) {
     let header = header_mut(batch);
     if header.max_timestamp.get() == info.max_timestamp {
@@ -306,7 +315,7 @@ pub fn store_max_timestamp(batch: &mut [u8], info: &BatchInfo) {
     store_crc(batch);
 }
 
-/// Makes a batch of a transaction that was committed one of no transaction.
+/// Clears the transactional flag of a batch whose transaction was committed.
 pub(crate) fn leave_transaction(batch: &mut [u8]) {
     let header = header_mut(batch);
     header.attributes.set(header.attributes.get() & !TRANSACTIONAL_BIT);

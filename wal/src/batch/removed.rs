@@ -1,11 +1,12 @@
-//! Batches without records: what the cleaner of a compacted topic leaves where it has removed whole batches,
-//! so that offsets and Raft indexes go on without a gap. Consumers do not get them ([`is_hidden`]).
+//! Empty batches: the placeholders that compaction leaves where it removed whole batches, so that offsets and
+//! Raft indexes have no gaps. Consumers do not receive them ([`is_hidden`]).
 //!
-//! Such a batch takes the offsets of all batches that were removed at its place, and stands for their entries
-//! in the Raft log: the last of these is the batch, the others are empty entries, which a file does not hold.
-//! Their number is in the base timestamp, which means nothing to readers of a batch without records.
+//! An empty batch spans the offsets of a run of removed batches and represents their entries in the Raft log.
+//! The last of these entries is the empty batch itself; the others are empty entries, which are not stored in
+//! a file. The number of entries is stored in the base timestamp, which readers ignore in a batch without
+//! records.
 //!
-//! No client can make one: a producer's batch has as many records as offsets.
+//! A client cannot create an empty batch, because a produced batch must have one record per offset.
 
 use bytes::Bytes;
 use zerocopy::{FromBytes, IntoBytes};
@@ -25,7 +26,7 @@ impl BatchInfo {
         self.record_count == 0
     }
 
-    /// How many entries of the Raft log the batch stands for in a partition's file.
+    /// Returns the number of Raft log entries that the batch represents in a partition file.
     #[must_use]
     pub fn entry_count(&self) -> u64 {
         match self.is_without_records() {
@@ -35,8 +36,9 @@ impl BatchInfo {
     }
 }
 
-/// Whether a consumer that reads from the offset `from` has no use for a batch: compaction has removed all of its
-/// records from there on. Several clients panic or stop at such batches, which Kafka hardly ever sends.
+/// Returns whether a batch is withheld from a consumer that reads from offset `from`, because compaction has
+/// removed all its records at or after that offset. Kafka rarely sends such batches, and several clients
+/// panic or stall on them.
 #[must_use]
 pub fn is_hidden(info: &BatchInfo, batch: &[u8], from: KafkaOffset) -> bool {
     let may_end_early = info.base_offset < from && info.record_count <= info.last_offset_delta;
@@ -46,7 +48,8 @@ pub fn is_hidden(info: &BatchInfo, batch: &[u8], from: KafkaOffset) -> bool {
         || (may_end_early && Records::open(batch, &DecompressCaps::default()).is_ok_and(ends_early))
 }
 
-/// The batches of `data` that are not [hidden](is_hidden). They are copied only if some are.
+/// Returns the batches of `data` that are not [hidden](is_hidden). Copies the data only if at least one batch
+/// is hidden.
 #[must_use]
 pub fn visible(data: Bytes, from: KafkaOffset) -> Bytes {
     let all = || batches(&data).flatten();
@@ -57,14 +60,14 @@ pub fn visible(data: Bytes, from: KafkaOffset) -> Bytes {
     shown.map(|(_, batch)| batch).collect::<Vec<_>>().concat().into()
 }
 
-/// The batch in place of removed ones that took the offsets from `base` to before `next`.
+/// Creates the empty batch that replaces removed batches with the offsets `base..next`.
 ///
 /// # Panics
-/// When these are none, or more than a batch can have: a segment has fewer.
+/// If the range is empty, or has more offsets than a batch can hold. A segment never has that many.
 #[must_use]
 pub fn in_place_of(base: KafkaOffset, next: KafkaOffset, epoch: LeaderEpoch) -> Bytes {
-    assert!(base < next, "a removed batch took an offset at least");
-    let last_offset_delta = i32::try_from(next.0 - base.0 - 1).expect("a segment has fewer offsets");
+    assert!(base < next, "a removed batch has at least one offset");
+    let last_offset_delta = i32::try_from(next.0 - base.0 - 1).expect("a segment has fewer offsets than a batch can hold");
     let length = (HEADER_BYTES - LENGTH_PREFIX_BYTES) as i32;
     seal(BatchHeader {
         base_offset: base.0.into(),
@@ -83,10 +86,11 @@ pub fn in_place_of(base: KafkaOffset, next: KafkaOffset, epoch: LeaderEpoch) -> 
     })
 }
 
-/// The header of a batch alone: its producer's id, epoch and sequence numbers survive its records.
+/// Returns the header of a batch as an empty batch, which preserves the producer id, epoch and sequence
+/// numbers.
 ///
 /// # Panics
-/// When there is no whole header.
+/// If `batch` is shorter than a header.
 #[must_use]
 pub fn without_records(batch: &[u8]) -> Bytes {
     let mut header = header_of(batch);
@@ -100,10 +104,10 @@ pub fn without_records(batch: &[u8]) -> Bytes {
     seal(header)
 }
 
-/// A batch without records, standing for so many entries.
+/// Returns a copy of an empty batch that represents `entry_count` Raft log entries.
 ///
 /// # Panics
-/// When there is no whole header.
+/// If `batch` is shorter than a header.
 #[must_use]
 pub fn standing_for(batch: &[u8], entry_count: u64) -> Bytes {
     let mut header = header_of(batch);
@@ -111,10 +115,10 @@ pub fn standing_for(batch: &[u8], entry_count: u64) -> Bytes {
     seal(header)
 }
 
-/// A batch without records, without the offsets below `base`, which its reader has already.
+/// Returns a copy of an empty batch without the offsets below `base`, which the reader already has.
 ///
 /// # Panics
-/// When there is no whole header, or when nothing is left.
+/// If `batch` is shorter than a header, or if no offset remains.
 #[must_use]
 pub fn beginning_at(batch: &[u8], base: KafkaOffset) -> Bytes {
     let mut header = header_of(batch);
@@ -144,7 +148,7 @@ mod tests {
     use crate::records::BatchBuilder;
 
     #[test]
-    fn it_takes_the_offsets_and_entries_of_what_was_removed() {
+    fn empty_batch_covers_the_removed_offsets_and_entries() {
         let batch = in_place_of(KafkaOffset(7), KafkaOffset(19), LeaderEpoch(3));
         check_crc(&batch).unwrap();
         let info = peek(&batch).unwrap();
@@ -162,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_producer_is_known_by_the_header_alone() {
+    fn empty_batch_keeps_the_producer_fields() {
         let mut builder = BatchBuilder::new().base_offset(KafkaOffset(40)).producer(9, 2, 100);
         for number in 0..3 {
             builder.push(1_000 + number, Some(b"key"), Some(b"value"));

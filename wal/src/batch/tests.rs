@@ -1,4 +1,4 @@
-//! Tests of the batch header, of the judgement of produced batches, and of the patches in place.
+//! Tests of the batch header, of the validation of produced batches, and of in-place patching.
 
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -10,7 +10,7 @@ use crate::records::BatchBuilder;
 /// Time of the first golden record.
 const GOLDEN_MS: i64 = 1_700_000_000_000;
 
-/// A batch as Kafka's own client makes it; see `golden.txt`.
+/// Returns a batch created by Kafka's own client; see `golden.txt`.
 pub(crate) fn golden(name: &str) -> Vec<u8> {
     let lines = include_str!("golden.txt").lines();
     let hex = lines.filter_map(|line| line.split_once(' ')).find(|(key, _)| *key == name).unwrap().1;
@@ -29,7 +29,7 @@ fn batch_of(count: i32) -> BytesMut {
     builder.build().unwrap()
 }
 
-/// Changes a header field, makes the CRC right again, and gives what validation says.
+/// Changes a header field, recomputes the CRC, and returns the result of validation.
 fn validate_with(change: impl FnOnce(&mut BatchHeader)) -> Result<BatchInfo, BatchError> {
     let mut batch = batch_of(3);
     change(produce::header_mut(&mut batch));
@@ -97,7 +97,7 @@ fn contradictory_headers_are_refused() {
     };
     assert_eq!(code(transactional), 87);
     assert!(validate_with(|header| header.attributes.set(TRANSACTIONAL_BIT)).is_ok());
-    // What kafkajs sends for no producer id.
+    // kafkajs sends these values when it has no producer id.
     let no_producer = |header: &mut BatchHeader| {
         header.producer_id.set(-1);
         header.producer_epoch.set(0);
@@ -107,7 +107,7 @@ fn contradictory_headers_are_refused() {
 }
 
 #[test]
-fn count_and_delta_that_agree_must_agree_with_the_records() {
+fn record_count_must_match_the_records() {
     let more = validate_with(|header| {
         header.record_count.set(4);
         header.last_offset_delta.set(3);
@@ -126,7 +126,7 @@ fn count_and_delta_that_agree_must_agree_with_the_records() {
 }
 
 #[test]
-fn exactly_one_whole_batch_within_the_limit_is_taken() {
+fn accepts_exactly_one_complete_batch_within_the_limit() {
     let batch = batch_of(3);
     for cut in 0..batch.len() {
         let refused = validate_produced(&batch[..cut], &limits()).unwrap_err();
@@ -161,7 +161,7 @@ fn timestamps_are_bounded_record_by_record() {
 }
 
 #[test]
-fn a_closed_batch_is_bounded_by_its_header() {
+fn trusted_header_timestamp_is_checked_against_the_bounds() {
     let batch = golden("lz4");
     let late = ProduceLimits { wall_ms: GOLDEN_MS - 3_600_000 + 4, ..limits() };
     let refused = validate_closed(&batch, &late).unwrap_err();
@@ -171,7 +171,7 @@ fn a_closed_batch_is_bounded_by_its_header() {
 }
 
 #[test]
-fn a_compacted_topic_sees_keys_through_compression() {
+fn compacted_topic_checks_keys_of_compressed_batches() {
     let compacted = ProduceLimits { key_required: true, ..limits() };
     for name in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let refused = validate_produced(&golden(name), &compacted).unwrap_err();
@@ -189,7 +189,7 @@ fn a_compacted_topic_sees_keys_through_compression() {
 }
 
 #[test]
-fn a_wrong_max_timestamp_is_found_and_mended() {
+fn wrong_max_timestamp_is_detected_and_corrected() {
     let mut batch = batch_of(3);
     produce::header_mut(&mut batch).max_timestamp.set(GOLDEN_MS + 77);
     store_crc(&mut batch);
@@ -201,8 +201,8 @@ fn a_wrong_max_timestamp_is_found_and_mended() {
     assert_eq!(batch, batch_of(3));
 }
 
-/// The golden records under every codec, with another greatest timestamp in the header: that of the last
-/// record, none, a later one.
+/// Uses the golden records with every codec and a wrong max timestamp in the header: the last record's, none,
+/// and a later one.
 #[test]
 fn a_wrong_max_timestamp_is_found_under_every_codec() {
     for name in ["none", "gzip", "snappy", "lz4", "zstd"] {
@@ -220,7 +220,7 @@ fn a_wrong_max_timestamp_is_found_under_every_codec() {
 }
 
 #[test]
-fn a_batch_stays_closed_where_its_header_is_as_good() {
+fn batch_is_not_decompressed_when_its_header_suffices() {
     let single = |timestamp: i64, header: i64| {
         let mut builder = BatchBuilder::new().compression(Compression::Lz4, CompressionLevels::default());
         builder.push(timestamp, None, Some(b"value"));
@@ -233,13 +233,13 @@ fn a_batch_stays_closed_where_its_header_is_as_good() {
     assert!(must_open(&single(GOLDEN_MS, NO_TIMESTAMP), &limits(), false));
 
     let three = golden("gzip");
-    assert!(must_open(&three, &limits(), false), "nobody says that the header is right");
+    assert!(must_open(&three, &limits(), false), "the header is not known to be correct");
     assert!(!must_open(&three, &limits(), true));
     let bounded = ProduceLimits { timestamp_before_max_ms: 1_000, ..limits() };
-    assert!(must_open(&three, &bounded, true), "the header has no least timestamp");
+    assert!(must_open(&three, &bounded, true), "the header has no minimum timestamp");
     assert!(!must_open(&single(GOLDEN_MS, GOLDEN_MS), &bounded, false));
     let late = ProduceLimits { wall_ms: GOLDEN_MS - 7_200_000, ..limits() };
-    assert!(must_open(&three, &late, true), "the answer names the records");
+    assert!(must_open(&three, &late, true), "the response must list the rejected records");
     let stamped = ProduceLimits { timestamp_type: TimestampType::LogAppendTime, ..bounded };
     assert!(!must_open(&three, &stamped, false));
     assert!(must_open(&three, &ProduceLimits { key_required: true, ..stamped }, true));
@@ -260,9 +260,9 @@ fn timestamps_are_bounded_under_every_codec() {
     }
 }
 
-/// What decompresses to far more than it is passes, and takes no memory for it; damage does not.
+/// A highly compressible batch is accepted without buffering its output. A corrupt one is rejected.
 #[test]
-fn a_batch_is_read_in_pieces() {
+fn compressed_batch_is_validated_by_streaming() {
     let value = vec![b'a'; 20 << 20];
     for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
@@ -279,7 +279,7 @@ fn a_batch_is_read_in_pieces() {
 }
 
 #[test]
-fn assignment_leaves_the_crc_right() {
+fn assigning_offset_and_epoch_keeps_the_crc_valid() {
     let mut batch = batch_of(3);
     assign(&mut batch, KafkaOffset(1 << 40), LeaderEpoch(17));
     check_crc(&batch).unwrap();
@@ -290,7 +290,7 @@ fn assignment_leaves_the_crc_right() {
 }
 
 #[test]
-fn log_append_time_is_stamped_under_a_new_crc() {
+fn stamping_log_append_time_updates_the_crc() {
     let mut batch = golden("zstd");
     let before = peek(&batch).unwrap();
     stamp_log_append_time(&mut batch, 1_800_000_000_000);
@@ -312,7 +312,7 @@ fn sequences_wrap_to_zero() {
 }
 
 #[test]
-fn batches_end_cleanly_at_a_cut_tail_and_stop_at_damage() {
+fn batch_iterator_ends_at_truncation_and_fails_at_corruption() {
     let one = batch_of(2);
     let mut log = one.to_vec();
     log.extend_from_slice(&golden("gzip"));
@@ -343,7 +343,7 @@ proptest! {
         let _ = batches(&bytes).count();
     }
 
-    /// Random headers that get past length, magic and CRC, so that the checks behind are reached.
+    /// Random headers with a valid length, magic and CRC, so that the later checks are reached.
     #[test]
     fn plausible_bytes_never_panic(
         mut bytes in proptest::collection::vec(any::<u8>(), HEADER_BYTES..300),
@@ -363,7 +363,7 @@ proptest! {
         let _ = validate_produced(&bytes, &ProduceLimits { key_required, ..limits() });
     }
 
-    /// Any one bit turned over is refused, or lies in the leader epoch, which the broker writes itself.
+    /// Any single flipped bit is rejected, unless it is in the leader epoch, which the broker overwrites.
     #[test]
     fn any_flipped_bit_is_refused_or_harmless(bit in 0..8 * 90usize, name in 0..5usize) {
         let name = ["none", "gzip", "snappy", "lz4", "zstd"][name];
@@ -377,7 +377,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_built_validates(
+    fn built_batches_pass_validation(
         records in proptest::collection::vec((0..1000i64, any::<Option<[u8; 4]>>(), any::<Option<[u8; 9]>>()), 1..30),
         codec in 0..5u8,
     ) {

@@ -1,16 +1,16 @@
-//! The codecs of record batches, in the framing that Kafka's clients read and write. Pure; used on every
-//! shard.
+//! The compression codecs of record batches, in the framing that Kafka's clients read and write. Pure; used
+//! on every shard.
 //!
 //! | codec  | framing | written as |
 //! |---|---|---|
 //! | gzip   | RFC 1952 | one member |
 //! | snappy | xerial (snappy-java's stream: header, then length-prefixed blocks), or one raw block as librdkafka sends | xerial, 32 KiB blocks |
-//! | lz4    | LZ4 frame | independent blocks of 64 KiB without checksums: the Java reader refuses linked ones |
+//! | lz4    | LZ4 frame | independent blocks of 64 KiB without checksums, because the Java reader rejects linked blocks |
 //! | zstd   | zstd frame | one frame |
 //!
-//! Invariant: [`decompress`] never holds more output than its caps allow, whatever the input announces.
-//! Output is made piece by piece; a length that the input announces is compared with the cap before anything
-//! is allocated.
+//! Invariant: [`decompress`] never holds more output than its caps allow, whatever size the input declares.
+//! Output is produced incrementally, and a declared length is checked against the cap before anything is
+//! allocated.
 
 mod snappy;
 #[cfg(test)]
@@ -39,7 +39,7 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// The codec with this number, if there is one.
+    /// Returns the codec with this number, if there is one.
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
         Some(match code {
@@ -53,13 +53,13 @@ impl Compression {
     }
 }
 
-/// Compression levels, by the configs `compression.{gzip,lz4,zstd}.level`. Snappy has none.
+/// Compression levels, from the configs `compression.{gzip,lz4,zstd}.level`. Snappy has no levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompressionLevels {
     /// 1 to 9, or −1 for zlib's default.
     pub gzip: i32,
-    /// 1 to 17. Kafka's default 9 stands for the *fast* compressor there, every other number for the high
-    /// one.
+    /// 1 to 17. As in Kafka, the default 9 selects the *fast* compressor and every other value the
+    /// high-compression one.
     pub lz4: i32,
     /// −131072 to 22.
     pub zstd: i32,
@@ -73,28 +73,29 @@ impl Default for CompressionLevels {
 
 const LZ4_KAFKA_DEFAULT_LEVEL: i32 = 9;
 
-/// How much a payload may become when it is decompressed. The smaller of both bounds holds.
+/// Limits on the decompressed size of a payload. The smaller of the two limits applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecompressCaps {
-    /// Bytes of output at most.
+    /// Maximum output size in bytes.
     pub bytes_max: usize,
-    /// Output to input at most, once the output is larger than [`RATIO_FREE_BYTES`].
+    /// Maximum ratio of output size to input size. Applies once the output exceeds [`RATIO_FREE_BYTES`].
     pub ratio_max: usize,
 }
 
-/// Output up to here is allowed at any ratio: zstd compresses even a million equal bytes of an honest client
-/// to a few dozen.
+/// Output size up to which any compression ratio is allowed. A legitimate client may send a million identical
+/// bytes, which zstd compresses to a few dozen.
 pub const RATIO_FREE_BYTES: usize = 16 << 20;
 
 impl Default for DecompressCaps {
-    /// 128 MiB, a little more than the largest batch that is ever stored, and gzip's own greatest ratio.
+    /// 128 MiB, slightly more than the largest batch that is ever stored, and the maximum ratio that gzip can
+    /// reach.
     fn default() -> Self {
         Self { bytes_max: 128 << 20, ratio_max: 1032 }
     }
 }
 
 impl DecompressCaps {
-    /// The most that `input_bytes` of compressed payload may become.
+    /// Returns the maximum decompressed size for a payload of `input_bytes`.
     #[must_use]
     pub fn output_max(&self, input_bytes: usize) -> usize {
         let by_ratio = input_bytes.saturating_mul(self.ratio_max).max(RATIO_FREE_BYTES);
@@ -102,7 +103,7 @@ impl DecompressCaps {
     }
 }
 
-/// Why a payload does not decompress or compress.
+/// Why a payload cannot be decompressed or compressed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CompressError {
     /// More output than the caps allow: a decompression bomb, or caps set too low.
@@ -112,23 +113,23 @@ pub enum CompressError {
         codec: Compression,
         /// Compressed bytes.
         input: usize,
-        /// Most that was allowed.
+        /// Maximum allowed output size in bytes.
         limit: usize,
     },
-    /// Not a payload of this codec, or a cut one.
-    #[error("{codec:?} payload is damaged: {reason}")]
+    /// The payload is truncated or not valid for this codec.
+    #[error("{codec:?} payload is corrupt: {reason}")]
     Damaged {
         /// The codec.
         codec: Compression,
-        /// What its decoder says.
+        /// The decoder's error message.
         reason: String,
     },
-    /// The encoder failed; only an impossible level or lack of memory makes it so.
+    /// The encoder failed. Only an invalid level or a lack of memory causes this.
     #[error("{codec:?} compression failed: {reason}")]
     Encoder {
         /// The codec.
         codec: Compression,
-        /// What its encoder says.
+        /// The encoder's error message.
         reason: String,
     },
 }
@@ -136,25 +137,26 @@ pub enum CompressError {
 /// Decompresses a whole payload.
 ///
 /// # Errors
-/// [`CompressError::TooLarge`] beyond `caps`, [`CompressError::Damaged`] otherwise. Bytes after the end of
-/// the compressed stream are damage.
+/// [`CompressError::TooLarge`] if the output exceeds `caps`, otherwise [`CompressError::Damaged`]. Bytes
+/// after the end of the compressed stream count as corruption.
 pub fn decompress(codec: Compression, input: &[u8], caps: &DecompressCaps) -> Result<Vec<u8>, CompressError> {
     let limit = caps.output_max(input.len());
     match codec {
         Compression::None if input.len() > limit => Err(too_large(codec, input, limit)),
         Compression::None => Ok(input.to_vec()),
-        // Without a second copy.
+        // Avoids a second copy.
         Compression::Snappy => snappy::decompress(input, limit),
         _ => with_decoder(codec, input, |decoder| read_capped(codec, decoder, input, limit)),
     }
 }
 
-/// Hands `read` a decoder of the payload, which it is to read to the end. Memory: what the codec itself
-/// needs, which is a window of 128 MiB at most, or for snappy one block of [`DecompressCaps::default`]'s
-/// size.
+/// Calls `read` with a decoder of the payload, which `read` must consume to the end. Uses only the memory
+/// that the codec needs: a window of at most 128 MiB, or for snappy one block within the size limit of
+/// [`DecompressCaps::default`].
 ///
 /// # Errors
-/// What `read` returns; [`CompressError::Damaged`] when the payload does not end where its stream does.
+/// Any error of `read`; [`CompressError::Damaged`] if the payload and its compressed stream do not end at the
+/// same byte.
 pub(crate) fn with_decoder<T, E: From<CompressError>>(
     codec: Compression,
     mut input: &[u8],
@@ -167,8 +169,8 @@ pub(crate) fn with_decoder<T, E: From<CompressError>>(
         Compression::Lz4 => {
             let mut decoder = lz4::Decoder::new(input).map_err(|error| damaged(codec, error))?;
             let done = read(&mut decoder)?;
-            // The decoder takes the end of its input for the end of the frame; only `finish` tells them
-            // apart.
+            // The decoder treats the end of its input as the end of the frame; only `finish` distinguishes
+            // the two.
             let (rest, whole) = decoder.finish();
             if whole.is_err() {
                 return Err(damaged(codec, io::Error::other("the frame is cut short")).into());
@@ -187,11 +189,11 @@ pub(crate) fn with_decoder<T, E: From<CompressError>>(
     }
 }
 
-/// Greatest window, as a power of two, that a zstd frame may ask for: 128 MiB, what level 22 uses and Java's
-/// decoder takes. The decoder reserves it but touches no more of it than it puts out.
+/// Log2 of the largest window that a zstd frame may request: 128 MiB, which level 22 uses and Java's decoder
+/// accepts. The decoder reserves the whole window but touches only as much as it outputs.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
-/// First piece of output that is made; after it the buffer doubles.
+/// Initial size of the output buffer, which then grows by doubling.
 const FIRST_OUTPUT_BYTES: usize = 64 << 10;
 
 /// Reads a decoder to its end, at most `limit` bytes, into a buffer that never grows beyond `limit`.
@@ -219,7 +221,7 @@ fn read_capped(
             Err(error) => return Err(damaged(codec, error)),
         }
     }
-    // The limit is reached; the stream must end just here.
+    // The limit is reached, so the stream must end exactly here.
     match decoder.read(&mut [0; 1]) {
         Ok(0) => Ok(output),
         Ok(_) => Err(too_large(codec, input, limit)),
@@ -231,7 +233,7 @@ fn too_large(codec: Compression, input: &[u8], limit: usize) -> CompressError {
     CompressError::TooLarge { codec, input: input.len(), limit }
 }
 
-/// What a decoder's error means.
+/// Converts a decoder's I/O error into a `CompressError`.
 pub(crate) fn damaged(codec: Compression, error: io::Error) -> CompressError {
     let own = error.downcast::<CompressError>();
     own.unwrap_or_else(|error| CompressError::Damaged { codec, reason: error.to_string() })
@@ -240,7 +242,7 @@ pub(crate) fn damaged(codec: Compression, error: io::Error) -> CompressError {
 /// Appends the compressed form of `input` to `output`.
 ///
 /// # Errors
-/// [`CompressError::Encoder`]; `output` then holds rubbish after its old end.
+/// [`CompressError::Encoder`]. The bytes appended to `output` are then unspecified.
 pub fn compress_into(
     codec: Compression,
     levels: &CompressionLevels,
@@ -272,7 +274,7 @@ fn compress_gzip(level: i32, input: &[u8], output: &mut BytesMut) -> io::Result<
 }
 
 fn compress_lz4(level: i32, input: &[u8], output: &mut BytesMut) -> io::Result<()> {
-    // In liblz4, 0 is the fast compressor and 3 and above the high one.
+    // In liblz4, 0 selects the fast compressor, and 3 and above the high-compression one.
     let level = if level == LZ4_KAFKA_DEFAULT_LEVEL { 0 } else { u32::try_from(level).unwrap_or(0).max(3) };
     let mut encoder = lz4::EncoderBuilder::new()
         .block_size(lz4::BlockSize::Max64KB)

@@ -1,14 +1,14 @@
-//! Snappy as Kafka's clients frame it.
+//! Snappy in the framings that Kafka's clients use.
 //!
-//! Java and most others write snappy-java's ("xerial") stream:
+//! The Java client and most others write snappy-java's ("xerial") stream, with big-endian integers:
 //!
 //! ```text
 //! 0x82 "SNAPPY" 0x00 | version i32 = 1 | least compatible version i32 = 1 | { block length i32 | raw snappy block }*
 //! ```
 //!
-//! all big-endian; librdkafka and some others write one raw block with nothing around it. A raw block cannot
-//! begin like the stream's header: 0x82 0x53 would announce an output of 10,626 bytes whose first element is
-//! 0x4e, a copy before any output.
+//! librdkafka and some others write one raw block without framing. A valid raw block cannot begin like the
+//! stream header: 0x82 0x53 would declare an output of 10,626 bytes whose first element is 0x4e, a copy
+//! before any output exists.
 
 use std::io;
 
@@ -20,9 +20,10 @@ const STREAM_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
 const STREAM_VERSION: i32 = 1;
 /// Magic and two version numbers.
 const STREAM_HEADER_BYTES: usize = 16;
-/// Input bytes a block: snappy-java's default, so that its readers need no larger buffer than for their own.
+/// Input bytes per block. This is snappy-java's default, so its readers need no larger buffer than usual.
 const BLOCK_BYTES: usize = 32 << 10;
-/// The format's best: an element of three bytes copies at most 64. What announces more is lying.
+/// The format's maximum compression ratio: a three-byte element copies at most 64 bytes. A block that
+/// declares more is invalid.
 const RATIO_MAX: usize = 22;
 
 /// Decompresses either framing to at most `limit` bytes.
@@ -38,7 +39,7 @@ pub(super) fn decompress(input: &[u8], limit: usize) -> Result<Vec<u8>, Compress
 /// The raw blocks of either framing.
 struct RawBlocks<'a> {
     rest: &'a [u8],
-    /// Not framed and not yet given.
+    /// Whether the input is one unframed block that has not been returned yet.
     is_whole: bool,
 }
 
@@ -71,7 +72,7 @@ impl<'a> RawBlocks<'a> {
     }
 }
 
-/// The output of either framing, a block at a time.
+/// A reader that decompresses either framing one block at a time.
 pub(super) struct Blocks<'a> {
     input: &'a [u8],
     blocks: Option<RawBlocks<'a>>,
@@ -85,7 +86,7 @@ impl<'a> Blocks<'a> {
         Self { input, blocks: None, block: Vec::new(), at: 0, block_bytes_max }
     }
 
-    /// Makes the next block that holds anything. False at the end.
+    /// Decompresses the next non-empty block. Returns false at the end of the input.
     fn advance(&mut self) -> Result<bool, CompressError> {
         let mut blocks = match self.blocks.take() {
             Some(blocks) => blocks,

@@ -1,4 +1,4 @@
-//! Tests of the codecs: framings, damage, bombs.
+//! Tests of the codecs: framings, corruption and decompression bombs.
 
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -31,8 +31,8 @@ fn the_bytes_cap_is_exact() {
     assert!(matches!(refused, CompressError::TooLarge { .. }));
 }
 
-/// 24 MiB of zeros shrink to some kilobytes. With the ratio bounded, none of it is made beyond the free 16
-/// MiB.
+/// 24 MiB of zeros compress to a few kilobytes. With a ratio limit, decompression stops at the 16 MiB that
+/// are exempt from it.
 #[test]
 fn a_bomb_is_an_error_under_every_codec() {
     let zeros = vec![0; 24 << 20];
@@ -44,13 +44,13 @@ fn a_bomb_is_an_error_under_every_codec() {
         assert!(limit < zeros.len());
         assert_eq!(refused, CompressError::TooLarge { codec, input, limit });
     }
-    // zstd's own ratio is far above what the default caps believe.
+    // zstd's ratio is far above what the default caps allow.
     let payload = compressed(Compression::Zstd, &zeros);
     assert!(decompress(Compression::Zstd, &payload, &DecompressCaps::default()).is_err());
 }
 
 #[test]
-fn small_output_is_free_of_the_ratio() {
+fn small_output_is_exempt_from_the_ratio_limit() {
     let zeros = vec![0; RATIO_FREE_BYTES];
     for codec in CODECS {
         let payload = compressed(codec, &zeros);
@@ -59,7 +59,7 @@ fn small_output_is_free_of_the_ratio() {
 }
 
 #[test]
-fn cut_and_trailed_payloads_are_damage() {
+fn truncated_payloads_and_trailing_bytes_are_corruption() {
     let input: Vec<u8> = (0..50_000u32).flat_map(|number| (number % 251).to_le_bytes()).collect();
     for codec in CODECS {
         let payload = compressed(codec, &input);
@@ -83,14 +83,14 @@ fn snappy_is_read_raw_and_framed() {
     let framed = compressed(Compression::Snappy, &input);
     assert_eq!(framed[..16], *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01");
     assert_eq!(decompress(Compression::Snappy, &framed, &DecompressCaps::default()).unwrap(), input);
-    // Nothing at all, as snappy-java writes it.
+    // An empty stream, as snappy-java writes it.
     assert!(decompress(Compression::Snappy, &framed[..16], &DecompressCaps::default()).unwrap().is_empty());
 }
 
 #[test]
-fn snappy_lengths_are_not_believed() {
+fn snappy_lengths_are_validated() {
     let caps = DecompressCaps::default();
-    // A raw block of one byte's worth of literal that announces 100 MiB.
+    // A raw block with a one-byte literal that declares 100 MiB.
     let raw = [0x80, 0x80, 0x80, 0x32, 0x00, b'x'];
     assert!(matches!(
         decompress(Compression::Snappy, &raw, &caps),
@@ -105,7 +105,7 @@ fn snappy_lengths_are_not_believed() {
 }
 
 #[test]
-fn lz4_frames_are_those_that_java_reads() {
+fn lz4_frames_use_the_options_that_java_supports() {
     let frame = compressed(Compression::Lz4, b"chronik");
     // Magic; version 1, independent blocks, no checksums, no content size; 64 KiB blocks; header checksum.
     assert_eq!(frame[..7], [0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82]);
@@ -122,7 +122,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn bytes_come_back(input in proptest::collection::vec(0..4u8, 0..80_000)) {
+    fn bytes_round_trip(input in proptest::collection::vec(0..4u8, 0..80_000)) {
         for codec in CODECS {
             let payload = compressed(codec, &input);
             prop_assert_eq!(&decompress(codec, &payload, &DecompressCaps::default()).unwrap(), &input);
@@ -139,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_streams_stay_within_the_cap(
+    fn corrupt_streams_stay_within_the_cap(
         input in proptest::collection::vec(0..4u8, 1..5000), at: usize, byte: u8,
     ) {
         for codec in CODECS {

@@ -1,40 +1,40 @@
-//! Memory that O_DIRECT takes: whole blocks at the beginning of a block, in huge pages where the system has
-//! them.
+//! Memory suitable for O_DIRECT: block-aligned, a whole number of blocks long, and backed by huge pages where
+//! available.
 //!
-//! The kernel pins each page of such memory for each read and write, and hands them to the disk one by one;
-//! of a huge page it does so once.
+//! For every read and write, the kernel pins each page of the buffer and passes it to the disk separately.
+//! For a huge page it does this only once.
 
 use std::io;
 
 use memmap2::{Advice, MmapMut};
 
-/// What O_DIRECT needs of position, length and memory, on every file system that we know of.
+/// The alignment of position, length and memory that satisfies O_DIRECT on every file system that we know of.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// Whole blocks of memory.
+/// A block-aligned buffer of whole blocks.
 #[derive(Debug)]
 pub struct AlignedBuffer(MmapMut);
 
 impl AlignedBuffer {
-    /// So many bytes, rounded up to whole blocks, all zero. The system gives the memory when it is first
-    /// touched.
+    /// Creates a zeroed buffer of `bytes` bytes, rounded up to whole blocks. The kernel allocates the pages
+    /// on first access.
     ///
     /// # Errors
-    /// When there is no such memory.
+    /// If the memory cannot be mapped.
     pub fn new(bytes: usize) -> io::Result<Self> {
         let memory = MmapMut::map_anon(bytes.next_multiple_of(BLOCK_BYTES))?;
-        // A wish: small pages do as well.
+        // Only a hint: normal pages work too.
         let _ = memory.advise(Advice::HugePage);
         Ok(Self(memory))
     }
 
-    /// Its bytes.
+    /// Returns the contents.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Its bytes, to be filled.
+    /// Returns the contents for writing.
     pub fn as_mut_bytes(&mut self) -> &mut [u8] {
         &mut self.0
     }

@@ -1,6 +1,6 @@
-//! O_DIRECT: writes of whole blocks, from a buffer that each thread keeps, and reads of whole blocks. Neither
-//! takes pages of the page cache. In a virtual machine that gives free memory back to its host, finding those
-//! costs several times the copy.
+//! O_DIRECT reads and writes of whole blocks. Writes use a per-thread buffer. Neither allocates page cache
+//! pages. In a virtual machine that returns free memory to its host, allocating those pages costs several
+//! times as much as the copy.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -12,9 +12,10 @@ use rustix::io::Errno;
 use super::aligned::{AlignedBuffer, BLOCK_BYTES};
 use super::yielding::yield_core;
 
-/// How much is copied and written at a time: a huge page of most machines.
+/// Number of bytes copied and written at a time: one huge page on most machines.
 const BUFFER_BYTES: usize = 2 << 20;
-/// Below this the wait for the disk costs more than the pages.
+/// Minimum size of an O_DIRECT write. Below it, waiting for the disk costs more than allocating page cache
+/// pages.
 pub const BYTES_MIN: usize = 64 << 10;
 
 /// The copy into the buffer may yield the core after each step of this size.
@@ -24,10 +25,11 @@ thread_local! {
     static BUFFER: RefCell<Option<AlignedBuffer>> = const { RefCell::new(None) };
 }
 
-/// How many of `total` bytes at `position` lie before the first whole memory page, and how many in whole pages.
+/// For `total` bytes at `position`, returns how many precede the first whole memory page and how many fill
+/// whole pages.
 ///
-/// A direct write must not share a page with a buffered one: if Linux finds that page dirty when the direct write
-/// ends, it fails the file's next fdatasync.
+/// A direct write must not share a page with a buffered one: if Linux finds that page dirty when the direct
+/// write completes, it fails the file's next fdatasync.
 pub fn whole_pages(position: u64, total: usize, page_bytes: usize) -> (usize, usize) {
     let within = (position % page_bytes as u64) as usize;
     let head = (page_bytes - within) % page_bytes;
@@ -37,12 +39,12 @@ pub fn whole_pages(position: u64, total: usize, page_bytes: usize) -> (usize, us
     (head, (total - head) / page_bytes * page_bytes)
 }
 
-/// Writes slices that are whole blocks together, at the beginning of a block, to a file that was opened for
-/// O_DIRECT. Gives false when the file system does not take that, or there is no memory for it; any part may
-/// be written then.
+/// Writes slices to a file opened with O_DIRECT. `position` must be block-aligned, and the slices must add up
+/// to whole blocks. Returns false if the file system rejects the write or the buffer cannot be allocated; any
+/// part of the data may have been written in that case.
 ///
 /// # Errors
-/// Those of the write.
+/// If the write fails.
 pub fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<bool> {
     // Aligned memory needs no copy, so a thread that only fills WAL segments keeps no buffer.
     if let [blocks] = slices
@@ -55,7 +57,7 @@ pub fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<bool> {
             Some(buffer) => buffer,
             None => match AlignedBuffer::new(BUFFER_BYTES) {
                 Ok(made) => buffer.insert(made),
-                // The ordinary way needs no buffer.
+                // The caller falls back to a buffered write, which needs no aligned buffer.
                 Err(_) => return Ok(false),
             },
         };
@@ -85,7 +87,7 @@ fn write_blocks(file: &File, mut blocks: &[u8], mut at: u64) -> io::Result<bool>
     while !blocks.is_empty() {
         match file.write_at(blocks, at) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            // The rest is no longer whole blocks: the ordinary way knows no such trouble.
+            // The remainder is not block-aligned, so the caller must fall back to a buffered write.
             Ok(count) if count % BLOCK_BYTES != 0 => return Ok(false),
             Ok(count) => (blocks, at) = (&blocks[count..], at + count as u64),
             Err(error) if error.raw_os_error() == Some(Errno::INTR.raw_os_error()) => {}
@@ -96,11 +98,11 @@ fn write_blocks(file: &File, mut blocks: &[u8], mut at: u64) -> io::Result<bool>
     Ok(true)
 }
 
-/// Reads whole blocks into a buffer from a file that was opened for O_DIRECT; fewer bytes only at the end of
-/// the file. Gives none when the file system does not take that.
+/// Reads whole blocks from a file opened with O_DIRECT. Reads fewer bytes only at the end of the file.
+/// Returns `None` if the file system rejects the read.
 ///
 /// # Errors
-/// Those of the read.
+/// If the read fails.
 pub fn read(file: &File, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>> {
     let mut done = 0;
     while done < buffer.len() {
@@ -109,7 +111,7 @@ pub fn read(file: &File, buffer: &mut [u8], position: u64) -> io::Result<Option<
             Ok(count) => {
                 done += count;
                 if count % BLOCK_BYTES != 0 {
-                    // The end of the file; what follows could not be asked for at a block.
+                    // End of file. A further read would not be block-aligned.
                     break;
                 }
             }

@@ -1,15 +1,15 @@
-//! The disk as the storage code sees it: a blocking trait with a real and a simulated implementation.
+//! The disk interface of the storage code: a blocking trait with a real and a simulated implementation.
 //!
-//! Used by helper threads, by start-up and by recovery, never from a shard's event loop: every call here may
-//! block. (The one write that a shard makes by itself, a WAL turn, goes through [`uring`].)
+//! Used by helper threads, startup and recovery, but never from a shard's event loop, because every call may
+//! block. The only write that a shard issues itself, the WAL write, goes through [`uring`].
 //!
-//! What holds of every implementation:
-//! - A write is durable only after [`DiskFile::fdatasync`] on any handle of the same file returned `Ok`.
-//! - A name that was created, renamed or removed is durable only after [`Disk::sync_dir`] on the directory
-//!   (both of them, for a rename across directories) returned `Ok`.
-//! - After an error of `fdatasync` or `sync_dir` nothing is known about the writes before it; it must not be
-//!   tried again (core/docs/design.md, decision 7).
-//! - A full disk is an error of kind [`io::ErrorKind::StorageFull`], whichever call meets it.
+//! Every implementation follows these rules:
+//! - A write is durable only after [`DiskFile::fdatasync`] on any handle of the same file has returned `Ok`.
+//! - Creating, renaming or removing a directory entry is durable only after [`Disk::sync_dir`] on the
+//!   directory has returned `Ok`. A rename across directories needs a sync of both.
+//! - After `fdatasync` or `sync_dir` fails, the state of earlier writes is unknown, and the call must not be
+//!   retried (core/docs/design.md, decision 7).
+//! - Every call reports a full disk as an error of kind [`io::ErrorKind::StorageFull`].
 
 use std::io;
 use std::ops::Range;
@@ -36,15 +36,17 @@ pub use sim::SimDisk;
 use crate::shard_wal::{TurnWrite, WalError};
 use crate::types::TurnNumber;
 
-/// The writer that a shard's WAL task uses for its turns: one for each runtime that a shard can be on.
-#[allow(async_fn_in_trait, reason = "it lives on one shard")]
+/// The device through which a shard's WAL task performs WAL writes (turns). Each shard runtime has its own
+/// implementation.
+#[allow(async_fn_in_trait, reason = "used only within one shard")]
 pub trait TurnDevice {
-    /// Writes the whole turn and makes it durable; its number is for `ShardWal::turn_done`. The future must
-    /// run to its end: a dropped write may still reach the disk later.
+    /// Performs one WAL write and makes it durable. Returns its number, to be passed to
+    /// `ShardWal::turn_done`. The future must run to completion, because a dropped write may still reach the
+    /// disk later.
     ///
     /// # Errors
-    /// Of the disk: the caller must abort the process, unless [`WalError::is_passing`] says that the same
-    /// turn may be written again.
+    /// If a disk operation fails. The caller must abort the process, unless [`WalError::is_passing`] says
+    /// that the write may be retried.
     async fn write_turn(&mut self, turn: &TurnWrite) -> Result<TurnNumber, WalError>;
 }
 
@@ -53,13 +55,13 @@ pub trait TurnDevice {
 pub enum OpenMode {
     /// For reading; it must exist.
     Read,
-    /// For reading and writing; made when it is missing.
+    /// For reading and writing; created if it is missing.
     ReadWrite,
-    /// For reading and writing; an error of kind `AlreadyExists` when it is there.
+    /// For reading and writing; fails with `AlreadyExists` if the file exists.
     CreateNew,
 }
 
-/// One name in a directory.
+/// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
     /// The name without its directory. Names that are not UTF-8 are listed with replacement characters.
@@ -68,21 +70,21 @@ pub struct DirEntry {
     pub is_dir: bool,
 }
 
-/// A file system. Paths are used as they are given; relative ones too.
+/// A file system. Paths, including relative ones, are used as given.
 pub trait Disk: Send + Sync {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
-    /// Makes a directory and those above it that are missing. Not durable: see [`create_dirs_durably`].
+    /// Creates a directory and any missing parents. Not durable: see [`create_dirs_durably`].
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// The names in a directory, sorted.
     fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
-    /// Gives a file or a directory another name, replacing a file that has it.
+    /// Renames a file or directory, replacing an existing file of that name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Unlinks a file. Handles and mappings of it stay good.
+    /// Unlinks a file. Open handles and mappings stay valid.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Unlinks a directory and all within.
+    /// Removes a directory and all its contents.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in a directory durable.
+    /// Makes the entries of a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Whether there is a file or directory of this name.
     fn exists(&self, path: &Path) -> io::Result<bool>;
@@ -92,40 +94,40 @@ pub trait Disk: Send + Sync {
     fn free_space(&self, path: &Path) -> io::Result<u64>;
 }
 
-/// An open file. Positioned only: there is no cursor, and a handle may be used from several threads.
+/// An open file. All I/O is positional: there is no cursor, and several threads may share a handle.
 pub trait DiskFile: Send + Sync {
     /// Reads up to `buf.len()` bytes at `position`; 0 only at the end of the file.
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize>;
-    /// Writes all of `buf` at `position`, lengthening the file if need be.
+    /// Writes all of `buf` at `position`, extending the file if necessary.
     fn write_all_at(&self, buf: &[u8], position: u64) -> io::Result<()>;
     /// Writes all slices, one after the other, at `position`.
     fn write_vectored_at(&self, slices: &[&[u8]], position: u64) -> io::Result<()>;
-    /// The same for bytes that are unlikely to be read soon: the system is asked to keep no copy in memory
-    /// once they are on disk. A hint, for pieces of some hundred KiB: it changes neither what is written nor
-    /// what is durable.
+    /// Like `write_vectored_at`, for bytes that are unlikely to be read soon: asks the kernel not to keep
+    /// them in the page cache once they are on disk. This is a hint, meant for writes of a few hundred KiB.
+    /// It affects neither the content nor the durability of the write.
     fn write_past_cache_at(&self, slices: &[&[u8]], position: u64) -> io::Result<()> {
         self.write_vectored_at(slices, position)
     }
-    /// Reads as [`DiskFile::read_at`] does, for bytes that are not in memory and are unlikely to be read
-    /// again soon: the system is asked to keep no copy. A hint; it takes effect where `position` is a
-    /// multiple of [`BLOCK_BYTES`] and `buf` is of an [`AlignedBuffer`] and whole blocks long.
+    /// Like [`DiskFile::read_at`], for bytes that are not cached and are unlikely to be read again soon: asks
+    /// the kernel not to keep them in the page cache. This is a hint. It takes effect if `position` is a
+    /// multiple of [`BLOCK_BYTES`] and `buf` consists of whole blocks of an [`AlignedBuffer`].
     fn read_past_cache_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
         self.read_at(buf, position)
     }
-    /// Reserves blocks for a range so that writes to it cannot meet a full disk; lengthens the file to its
-    /// end.
+    /// Reserves blocks for a range so that writes to it cannot fail on a full disk. Extends the file to the
+    /// end of the range.
     fn allocate(&self, position: u64, len: u64) -> io::Result<()>;
-    /// Reserves blocks for a range behind the file's end, whose length stays. Setting the length gives back
-    /// what lies behind it.
+    /// Reserves blocks for a range beyond the end of the file, without changing the file's length. Setting
+    /// the length releases the blocks beyond it.
     fn allocate_behind_end(&self, position: u64, len: u64) -> io::Result<()>;
-    /// Cuts the file or lengthens it with zeros.
+    /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Its length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Makes everything written so far, and the length, durable.
     fn fdatasync(&self) -> io::Result<()>;
-    /// Maps the first `len` bytes for reading. `len` may exceed the file's length: bytes written later show
-    /// in the mapping, and the part above the file's length must not be touched before they are.
+    /// Maps the first `len` bytes for reading. `len` may exceed the file's length. Bytes written later appear
+    /// in the mapping, and bytes beyond the end of the file must not be accessed until they are written.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>>;
 
     /// Maps the first `len` bytes for writing. All of them must have been written before.
@@ -139,12 +141,12 @@ pub trait DiskFile: Send + Sync {
         Ok(false)
     }
 
-    /// Whether the file holds no byte.
+    /// Whether the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Fills `buf` from `position`; an error of kind `UnexpectedEof` when the file ends within.
+    /// Fills `buf` from `position`. Fails with `UnexpectedEof` if the file ends first.
     fn read_exact_at(&self, buf: &mut [u8], position: u64) -> io::Result<()> {
         let mut done = 0;
         while done < buf.len() {
@@ -158,44 +160,48 @@ pub trait DiskFile: Send + Sync {
     }
 }
 
-/// A read-only map of a file's first bytes.
+/// A read-only memory mapping of the beginning of a file.
 ///
-/// The file under it must not be truncated or punched while it lives (core/docs/safety.md, rule 7): that
-/// would be a SIGBUS.
+/// The file must not be truncated or hole-punched while the mapping exists (core/docs/safety.md, rule 7),
+/// because that would cause a SIGBUS.
 pub trait Mapping: Send + Sync {
     /// Length of the mapping in bytes.
     fn len(&self) -> usize;
-    /// The bytes of a range. The caller vouches that all of it was written before, and that nothing writes to
-    /// it while the slice lives: a partition file is only ever appended to.
+    /// Returns the bytes of a range. The caller guarantees that the whole range has been written, and that
+    /// nothing writes to it while the slice exists. This holds for partition files because they are
+    /// append-only.
     ///
     /// # Panics
-    /// When the range does not lie within the mapping.
+    /// If the range is not within the mapping.
     fn bytes(&self, range: Range<usize>) -> &[u8];
-    /// Brings the pages of a range into memory, blocking. An unreadable sector, or a range beyond the end of
-    /// the file, is an error here rather than a SIGBUS when the bytes are touched.
+    /// Loads the pages of a range into memory, blocking. An unreadable sector or a range beyond the end of
+    /// the file is reported as an error here, instead of as a SIGBUS on access.
     fn populate(&self, range: Range<usize>) -> io::Result<()>;
-    /// How many bytes of a range the system holds in memory now, about; all of them where it does not tell.
+    /// Returns approximately how many bytes of a range are in memory, or the length of the range if the
+    /// kernel does not report it.
     fn resident_bytes(&self, range: Range<usize>) -> usize;
-    /// The range has no reader for now: its pages need not count as this process's memory. A later read
-    /// brings them in again.
+    /// Releases the pages of a range that currently has no reader, so that they do not count as this
+    /// process's memory. A later read loads them again.
     fn release(&self, range: Range<usize>);
 
-    /// Whether it has no byte.
+    /// Whether the mapping is empty.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// A shared map of a file's first bytes. Its content outlives the process, but not a power failure.
+/// A shared writable mapping of the beginning of a file. Its content survives a process crash, but not a
+/// power failure.
 pub trait WritableMapping: Send + std::fmt::Debug {
     /// Copies `bytes` to `position`, without a system call.
     ///
     /// # Panics
-    /// When they do not lie within the mapping.
+    /// If the destination range is not within the mapping.
     fn write(&mut self, bytes: &[u8], position: usize);
 }
 
-/// Makes `path` and what is missing above it, durably: each new directory's parent is synced, top first.
+/// Durably creates `path` and any missing parents. The parent of each new directory is synced, from the top
+/// down.
 pub fn create_dirs_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let mut missing = Vec::new();
     let mut at = Some(path);
@@ -213,15 +219,15 @@ pub fn create_dirs_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the names in a directory durable, and the directory's own name in its parent. A killed process may
-/// have left names that are not durable: a power cut would take them, with everything that was written under
-/// them since.
+/// Makes the entries of a directory durable, as well as the directory's own entry in its parent. A killed
+/// process may have left entries that are not durable. A power failure would lose them, along with everything
+/// written to those files since.
 pub fn settle_names(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     disk.sync_dir(directory)?;
     sync_parent(disk, directory)
 }
 
-/// Makes the name `path` itself durable: syncs the directory that it stands in.
+/// Makes the directory entry of `path` durable by syncing its parent directory.
 pub fn sync_parent(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => disk.sync_dir(parent),
@@ -229,9 +235,11 @@ pub fn sync_parent(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Replaces the file `path` by `contents` so that a crash leaves either the old file or the new one, whole.
+/// Atomically replaces the file `path` with `contents`: a crash leaves either the complete old file or the
+/// complete new one.
 ///
-/// The new contents are written beside it as `<name>.tmp`, which a crash may leave behind.
+/// The new contents are first written to `<name>.tmp` in the same directory. A crash may leave that file
+/// behind.
 pub fn replace_file(disk: &dyn Disk, path: &Path, contents: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
@@ -239,7 +247,8 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, contents: &[u8]) -> io::Result
     let file = disk.open(temporary, OpenMode::ReadWrite)?;
     file.set_len(0)?;
     file.write_all_at(contents, 0)?;
-    // ORDER: the contents are durable before the name leads to them, and the name before the caller goes on.
+    // ORDER: the contents are durable before the rename, and the rename is durable before the caller
+    // continues.
     file.fdatasync()?;
     disk.rename(temporary, path)?;
     sync_parent(disk, path)

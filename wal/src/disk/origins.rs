@@ -1,9 +1,11 @@
-//! Finds the file behind a slice of a read-only mapping, so that a socket can send it with `sendfile`.
+//! Finds the file that backs a slice of a read-only mapping, so that a socket can send it with `sendfile`.
 //!
-//! One table for the process. A lookup never waits for its lock. The thread that maps a file, and the one that drops
-//! the last slice of a mapping, take it briefly; the latter may be a shard.
+//! The process has one table of mappings. A lookup never waits for the table's lock. The lock is held briefly
+//! by the thread that maps a file and by the thread that drops the last slice of a mapping, which may be a
+//! shard.
 //!
-//! Invariant: a mapping is in the table only while it exists, so an address in it is never heap.
+//! Invariant: a mapping is in the table only while it exists, so an address in the table never points to heap
+//! memory.
 
 use std::collections::BTreeMap;
 use std::fs::File;

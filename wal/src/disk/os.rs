@@ -1,22 +1,24 @@
-//! [`Disk`] over the operating system's file system. Stateless; any thread may use it.
+//! [`Disk`] implemented on the operating system's file system. Stateless; any thread may use it.
 //!
-//! Writing past the page cache is O_DIRECT for the whole blocks of a piece, from a buffer that is used again
-//! and again, and an ordinary write for what lies before and behind them: each block is written by one of the
-//! two ways only, and mappings see both (the kernel throws out what it has of a block that is written
-//! directly). Where a file system knows no O_DIRECT it is `RWF_DONTCACHE` (Linux 6.14), whose pages are given
-//! back as soon as they are on disk, and elsewhere an ordinary write. Measured by `examples/write_cost.rs`
-//! (2-core virtual machine, Linux 6.18, ext4, pieces of 1 MiB, CPU seconds a GB of the writing process):
+//! A write that bypasses the page cache uses O_DIRECT for its whole blocks, from a reused buffer, and
+//! buffered writes for the bytes before and after them. Each block is written by only one of the two methods.
+//! Mappings see both, because the kernel invalidates its cached copy of a block that is written with
+//! O_DIRECT. If the file system lacks O_DIRECT, the write uses `RWF_DONTCACHE` (Linux 6.14), which frees
+//! pages as soon as they are on disk. If that is unavailable too, it is a plain buffered write.
 //!
-//! | | memory in use before | memory that the host has to find |
+//! Measured with `examples/write_cost.rs` (2-core virtual machine, Linux 6.18, ext4, 1 MiB writes, CPU
+//! seconds per GB in the writing process):
+//!
+//! | | memory already in use | memory that the host must allocate |
 //! |---|---|---|
 //! | through the cache | 0.20–0.24 | 0.49–2.3 |
 //! | `RWF_DONTCACHE` | 0.19–0.21 | 0.21–0.58 |
 //! | copy to an aligned buffer, O_DIRECT | 0.16 | 0.17–0.30 |
 //!
-//! Two runs for the first column, on a quiet machine; four for the second, two of them at a load above 20.
-//! The second column is what a growing page cache costs in a virtual machine that gives free memory back to
-//! its host (free page reporting): a fault there for each page. On bare metal the first column holds, and
-//! little is gained.
+//! The first column is from two runs on an idle machine. The second is from four runs, two of them at a load
+//! average above 20. It shows the cost of a growing page cache in a virtual machine that returns free memory
+//! to its host (free page reporting): one page fault on the host per page. On bare metal the first column
+//! applies, and the gain is small.
 
 use std::fs::{self, File};
 use std::io;
@@ -36,13 +38,14 @@ use super::origins::Registration;
 use super::yielding::yield_core;
 use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping};
 
-/// The most slices that one `pwritev` takes (`IOV_MAX` on Linux).
+/// Maximum number of slices per `pwritev` (`IOV_MAX` on Linux).
 const SLICES_PER_WRITE_MAX: usize = 1024;
 /// `RWF_DONTCACHE`, which rustix does not name yet.
 const PAST_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
 /// The `fcntl` command that chooses the signal of a lease, which libc does not name.
 const F_SETSIG: i32 = 10;
-/// How much one `madvise` populates, so that an error or a shutdown is noticed soon.
+/// Number of bytes that one `madvise` call populates. Limited so that an error or a shutdown is noticed
+/// quickly.
 const POPULATE_STEP: usize = 1 << 20;
 
 /// The real disk.
@@ -118,7 +121,7 @@ impl Disk for OsDisk {
 pub struct OsFile {
     file: Arc<File>,
     writable: bool,
-    /// The same file, opened again for O_DIRECT when it is first needed; none where that does not work.
+    /// A second handle of the file, opened with O_DIRECT on first use. `None` if that fails.
     direct: OnceLock<Option<File>>,
 }
 
@@ -154,7 +157,7 @@ impl OsFile {
                     Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                     Ok(written) => written,
                     Err(Errno::INTR) => continue,
-                    // The kernel or the file system does not know the hint.
+                    // The kernel or the file system does not support the hint.
                     Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) if !flags.is_empty() => {
                         flags = ReadWriteFlags::empty();
                         continue;
@@ -169,7 +172,7 @@ impl OsFile {
     }
 }
 
-/// The first `count` bytes of the slices, and the rest.
+/// Splits the slices into the first `count` bytes and the rest.
 fn split_at<'a>(slices: &[&'a [u8]], count: usize) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
     let (mut before, mut after) = (Vec::with_capacity(slices.len()), Vec::new());
     let mut left = count;
@@ -231,8 +234,8 @@ impl DiskFile for OsFile {
             }
             return self.write_slices(&behind, body_at + blocks as u64, ReadWriteFlags::empty());
         }
-        // What lies on the last page of an append is followed by the next one soon: were the page given back,
-        // that would have to read it from the disk first.
+        // Keep the last, partial page in the cache. The next append will soon write to it, and would
+        // otherwise have to read it from the disk first.
         let on_last_page = (position + total as u64) as usize % rustix::param::page_size();
         let body = total.saturating_sub(on_last_page);
         let (body_slices, rest) = split_at(slices, body);
@@ -282,10 +285,10 @@ impl DiskFile for OsFile {
     }
 
     fn map_writable(&self, len: usize) -> io::Result<Box<dyn WritableMapping>> {
-        // SAFETY: the lock of the data directory keeps other processes from changing or cutting the file, and this
-        // one uses the mapping alone.
+        // SAFETY: the data directory's lock keeps other processes from modifying or truncating the file, and
+        // this process accesses the file only through the mapping.
         let map = unsafe { MmapOptions::new().len(len).map_mut(&self.file)? };
-        // The first stores need no page fault then. Kernels before 5.14 do not know this advice.
+        // Avoids page faults on the first stores. Kernels before 5.14 do not support this advice.
         let _ = map.advise(memmap2::Advice::PopulateWrite);
         Ok(Box::new(map))
     }
@@ -317,8 +320,9 @@ impl Mapping for OsMapping {
 
     fn bytes(&self, range: Range<usize>) -> &[u8] {
         self.check(&range);
-        // SAFETY: the range lies within the mapping, which lives as long as `self`; the caller vouches that
-        // these bytes of the file are written and that nothing changes or truncates them (see the trait).
+        // SAFETY: the range lies within the mapping, which lives as long as `self`. The caller guarantees
+        // that these bytes of the file are written and that nothing modifies or truncates them (see the
+        // trait).
         unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(range.start), range.len()) }
     }
 
@@ -350,7 +354,8 @@ impl Mapping for OsMapping {
         let page = rustix::param::page_size();
         let start = range.start / page * page;
         let mut told = vec![0_u8; (range.end - start).div_ceil(page)];
-        // SAFETY: the range lies within the mapping, and there is a byte to be written for each page of it.
+        // SAFETY: the range lies within the mapping, and the output vector has one byte for each page of the
+        // range.
         let result = unsafe {
             let at = self.map.as_mut_ptr().add(start).cast();
             libc::mincore(at, range.end - start, told.as_mut_ptr())
@@ -365,8 +370,8 @@ impl Mapping for OsMapping {
         self.check(&range);
         let page = rustix::param::page_size();
         let start = range.start / page * page;
-        // SAFETY: the range lies within the mapping, which is shared and of a file: its bytes stay what they
-        // are, only the page table lets go of them. An error changes nothing.
+        // SAFETY: the range lies within a shared file mapping, so the call only drops page table entries and
+        // does not change the bytes. An error changes nothing.
         let _ = unsafe {
             let at = self.map.as_mut_ptr().add(start).cast();
             rustix::mm::madvise(at, range.end - start, rustix::mm::Advice::LinuxDontNeed)

@@ -1,10 +1,10 @@
-//! A disk for work that must be done, however late: a call that finds no file descriptor left is tried again
-//! until there is one.
+//! A `Disk` wrapper for work that must complete eventually: a call that fails because no file descriptor is
+//! available is retried until it succeeds.
 //!
-//! Nothing has happened when a file or directory could not be opened, so trying again is sound; a failed
-//! write or fsync is handed on as it is. For helper threads and for the start, which may block. The disk
-//! under it is to take its time over such an error (or another thread than this one ends the shortage), and
-//! to say so: this one neither waits nor speaks.
+//! A failed open has no side effects, so retrying it is safe. A failed write or fsync is returned unchanged.
+//! Intended for helper threads and startup, which may block. This wrapper neither sleeps nor logs. The
+//! underlying disk is expected to log such an error and to delay before returning it, unless another thread
+//! ends the shortage.
 
 use std::io;
 use std::path::Path;
@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use super::{DirEntry, Disk, DiskFile, OpenMode};
 
-/// Whether a call failed because the process (EMFILE) or the machine (ENFILE) has as many files open as it
-/// may have.
+/// Returns whether a call failed because the process (EMFILE) or the system (ENFILE) has reached its limit of
+/// open files.
 #[must_use]
 pub fn lacks_descriptor(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// The disk under it, asked until it has a descriptor.
+/// Wraps a disk and retries calls until a file descriptor is available.
 pub struct Patient<'a>(pub &'a dyn Disk);
 
 fn until_opened<T>(call: impl Fn() -> io::Result<T>) -> io::Result<T> {

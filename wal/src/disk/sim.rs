@@ -1,11 +1,11 @@
-//! A disk in memory that fails as real ones do, from one seed.
+//! An in-memory disk that fails the way real disks do, deterministically from one seed.
 //!
-//! For tests and the simulator; never part of a running server. It keeps what a process sees apart from what
-//! a power cut leaves:
-//! - A written sector (512 bytes) is durable only after `fdatasync`; at a crash each unsynced sector survives
-//!   or not by itself, so a write may be torn anywhere. A file's length likewise.
-//! - Names are durable only after `sync_dir`; at a crash a prefix of the unsynced changes survives, as in a
-//!   journal.
+//! Used by tests and the simulator, never by a running server. It tracks the state that a process sees
+//! separately from the state that survives a power failure:
+//! - A written sector (512 bytes) is durable only after `fdatasync`. In a crash, each unsynced sector
+//!   survives or is lost independently, so a write may be torn anywhere. The same applies to a file's length.
+//! - Directory entries are durable only after `sync_dir`. In a crash, a prefix of the unsynced changes
+//!   survives, as with a journal.
 //! - [`SimDisk::crash_after`] stops the machine at a chosen step, so that a test can crash at every write
 //!   boundary.
 //!
@@ -23,7 +23,8 @@ use super::sim_file::{Inode, SimFile};
 use super::sim_names::{NameChange, Names};
 use super::{DirEntry, Disk, DiskFile, OpenMode};
 
-/// Which faults are injected, beside those that a test asks for by name. Probabilities are per call.
+/// The random faults to inject, in addition to those that a test triggers explicitly. Probabilities are per
+/// call.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimFaults {
     /// A read fails with EIO.
@@ -32,20 +33,20 @@ pub struct SimFaults {
     pub write_error: f64,
     /// An `fdatasync` or `sync_dir` fails with EIO, and nothing becomes durable.
     pub sync_error: f64,
-    /// What needs a file descriptor finds none: EMFILE.
+    /// A call that needs a file descriptor fails with EMFILE.
     pub no_descriptor: f64,
     /// A read returns one flipped bit.
     pub bit_flip: f64,
-    /// Bytes that all files together may take; none means no limit.
+    /// Total capacity for all files in bytes; `None` means unlimited.
     pub capacity: Option<u64>,
-    /// What is written over old bytes takes space as well, as on btrfs; without any, none of it or its first
-    /// sectors get there.
+    /// Whether overwrites also consume space, as on btrfs. On a full disk, an overwrite then stores either
+    /// nothing or only its first sectors.
     pub copy_on_write: bool,
     /// The longest virtual delay of one call, in microseconds; see [`SimDisk::take_latency_us`].
     pub latency_us_max: u64,
 }
 
-/// How often each fault struck.
+/// Number of times each fault was injected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SimCounts {
     /// Reads failed.
@@ -54,24 +55,24 @@ pub struct SimCounts {
     pub write_errors: u64,
     /// Syncs failed.
     pub sync_errors: u64,
-    /// Calls that found no descriptor.
+    /// Calls that failed with EMFILE.
     pub no_descriptors: u64,
     /// Reads with a bit flipped.
     pub bit_flips: u64,
-    /// Calls refused for want of space.
+    /// Calls that failed because the disk was full.
     pub full: u64,
-    /// Sectors that a crash took.
+    /// Sectors lost in crashes.
     pub sectors_lost: u64,
-    /// Name changes that a crash took.
+    /// Directory changes lost in crashes.
     pub names_lost: u64,
 }
 
-/// What a crash leaves of unsynced writes and names.
+/// Which unsynced writes and directory changes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survival {
     /// Nothing that was not synced.
     SyncedOnly,
-    /// Any subset of the sectors, and a prefix of the name changes, as the seed has it.
+    /// A random subset of the sectors and a random prefix of the directory changes, determined by the seed.
     Random,
     /// Everything: the process died, the machine did not.
     All,
@@ -90,16 +91,16 @@ pub(super) struct State {
     names: Names,
     durable: Names,
     pending: Vec<NameChange>,
-    /// Writing steps so far: writes, syncs, changes of names.
+    /// Number of write steps so far: writes, syncs and directory changes.
     steps: u64,
-    /// The step that the machine does not live to finish.
+    /// The step during which the machine crashes.
     crash_at: Option<u64>,
     crashed: bool,
     latency_us: u64,
 }
 
 impl State {
-    /// Counts a call, lets time pass and decides whether it fails.
+    /// Counts a call, advances virtual time and decides whether the call fails.
     pub(super) fn step(&mut self, step: &Step) -> io::Result<()> {
         if self.crashed {
             return Err(io::Error::other("the simulated machine has crashed"));
@@ -127,12 +128,13 @@ impl State {
         Ok(())
     }
 
-    /// The error for the step during which the machine crashed, after what it did is recorded as unsynced.
+    /// Returns an error if the machine crashed during this step. Called after the step's effects are recorded
+    /// as unsynced.
     pub(super) fn outcome(&self) -> io::Result<()> {
         if self.crashed { Err(io::Error::other("the simulated machine has crashed")) } else { Ok(()) }
     }
 
-    /// Takes a descriptor, for what opens a file or a directory.
+    /// Simulates allocating a file descriptor, for calls that open a file or a directory.
     fn take_descriptor(&mut self) -> io::Result<()> {
         let probability = self.faults.no_descriptor;
         if probability > 0.0 && self.rng.random_bool(probability) {
@@ -197,25 +199,26 @@ impl SimDisk {
         self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Sets the faults from now on.
+    /// Sets the faults to inject in subsequent calls.
     pub fn set_faults(&self, faults: SimFaults) {
         self.lock().faults = faults;
     }
 
-    /// How often each fault struck so far, crashes of the disk's forebears included.
+    /// Returns how often each fault was injected, including on the disks from which crashes derived this one.
     #[must_use]
     pub fn counts(&self) -> SimCounts {
         self.lock().counts
     }
 
-    /// Writing steps so far: writes, syncs, allocations, changes of names.
+    /// Returns the number of write steps so far: writes, syncs, allocations and directory changes.
     #[must_use]
     pub fn steps(&self) -> u64 {
         self.lock().steps
     }
 
-    /// Crashes the machine during the `count`-th writing step from now (1 is the next one). That step counts
-    /// as begun and not synced; every later call fails. [`SimDisk::crash`] then gives the disk that is left.
+    /// Crashes the machine during the `count`-th write step from now (1 is the next one). That step counts as
+    /// started but not synced, and every later call fails. [`SimDisk::crash`] then returns the surviving
+    /// disk.
     pub fn crash_after(&self, count: u64) {
         let mut state = self.lock();
         state.crash_at = Some(state.steps + count);
@@ -227,7 +230,8 @@ impl SimDisk {
         self.lock().crashed
     }
 
-    /// The disk as the next start finds it. This one is left as it is, but open handles must not be used on.
+    /// Returns the disk as the next startup would find it. `self` is unchanged, but its open handles must not
+    /// be used afterwards.
     #[must_use]
     pub fn crash(&self, survival: Survival) -> SimDisk {
         let mut state = self.lock();
@@ -258,9 +262,8 @@ impl SimDisk {
         disk
     }
 
-    /// The disk goes on after [`SimDisk::crash_after`] has struck, with everything written and nothing more
-    /// synced: the process died, the machine did not, and a later power cut still takes what was never
-    /// synced.
+    /// Resumes the disk after a crash triggered by [`SimDisk::crash_after`], keeping all writes but syncing
+    /// nothing. This simulates a process crash: a later power failure still loses whatever was never synced.
     pub fn revive(&self) {
         let mut state = self.lock();
         state.crashed = false;
@@ -273,22 +276,22 @@ impl SimDisk {
         self.lock().names.files.keys().cloned().collect()
     }
 
-    /// Bytes that all files take.
+    /// Returns the number of bytes that all files occupy.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.lock().used()
     }
 
-    /// Virtual time that calls have taken since this was last asked, in microseconds.
+    /// Returns the virtual time spent in disk calls since the previous call to this method, in microseconds.
     #[must_use]
     pub fn take_latency_us(&self) -> u64 {
         std::mem::take(&mut self.lock().latency_us)
     }
 
-    /// Flips one bit of a file, at rest and durably.
+    /// Durably flips one stored bit of a file.
     ///
     /// # Panics
-    /// When there is no such byte.
+    /// If the byte does not exist.
     pub fn flip_bit(&self, path: &Path, position: u64, bit: u8) {
         let inode = Arc::clone(&self.lock().names.files[path]);
         let mut content = inode.lock();
@@ -304,7 +307,7 @@ impl SimDisk {
         Some(content.data.clone())
     }
 
-    /// Puts a file there, durably, whatever the faults.
+    /// Durably creates a file with these contents, bypassing fault injection.
     pub fn plant(&self, path: &Path, contents: Vec<u8>) {
         let mut state = self.lock();
         let inode = Arc::new(Inode::of(contents));

@@ -1,6 +1,8 @@
-//! A file of the simulated disk: its bytes as the process sees them, and what a crash would leave instead.
+//! A file of the simulated disk: its contents as the process sees them, and the contents that would survive a
+//! crash.
 //!
-//! Owned by the [`SimDisk`](super::SimDisk) that names it; a handle keeps an unlinked file alive.
+//! Owned by the [`SimDisk`](super::SimDisk) that has a directory entry for it. An open handle keeps an
+//! unlinked file alive.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,12 +16,12 @@ use rand::rngs::SmallRng;
 use super::sim::{SimDisk, State, Step, Survival};
 use super::{DiskFile, Mapping, WritableMapping};
 
-/// What a disk writes as a whole or not at all.
+/// Number of bytes that a disk writes atomically.
 pub(super) const SECTOR: usize = 512;
 
 pub(super) struct Content {
     pub(super) data: Vec<u8>,
-    /// For each sector with unsynced writes, what was durable there.
+    /// The durable contents of each sector that has unsynced writes.
     before: BTreeMap<usize, [u8; SECTOR]>,
     durable_len: usize,
     /// Space is reserved up to here.
@@ -40,7 +42,7 @@ impl Inode {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The file that a crash leaves, and how many sectors it took.
+    /// Returns the file that survives a crash, and the number of lost sectors.
     pub(super) fn crash(&self, survival: Survival, rng: &mut SmallRng) -> (Inode, u64) {
         let content = self.lock();
         let mut data = content.data.clone();
@@ -77,7 +79,7 @@ impl Inode {
 }
 
 impl Content {
-    /// Where the space ends that the file takes.
+    /// Returns the number of bytes that the file occupies, including reserved space.
     pub(super) fn space(&self) -> usize {
         self.data.len().max(self.reserved_to)
     }
@@ -139,7 +141,8 @@ impl SimFile {
         if self.writable { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::EBADF)) }
     }
 
-    /// The step of an allocation, which takes what space the file lacks up to there.
+    /// Performs the write step of an allocation, taking any additional space that the file needs to reach
+    /// `end`.
     fn take_space_to(&self, end: u64) -> io::Result<(MutexGuard<'_, State>, usize)> {
         self.check_writable()?;
         let end = to_usize(end)?;
@@ -275,7 +278,8 @@ impl DiskFile for SimFile {
     }
 }
 
-/// Stores go to the file as unsynced writes. They take no step and never fail.
+/// A writable mapping whose stores become unsynced writes to the file. They do not count as steps and never
+/// fail.
 struct SimWritableMapping {
     inode: Arc<Inode>,
     len: usize,
@@ -307,8 +311,9 @@ impl SimMapping {
             return;
         }
         let count = bytes.len().min(self.map.len() - position);
-        // SAFETY: the target lies within the anonymous mapping that `self` owns. That no slice of these bytes
-        // is alive is what readers vouch for: they touch only what was written before (see `Mapping::bytes`).
+        // SAFETY: the target lies within the anonymous mapping that `self` owns. Readers guarantee that no
+        // slice of these bytes exists, because they access only bytes that were already written (see
+        // `Mapping::bytes`).
         unsafe {
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), self.map.as_mut_ptr().add(position), count);
         }
@@ -322,8 +327,8 @@ impl Mapping for SimMapping {
 
     fn bytes(&self, range: Range<usize>) -> &[u8] {
         assert!(range.start <= range.end && range.end <= self.map.len(), "range within the mapping");
-        // SAFETY: within the mapping, which lives as long as `self`; the caller vouches that nothing writes
-        // here.
+        // SAFETY: the range lies within the mapping, which lives as long as `self`. The caller guarantees
+        // that nothing writes to the range.
         unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(range.start), range.len()) }
     }
 
@@ -342,7 +347,7 @@ impl Mapping for SimMapping {
         Ok(())
     }
 
-    /// None: what can be read past the cache is.
+    /// Always 0, so that every read that can bypass the page cache does so.
     fn resident_bytes(&self, range: Range<usize>) -> usize {
         assert!(range.start <= range.end && range.end <= self.map.len(), "range within the mapping");
         0

@@ -1,4 +1,4 @@
-//! The name space of the simulated disk, and the changes to it that are not durable yet. Pure.
+//! The namespace of the simulated disk, and its changes that are not durable yet. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::sim_file::Inode;
 
-/// One change of the name space that no `sync_dir` has covered yet.
+/// A namespace change that no `sync_dir` has covered yet.
 #[derive(Clone)]
 pub(super) enum NameChange {
     Put(PathBuf, Arc<Inode>),

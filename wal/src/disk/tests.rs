@@ -1,11 +1,11 @@
-//! Both disks keep the trait's promises; the simulated one fails as it says.
+//! Tests that both disks fulfil the trait's contract, and that the simulated disk fails as documented.
 
 use std::path::Path;
 
 use super::sim::{SimFaults, Survival};
 use super::*;
 
-/// What every disk must do, run against the real one and the simulated one.
+/// Checks the behaviour required of every disk. Runs against the real disk and the simulated one.
 fn exercise(disk: &dyn Disk, root: &Path) {
     let directory = root.join("a/b");
     create_dirs_durably(disk, &directory).unwrap();
@@ -27,7 +27,7 @@ fn exercise(disk: &dyn Disk, root: &Path) {
     assert_eq!(mapping.bytes(3..14), b"hello world", "a mapping shows what is written after it was made");
     assert!(mapping.populate(0..16 << 10).is_err(), "beyond the end is an error, not a SIGBUS");
 
-    // More slices than one call takes, and an end within a page.
+    // More slices than one system call accepts, ending in the middle of a page.
     let slices: Vec<&[u8]> = (0..3000).map(|number| [&b"abc"[..], b"", b"defgh"][number % 3]).collect();
     file.write_past_cache_at(&slices, 14).unwrap();
     file.write_past_cache_at(&[b"short"], 14 + 8000).unwrap();
@@ -44,7 +44,7 @@ fn exercise(disk: &dyn Disk, root: &Path) {
     assert_eq!(mapping.bytes(0..8019), all);
     mapping.release(0..8019);
     mapping.release(8192..16 << 10);
-    assert_eq!(mapping.bytes(0..8019), all, "what was let go of may be read all the same");
+    assert_eq!(mapping.bytes(0..8019), all, "released pages can still be read");
     file.set_len(14).unwrap();
 
     file.allocate(0, 8192).unwrap();
@@ -70,13 +70,13 @@ fn exercise(disk: &dyn Disk, root: &Path) {
 }
 
 #[test]
-fn the_real_disk_keeps_the_promises() {
+fn real_disk_fulfils_the_contract() {
     let root = tempfile::tempdir().unwrap();
     exercise(&OsDisk, root.path());
 }
 
 #[test]
-fn the_simulated_disk_keeps_the_promises() {
+fn simulated_disk_fulfils_the_contract() {
     let disk = SimDisk::new(1);
     disk.create_dir_all(Path::new("/root")).unwrap();
     exercise(&disk, Path::new("/root"));
@@ -120,7 +120,7 @@ fn a_name_without_a_directory_sync_is_lost() {
 }
 
 #[test]
-fn faults_strike_and_are_counted() {
+fn faults_are_injected_and_counted() {
     let disk = SimDisk::new(4);
     let file = disk.open(Path::new("f"), OpenMode::ReadWrite).unwrap();
     file.write_all_at(&[0; 64], 0).unwrap();
@@ -154,10 +154,10 @@ fn the_machine_crashes_at_the_step_asked_for() {
     assert_eq!(disk.crash(Survival::SyncedOnly).contents(Path::new("f")).unwrap(), [0u8; 0]);
 }
 
-/// Appends past the cache while others read through a mapping, or past the cache too, the page that is still
-/// growing above all: no reader may ever see other bytes than those written.
+/// Appends bypassing the page cache while other threads read, through a mapping or also bypassing the cache,
+/// especially from the last, partial page. No reader may ever see bytes other than those written.
 #[test]
-fn readers_see_what_is_written_past_the_cache() {
+fn readers_see_writes_that_bypass_the_page_cache() {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use rand::rngs::SmallRng;
@@ -180,7 +180,8 @@ fn readers_see_what_is_written_past_the_cache() {
             let len = rng.random_range(1..PIECE_MAX).min(TOTAL - at);
             file.allocate(at as u64, len as u64).unwrap();
             let slices: Vec<&[u8]> = bytes_at(at, len).chunks(16_001).collect();
-            // As small pieces of a partition go through the cache, beside long ones that do not.
+            // Mix both kinds of write, as a partition does: small writes use the page cache and large ones
+            // bypass it.
             let past_cache = rng.random_bool(0.7);
             let write = if past_cache { DiskFile::write_past_cache_at } else { DiskFile::write_vectored_at };
             write(&*file, &slices, at as u64).unwrap();
@@ -203,7 +204,7 @@ fn readers_see_what_is_written_past_the_cache() {
                 continue;
             }
             looks += 1;
-            // Half of the looks end where the written bytes end just now.
+            // Half of the reads end at the current end of the written data.
             let to = if rng.random_bool(0.5) { end } else { rng.random_range(1..=end) };
             let from = to.saturating_sub(rng.random_range(1..LOOK_MAX));
             if rng.random_bool(0.3) {
@@ -217,7 +218,7 @@ fn readers_see_what_is_written_past_the_cache() {
                 );
             }
             mapping.populate(from..to).unwrap();
-            assert!(mapping.resident_bytes(from..to) > 0, "what was just brought in is there");
+            assert!(mapping.resident_bytes(from..to) > 0, "populated pages are resident");
             assert!(mapping.bytes(from..to) == bytes_at(from, to - from), "{from}..{to} of {end}");
             if rng.random_bool(0.5) {
                 mapping.release(from..to);

@@ -1,29 +1,31 @@
-//! The write of a WAL turn on a shard that runs on glommio: one O_DIRECT write and one fdatasync through its
-//! ring.
+//! WAL writes for a shard that runs on glommio: one O_DIRECT write and one fdatasync through the shard's
+//! io_uring.
 //!
-//! A [`TurnWriter`] belongs to the shard's WAL task and lives on its executor.
-//! That task must never be cancelled: a dropped write may still reach the disk later.
+//! A [`TurnWriter`] belongs to the shard's WAL task and runs on its executor. That task must never be
+//! cancelled, because a dropped write may still reach the disk later.
 //!
-//! Two other ways were tried (`examples/turn_cost.rs`; Linux 6.18, ext4, a disk with a volatile cache and
-//! without FUA, so that the kernel writes and flushes either way; turns of 4 KiB, CPU of the whole machine):
+//! Two alternatives were measured with `examples/turn_cost.rs` (Linux 6.18, ext4, 4 KiB writes, CPU time of
+//! the whole machine). The disk has a volatile cache and no FUA, so the kernel issues a write and a flush in
+//! every variant:
 //!
-//! | | quiet machine | every core taken by others |
+//! | | idle machine | all cores busy with other work |
 //! |---|---|---|
-//! | write, then fdatasync, by the ring | 105–140 µs of CPU, 160–190 µs a turn | 200–480 µs a turn |
-//! | one write with O_DSYNC, by the ring | 60–75 µs of CPU, 110–145 µs a turn | **3.6–4.2 ms** a turn |
-//! | write and fdatasync by a thread that blocks | 80–100 µs of CPU, 145–165 µs a turn | 150–230 µs a turn |
+//! | write, then fdatasync, on io_uring | 105–140 µs of CPU, 160–190 µs per write | 200–480 µs per write |
+//! | one write with O_DSYNC, on io_uring | 60–75 µs of CPU, 110–145 µs per write | **3.6–4.2 ms** per write |
+//! | write and fdatasync on a blocking thread | 80–100 µs of CPU, 145–165 µs per write | 150–230 µs per write |
 //!
-//! O_DSYNC's flush waits for a kernel worker to be scheduled, a whole time slice where others want the core:
-//! no latency to rely on. With a thread of its own the broker as a whole gained nothing: 3.8–4.05 against
-//! 3.3–3.6 µs of CPU a message at full load, 56 against 59 µs at 20,000 messages a second.
+//! The flush of an O_DSYNC write waits for a kernel worker to be scheduled. On a busy core that takes a whole
+//! time slice, so the latency is unpredictable. A dedicated thread did not improve the broker as a whole:
+//! 3.8–4.05 versus 3.3–3.6 µs of CPU per message at full load, and 56 versus 59 µs at 20,000 messages per
+//! second.
 //!
-//! An error is fatal (core/docs/design.md, decision 7): what a failed write or fdatasync left behind is
-//! unknown and cannot be made known by trying again, so the caller logs it and aborts the process. Two pass,
-//! and the same turn is written again ([`WalError::is_passing`]): no file descriptor is left, or the disk is
-//! full. The blocks were written when the segment was prepared, so ext4 and XFS always have room for them; a
-//! file system that never writes in place may have none. Tried on btrfs, on a snapshot of it and on XFS with
-//! a reflinked copy (Linux 6.18): the full disk shows in the write, which leaves nothing behind, never in the
-//! fdatasync.
+//! Errors are fatal (core/docs/design.md, decision 7). The state after a failed write or fdatasync is
+//! unknown, and a retry cannot establish it, so the caller logs the error and aborts the process. Two errors
+//! are transient, and the same WAL write is retried after them ([`WalError::is_passing`]): no file descriptor
+//! is available, or the disk is full. The blocks were already written when the segment was prepared, so ext4
+//! and XFS always have space for them, but a copy-on-write file system may not. In tests on btrfs, on a btrfs
+//! snapshot and on XFS with a reflinked copy (Linux 6.18), a full disk always failed the write, without side
+//! effects, and never the fdatasync.
 
 use std::io;
 use std::path::Path;
@@ -38,21 +40,22 @@ use crate::placing::PlacedWrite;
 use crate::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
 use crate::types::TurnNumber;
 
-/// Buffers of up to so many blocks are kept for reuse, one of each size: 64 KiB, the bulk of all turns.
+/// Size in blocks of the largest buffer that is kept for reuse: 64 KiB, which covers most WAL writes. One
+/// buffer of each size is kept.
 const POOLED_BLOCKS_MAX: usize = 16;
 
-/// Writes the turns of one shard.
+/// Performs the WAL writes (turns) of one shard.
 pub struct TurnWriter<P> {
-    /// Lets the other tasks run, between the steps of a long copy.
+    /// Yields to other tasks between the steps of a long copy.
     pause: P,
-    /// The slot that is being written. A turn of another one closes it: that happens once a segment.
+    /// The open slot and its file. A write to another slot closes the file, which happens once per segment.
     open: Option<(u32, DmaFile)>,
-    /// By number of blocks, less one.
+    /// Reusable buffers, indexed by their number of blocks minus one.
     pool: [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
 }
 
 impl<P: AsyncFn()> TurnWriter<P> {
-    /// A writer with no file open.
+    /// Creates a writer with no open file.
     #[must_use]
     pub fn new(pause: P) -> Self {
         Self { pause, open: None, pool: Default::default() }
@@ -67,17 +70,17 @@ impl<P: AsyncFn()> TurnWriter<P> {
         }
         let file = OpenOptions::new().read(true).write(true).dma_open(&turn.path).await.map_err(of_system)?;
         if !(BLOCK as u64).is_multiple_of(file.alignment()) {
-            let why = format!("the file system wants O_DIRECT writes aligned to {} bytes", file.alignment());
+            let why = format!("the file system requires O_DIRECT writes to be aligned to {} bytes", file.alignment());
             return Err(io::Error::new(io::ErrorKind::Unsupported, why));
         }
         self.open = Some((turn.slot, file));
         Ok(())
     }
 
-    /// Closes the file that is open.
+    /// Closes the open file.
     ///
     /// # Errors
-    /// Of the disk. What was written is durable all the same.
+    /// If closing fails. Completed writes are durable regardless.
     pub async fn close(mut self) -> io::Result<()> {
         match self.open.take() {
             Some((_, file)) => Ok(file.close().await?),
@@ -93,7 +96,8 @@ impl<P: AsyncFn()> TurnDevice for TurnWriter<P> {
         let Some((_, file)) = &self.open else { unreachable!("just opened") };
         let placed = place(&turn.placed, &self.pause).await?;
         let buffer = encode(file, &mut self.pool, turn, &self.pause).await;
-        // ORDER: the sync starts after the write has ended; the ring alone promises no order.
+        // ORDER: the sync starts only after the write has completed, because io_uring does not order
+        // operations.
         write_all(file, &buffer, turn.position).await.map_err(WalError::io(WRITE, path))?;
         for (path, file) in placed {
             let synced = file.fdatasync().await;
@@ -106,7 +110,8 @@ impl<P: AsyncFn()> TurnDevice for TurnWriter<P> {
     }
 }
 
-/// Writes what a turn places into partitions' files, and gives these, for their sync.
+/// Performs the direct writes that belong to a WAL write, and returns the partition files that must be
+/// synced.
 async fn place<'a>(
     writes: &'a [PlacedWrite],
     pause: &impl AsyncFn(),
@@ -126,7 +131,7 @@ async fn place<'a>(
     Ok(files)
 }
 
-/// What the system said, with its number, which glommio's own conversion leaves out.
+/// Extracts the operating system's error with its errno, which glommio's own conversion drops.
 fn of_system(error: GlommioError<()>) -> io::Error {
     match error {
         GlommioError::EnhancedIoError { source, .. } => source,
@@ -139,7 +144,7 @@ fn pool_place(len: usize) -> Option<usize> {
     (1..=POOLED_BLOCKS_MAX).contains(&blocks).then(|| blocks - 1)
 }
 
-/// The turn in an aligned buffer: the one copy of record bytes.
+/// Encodes a WAL write into an aligned buffer. This is the only copy of the record bytes.
 async fn encode(
     file: &DmaFile,
     pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
@@ -147,12 +152,12 @@ async fn encode(
     pause: &impl AsyncFn(),
 ) -> Rc<DmaBuffer> {
     let pooled = pool_place(turn.padded_len).and_then(|place| pool[place].take());
-    // The ring may still hold it for a moment after a completion.
+    // io_uring may hold a reference to the buffer for a moment after a completion.
     let free = pooled.filter(|buffer| Rc::strong_count(buffer) == 1);
     let mut buffer = free.unwrap_or_else(|| Rc::new(file.alloc_dma_buffer(turn.padded_len)));
     let unshared = Rc::get_mut(&mut buffer).expect("nothing else holds it");
     turn.encode_into(unshared.as_bytes_mut(), pause).await;
-    assert_eq!(buffer.len(), turn.padded_len, "what is written is the turn, no more and no less");
+    assert_eq!(buffer.len(), turn.padded_len, "the buffer has exactly the length of the WAL write");
     buffer
 }
 
@@ -165,7 +170,7 @@ fn give_back(pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX], buffer: Rc<D
 async fn write_all(file: &DmaFile, buffer: &Rc<DmaBuffer>, position: u64) -> io::Result<()> {
     let mut done = file.write_rc_at(Rc::clone(buffer), position).await.map_err(of_system)?;
     while done < buffer.len() {
-        // A short write ends on a block or the next one could not be aligned.
+        // A short write must end on a block boundary, or the next write would not be aligned.
         if done == 0 || !done.is_multiple_of(BLOCK) {
             let why = format!("{done} of {} bytes were written", buffer.len());
             return Err(io::Error::new(io::ErrorKind::WriteZero, why));
@@ -207,8 +212,8 @@ mod tests {
         }
     }
 
-    /// Beside this program, which lies on a real disk, as O_DIRECT needs; the system's temporary directory
-    /// may not.
+    /// Creates a temporary directory next to the test binary. O_DIRECT needs a real disk, and the system's
+    /// temporary directory may not be on one.
     fn scratch() -> tempfile::TempDir {
         tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
     }
@@ -225,9 +230,10 @@ mod tests {
         }
     }
 
-    /// The real thing: io_uring, O_DIRECT, two segments, the largest batch; then read back by recovery.
+    /// Writes with real io_uring and O_DIRECT, across two segments and with the largest batch, then reads the
+    /// WAL back through recovery.
     #[test]
-    fn turns_written_by_the_ring_are_recovered() {
+    fn wal_writes_through_io_uring_are_recovered() {
         let root = scratch();
         let config = WalConfig { segment_bytes: 40 << 20, ..WalConfig::new(root.path(), IDENTITY) };
         let sizes = [10, 5000, 100_000, 32 << 20, 300, 20];

@@ -1,9 +1,9 @@
-//! Which leader epoch wrote which part of a partition (KIP-101, KIP-320), and its `leader-epoch-checkpoint`
-//! file.
+//! Tracks which leader epoch wrote which offsets of a partition (KIP-101, KIP-320), and encodes the
+//! `leader-epoch-checkpoint` file.
 //!
-//! Owned by the partition, on its shard; pure. It answers OffsetForLeaderEpoch and the diverging-epoch check
-//! of Fetch, by which a consumer learns that what it read has been truncated. An epoch is here only if it has
-//! written a batch.
+//! Owned by the partition, on its shard; pure. The table serves OffsetForLeaderEpoch and the diverging-epoch
+//! check of Fetch, which tells a consumer that records it has read were truncated. It contains only epochs in
+//! which at least one batch was written.
 //!
 //! Invariant: epochs and start offsets both strictly increase.
 
@@ -16,17 +16,17 @@ use thiserror::Error;
 
 use crate::types::{KafkaOffset, LeaderEpoch};
 
-/// What OffsetForLeaderEpoch answers for an end offset that is not known.
+/// The end offset in an OffsetForLeaderEpoch response when the offset is unknown.
 pub const UNDEFINED_OFFSET: KafkaOffset = KafkaOffset(-1);
 
 const FILE_VERSION: &str = "0";
 
-/// One epoch and where it begins.
+/// An epoch and its start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
     /// The epoch.
     pub epoch: LeaderEpoch,
-    /// Offset of its first batch, or the log start when that lies within it.
+    /// Offset of the epoch's first batch, or the log start offset if that is within the epoch.
     pub start_offset: KafkaOffset,
 }
 
@@ -42,7 +42,7 @@ pub struct EpochTable {
 pub struct EpochFileError {
     /// The line, from 1.
     pub line: usize,
-    /// What is wrong there.
+    /// Description of the problem.
     pub reason: &'static str,
 }
 
@@ -59,15 +59,15 @@ impl EpochTable {
         &self.entries
     }
 
-    /// The newest epoch, if any has written.
+    /// Returns the newest epoch in which a batch was written, if any.
     #[must_use]
     pub fn latest(&self) -> Option<EpochStart> {
         self.entries.last().copied()
     }
 
-    /// Notes that a batch of `epoch` begins at `base_offset`. Cheap when the epoch is the one before, as it
-    /// nearly always is. Entries that contradict it, at or above its epoch or offset, were truncated and go.
-    /// True when the table changed.
+    /// Records that a batch of `epoch` begins at `base_offset`. Cheap if the epoch is unchanged, as it nearly
+    /// always is. Existing entries at or above this epoch or offset describe truncated data and are removed.
+    /// Returns true if the table changed.
     pub fn append(&mut self, epoch: LeaderEpoch, base_offset: KafkaOffset) -> bool {
         if epoch.0 < 0 || base_offset.0 < 0 {
             return false;
@@ -87,8 +87,8 @@ impl EpochTable {
         true
     }
 
-    /// Drops what begins at or after `end_offset`: the log has been truncated there. True when the table
-    /// changed.
+    /// Removes the epochs that begin at or after `end_offset`, where the partition log was truncated. Returns
+    /// true if the table changed.
     pub fn truncate_from_end(&mut self, end_offset: KafkaOffset) -> bool {
         let keep = self.entries.partition_point(|entry| entry.start_offset < end_offset);
         let changed = keep < self.entries.len();
@@ -96,9 +96,9 @@ impl EpochTable {
         changed
     }
 
-    /// Moves the log start: the epoch that holds it begins there now, those before are gone. The newest epoch
-    /// stays even when all records go, so that an emptied partition knows its last epoch. True when the table
-    /// changed.
+    /// Advances the log start offset. The epoch that contains it then begins there, and earlier epochs are
+    /// removed. The newest epoch is kept even if all records are deleted, so that an empty partition knows
+    /// its last epoch. Returns true if the table changed.
     pub fn advance_start(&mut self, log_start_offset: KafkaOffset) -> bool {
         let below = self.entries.partition_point(|entry| entry.start_offset <= log_start_offset);
         if below == 0 {
@@ -110,18 +110,20 @@ impl EpochTable {
         changed
     }
 
-    /// The epoch that wrote `offset`, if the table reaches back to it. The caller knows that the log has it.
+    /// Returns the epoch that wrote `offset`, if the table reaches back that far. The caller must ensure that
+    /// the partition log contains `offset`.
     #[must_use]
     pub fn epoch_at(&self, offset: KafkaOffset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|entry| entry.start_offset <= offset);
         after.checked_sub(1).map(|place| self.entries[place].epoch)
     }
 
-    /// What OffsetForLeaderEpoch answers: the largest epoch not above `epoch`, and the offset after its last
-    /// record.
+    /// Returns the result of OffsetForLeaderEpoch: the largest epoch not above `epoch`, and the offset after
+    /// its last record.
     ///
-    /// For the newest epoch that is the log end; for one above it (−1, −1), unknown; for one below the
-    /// oldest, that very epoch and the start of the oldest, for all its records are gone. As
+    /// For the newest epoch, the offset is the log end offset. For a later epoch, the result is (−1, −1),
+    /// meaning unknown. For an epoch before the oldest, whose records have all been deleted, the result is
+    /// the requested epoch and the start offset of the oldest. This matches
     /// `LeaderEpochFileCache.endOffsetFor`.
     #[must_use]
     pub fn end_offset_for(
@@ -144,8 +146,8 @@ impl EpochTable {
         (found, next.start_offset)
     }
 
-    /// The table as the text of Kafka's `leader-epoch-checkpoint`: version 0, count, then "epoch offset" a
-    /// line.
+    /// Encodes the table in the format of Kafka's `leader-epoch-checkpoint`: version 0, the count, then one
+    /// "epoch offset" pair per line.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut text = format!("{FILE_VERSION}\n{}\n", self.entries.len());
@@ -156,10 +158,10 @@ impl EpochTable {
         text
     }
 
-    /// The table of a checkpoint's bytes.
+    /// Decodes a table from the contents of a checkpoint file.
     ///
     /// # Errors
-    /// [`EpochFileError`] with the line. The remedy is to rebuild the table from the log.
+    /// [`EpochFileError`] with the line number. The caller can then rebuild the table from the partition log.
     pub fn decode(bytes: &[u8]) -> Result<Self, EpochFileError> {
         let fault = |line, reason| EpochFileError { line, reason };
         let text = str::from_utf8(bytes).map_err(|_| fault(1, "not UTF-8"))?;
@@ -183,7 +185,7 @@ impl EpochTable {
             table.entries.push(entry);
         }
         if table.entries.len() != count {
-            return Err(fault(2, "the number of entries is not that of the lines that follow"));
+            return Err(fault(2, "the number of entries does not match the number of lines that follow"));
         }
         Ok(table)
     }

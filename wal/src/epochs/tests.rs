@@ -22,7 +22,7 @@ fn end_offset(table: &EpochTable, epoch: i32) -> (i32, i64) {
 }
 
 #[test]
-fn end_offsets_are_kafkas() {
+fn end_offsets_match_kafka() {
     let table = table(&[(2, 10), (3, 20), (7, 50)]);
     assert_eq!(end_offset(&table, -1), (-1, -1));
     assert_eq!(end_offset(&table, 0), (0, 10));
@@ -43,7 +43,7 @@ fn only_the_first_batch_of_an_epoch_counts() {
 }
 
 #[test]
-fn entries_that_contradict_a_new_one_go() {
+fn conflicting_entries_are_removed_on_append() {
     let mut table = table(&[(1, 0), (3, 5), (4, 9)]);
     assert!(table.append(LeaderEpoch(5), KafkaOffset(5)));
     assert_eq!(pairs(&table), [(1, 0), (5, 5)]);
@@ -54,7 +54,7 @@ fn entries_that_contradict_a_new_one_go() {
 }
 
 #[test]
-fn truncation_takes_the_end() {
+fn truncation_removes_the_newest_epochs() {
     let mut table = table(&[(1, 0), (3, 5), (4, 9)]);
     assert!(!table.truncate_from_end(KafkaOffset(10)));
     assert!(table.truncate_from_end(KafkaOffset(9)));
@@ -64,7 +64,7 @@ fn truncation_takes_the_end() {
 }
 
 #[test]
-fn the_start_moves_and_the_last_epoch_stays() {
+fn advancing_the_start_keeps_the_last_epoch() {
     let mut table = table(&[(1, 0), (3, 5), (4, 9)]);
     assert!(!table.advance_start(KafkaOffset(0)));
     assert!(table.advance_start(KafkaOffset(3)));
@@ -79,7 +79,7 @@ fn the_start_moves_and_the_last_epoch_stays() {
 }
 
 #[test]
-fn the_file_is_kafkas() {
+fn file_format_matches_kafka() {
     let table = table(&[(0, 0), (3, 1234567890123)]);
     assert_eq!(table.encode(), "0\n2\n0 0\n3 1234567890123\n");
     assert_eq!(EpochTable::decode(table.encode().as_bytes()), Ok(table));
@@ -87,7 +87,7 @@ fn the_file_is_kafkas() {
 }
 
 #[test]
-fn damaged_files_name_the_line() {
+fn errors_for_corrupt_files_name_the_line() {
     for (text, line) in [
         (&b""[..], 1),
         (b"1\n0\n", 1),
@@ -115,7 +115,7 @@ proptest! {
     }
 
     #[test]
-    fn any_table_strictly_increases_and_comes_back(steps in proptest::collection::vec((0..4u8, 0..20i32, 0..50i64), 0..40)) {
+    fn any_table_strictly_increases_and_round_trips(steps in proptest::collection::vec((0..4u8, 0..20i32, 0..50i64), 0..40)) {
         let mut table = EpochTable::new();
         for (kind, epoch, offset) in steps {
             match kind {

@@ -7,30 +7,31 @@ use super::BATCH_HEADER;
 use crate::entry::EntryKind;
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
-/// What a frame is. The numbers are on disk.
+/// The kind of a frame. The numeric values are stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
-    /// An entry; truncates the group's log from its index on.
+    /// A Raft log entry. Truncates the group's Raft log from its index on.
     Entry = 1,
-    /// The copy of an entry that lies in a segment to be recycled; truncates nothing.
+    /// A copy of an entry from a segment that is to be recycled. Truncates nothing.
     Rewritten = 2,
-    /// A group's state, whole.
+    /// The complete state of a Raft group.
     State = 3,
-    /// The group is gone, and all of it before this frame.
+    /// The group was removed; all its earlier frames are obsolete.
     Removed = 4,
     /// The flush points of all groups.
     Checkpoint = 5,
     /// Nothing follows in this segment.
     End = 6,
-    /// Nothing was waiting when this was written: the mark of an idle or stopped shard.
+    /// Written when nothing else was pending. Marks an idle or stopped shard.
     Close = 7,
-    /// The first frame of a segment that recovery opened: which segments before it count, and up to where.
+    /// The first frame of a segment opened by recovery. Lists the earlier segments that are valid, and up to
+    /// which position.
     Opened = 8,
-    /// An entry whose batch lies in its partition's file but for its ends, which are here; truncates the
-    /// group's log from its index on.
+    /// An entry whose batch was written directly to its partition file. The frame holds only the two ends of
+    /// the batch. Truncates the group's Raft log from its index on.
     Placed = 9,
-    /// The copy of such a frame that lies in a segment to be recycled; truncates nothing.
+    /// A copy of a `Placed` frame from a segment that is to be recycled. Truncates nothing.
     PlacedAgain = 10,
 }
 
@@ -52,14 +53,14 @@ impl FrameKind {
     }
 }
 
-/// What a frame says beside its payload. Fields that a kind has no use for are zero.
+/// The header fields of a frame. Fields that a kind does not use are zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameInfo {
-    /// What it is.
+    /// The kind of frame.
     pub kind: FrameKind,
-    /// What the entry is; [`EntryKind::Empty`] for other kinds.
+    /// The kind of entry; [`EntryKind::Empty`] if the frame is not an entry.
     pub entry_kind: EntryKind,
-    /// The group that it belongs to.
+    /// The Raft group that the frame belongs to.
     pub group: RaftGroupId,
     /// Term of the entry.
     pub term: Term,
@@ -67,7 +68,7 @@ pub struct FrameInfo {
     pub index: RaftIndex,
     /// As [`crate::entry::LogEntry::base_offset`].
     pub base_offset: KafkaOffset,
-    /// The group's commit index as known when the frame was made.
+    /// The group's commit index when the frame was created.
     pub commit: RaftIndex,
     /// Bytes of the payload.
     pub len: u32,
@@ -89,7 +90,7 @@ impl FrameInfo {
         }
     }
 
-    /// How many bytes of the payload the frame's own checksum covers.
+    /// Returns how many bytes of the payload the frame's own checksum covers.
     fn covered(&self, payload: usize) -> usize {
         if self.holds_batch() { payload.min(BATCH_HEADER) } else { payload }
     }
@@ -147,7 +148,8 @@ impl FrameHeader {
         crc32c::crc32c_append(crc32c::crc32c_append(seed, &self.as_bytes()[4..]), covered)
     }
 
-    /// Reads a frame header, unverified; none when a number in it has no meaning or `bytes` is too short.
+    /// Reads a frame header without verifying it. Returns `None` if a kind is unknown or `bytes` is too
+    /// short.
     #[must_use]
     pub fn read(bytes: &[u8]) -> Option<(Self, FrameInfo)> {
         let (header, _) = Self::read_from_prefix(bytes).ok()?;
@@ -164,7 +166,7 @@ impl FrameHeader {
         Some((header, info))
     }
 
-    /// Whether header and payload belong together and are sound, a batch's own CRC included.
+    /// Returns whether the header and payload match and are valid, including a batch's own CRC.
     #[must_use]
     pub fn verifies(&self, seed: u32, info: &FrameInfo, payload: &[u8]) -> bool {
         payload.len() == info.len as usize
@@ -173,7 +175,7 @@ impl FrameHeader {
     }
 }
 
-/// Whether a record batch's length field fits and its CRC-32C holds.
+/// Returns whether a record batch has a correct length field and CRC-32C.
 pub(crate) fn batch_is_sound(batch: &[u8]) -> bool {
     let (Some(length), Some(crc)) = (batch.get(8..12), batch.get(17..21)) else { return false };
     if batch.len() < BATCH_HEADER {

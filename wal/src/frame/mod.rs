@@ -1,4 +1,5 @@
-//! The bytes of the shard WAL: segment header, turn header, frame. Pure layouts and checksums; little-endian.
+//! The on-disk format of the shard WAL: segment header, turn header and frame. A *turn* is one WAL write.
+//! Pure layouts and checksums; little-endian.
 //!
 //! ```text
 //! segment   | header block, 4 KiB | turn | turn | … | turn with an end frame | unused |
@@ -6,13 +7,12 @@
 //! frame     | frame header | payload |
 //! ```
 //!
-//! Every checksum of a segment starts from a seed made of the directory id, the shard and the segment's
-//! sequence number, so that what an earlier use of the slot left behind never verifies (core/docs/safety.md,
-//! rules 1 to 3).
+//! Every checksum in a segment is seeded with the directory id, the shard and the segment's sequence number,
+//! so that data left by an earlier use of the slot never verifies (core/docs/safety.md, rules 1 to 3).
 //!
-//! A frame's checksum covers its header and its payload; of a record batch only the first 61 bytes, among
-//! them the batch's own CRC-32C, which covers the rest. That is enough: a torn write can join a new frame
-//! header to an old, self-consistent batch, and the 61 bytes tell them apart (rule 2).
+//! A frame's checksum covers its header and its payload. For a record batch it covers only the first 61
+//! bytes, which include the batch's own CRC-32C over the rest. A torn write can combine a new frame header
+//! with an old, self-consistent batch, and covering these 61 bytes is enough to detect that (rule 2).
 
 use zerocopy::little_endian::{I32, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -29,36 +29,38 @@ pub use payload::{
     encode_checkpoint, encode_opened, encode_state,
 };
 
-/// The unit in which turns are written: what O_DIRECT needs of position and length, and what rule 1 pads to.
+/// The unit of WAL writes: the alignment of position and length that O_DIRECT requires, and the padding unit
+/// of rule 1.
 pub const BLOCK: usize = 4096;
-/// Where the first turn of a segment starts.
+/// Position of the first WAL write in a segment.
 pub const FIRST_TURN: u64 = BLOCK as u64;
 /// Bytes of a record batch that the frame checksum covers: the whole v2 batch header.
 pub const BATCH_HEADER: usize = 61;
-/// The newest format of a segment that this program knows. A newer one is refused (rule 25).
+/// The newest supported segment format. Newer formats are rejected (rule 25).
 pub const FORMAT_VERSION: u32 = 2;
-/// The format of segments that hold no placed batch. Earlier programs read it too.
+/// The format of segments without directly written batches. Earlier releases can read it too.
 const WITHOUT_PLACES: u32 = 1;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"chronWAL";
 const TURN_MAGIC: u32 = u32::from_le_bytes(*b"turn");
 
-/// The owner of a WAL. All of it is in every segment header; a segment of another owner is refused.
+/// The owner of a WAL. Every segment header contains all these fields, and a segment with another owner is
+/// rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalIdentity {
     /// The node's Kafka broker id.
     pub node: NodeId,
-    /// Identity of the data directory, random, made once (see `identity`).
+    /// The random id of the data directory, generated once (see `identity`).
     pub directory: [u8; 16],
     /// The shard.
     pub shard: ShardId,
 }
 
 impl WalIdentity {
-    /// What the checksums of a segment start from.
+    /// Returns the seed for the checksums of a segment.
     ///
-    /// A CRC tells any two inputs apart that differ within 32 bits only, so two segments of a shard differ in
-    /// it for the first four thousand million sequence numbers.
+    /// A CRC distinguishes any two inputs that differ only within 32 bits, so the segments of a shard have
+    /// distinct seeds for the first four billion sequence numbers.
     #[must_use]
     pub fn seed(&self, sequence: WalSeq) -> u32 {
         let crc = crc32c::crc32c(&self.directory);
@@ -67,7 +69,7 @@ impl WalIdentity {
     }
 }
 
-/// The first bytes of a segment. All within one sector, so that a write of it is never torn.
+/// The first bytes of a segment. The header fits in one sector, so a write of it is never torn.
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct SegmentHeader {
@@ -86,35 +88,35 @@ pub struct SegmentHeader {
 
 const _: () = assert!(size_of::<SegmentHeader>() == 64);
 
-/// Why a header block is not a segment's header.
+/// Why a block is not a valid segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderFault {
-    /// All zeros: the segment was never finished.
+    /// All zeros: the segment's preparation never finished.
     Blank,
     /// Neither blank nor a header that verifies.
     Damaged,
-    /// A newer format than this program knows.
+    /// The format is newer than this program supports.
     Version(u32),
-    /// Sound, but of another directory, node or shard.
+    /// Valid, but belongs to another directory, node or shard.
     Foreign,
 }
 
-/// What a segment header says.
+/// The contents of a segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Which use of the slot this is.
+    /// The segment's sequence number, which identifies this use of the slot.
     pub sequence: WalSeq,
-    /// The oldest segment that still mattered when the header was written. Older ones may have been
+    /// The oldest segment that held live data when the header was written. Older segments may have been
     /// overwritten.
     pub oldest_live: WalSeq,
     /// Length of the segment in bytes, header block included.
     pub len: u64,
-    /// Whether it may hold placed batches.
+    /// Whether the segment may refer to directly written batches.
     pub has_places: bool,
 }
 
 impl SegmentHeader {
-    /// The header block of a segment.
+    /// Encodes the header block of a segment.
     #[must_use]
     pub fn block(identity: &WalIdentity, info: SegmentInfo) -> Vec<u8> {
         let mut header = SegmentHeader {
@@ -138,7 +140,7 @@ impl SegmentHeader {
     /// Reads a header block.
     ///
     /// # Errors
-    /// When it is no sound header of this owner and a known format.
+    /// If the header is invalid, has an unknown format or belongs to another owner.
     pub fn read(block: &[u8], identity: &WalIdentity) -> Result<SegmentInfo, HeaderFault> {
         match Self::read_any(block)? {
             (owner, info) if owner == *identity => Ok(info),
@@ -146,10 +148,10 @@ impl SegmentHeader {
         }
     }
 
-    /// Reads a header block of whatever owner.
+    /// Reads a header block, regardless of its owner.
     ///
     /// # Errors
-    /// When it is no sound header of a known format.
+    /// If the header is invalid or has an unknown format.
     pub fn read_any(block: &[u8]) -> Result<(WalIdentity, SegmentInfo), HeaderFault> {
         if block.iter().all(|&byte| byte == 0) {
             return Err(HeaderFault::Blank);
@@ -175,14 +177,14 @@ impl SegmentHeader {
         Ok((owner, info))
     }
 
-    /// Whether the file is meant to be a segment, sound or not.
+    /// Returns whether the block starts with the segment magic, even if the header is otherwise invalid.
     #[must_use]
     pub fn is_claimed(block: &[u8]) -> bool {
         block.starts_with(&SEGMENT_MAGIC)
     }
 }
 
-/// The first bytes of a turn.
+/// The header of one WAL write (turn).
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct TurnHeader {
@@ -194,7 +196,7 @@ pub struct TurnHeader {
     sequence: U64,
     body_len: U32,
     frames: U32,
-    /// Seeded CRC-32C over all frame headers, one after the other.
+    /// Seeded CRC-32C over the concatenation of all frame headers.
     frames_crc: U32,
     reserved: U32,
 }
@@ -203,37 +205,38 @@ pub struct TurnHeader {
 pub const TURN_HEADER: usize = size_of::<TurnHeader>();
 const _: () = assert!(TURN_HEADER == 48);
 
-/// What a turn header says.
+/// The contents of the header of one WAL write (turn).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TurnInfo {
-    /// Its number.
+    /// The number of this WAL write.
     pub turn: TurnNumber,
-    /// The newest turn known to be durable when this one was made. Always the one before, or nearer still.
+    /// The newest WAL write known to be durable when this one was created. Never older than the preceding
+    /// write.
     pub durable: TurnNumber,
     /// Bytes of all frames.
     pub body_len: u32,
-    /// How many frames.
+    /// Number of frames.
     pub frames: u32,
-    /// Checksum over their headers.
+    /// Checksum over the frame headers.
     pub frames_crc: u32,
 }
 
 impl TurnInfo {
-    /// Bytes that the turn takes in the segment.
+    /// Returns the number of bytes that the WAL write occupies in the segment.
     #[must_use]
     pub fn padded_len(&self) -> u64 {
         padded_turn_len(self.body_len as usize) as u64
     }
 }
 
-/// Bytes that a turn with so many bytes of frames takes: a multiple of [`BLOCK`].
+/// Returns the size of a WAL write with `body_len` bytes of frames, padded to a multiple of [`BLOCK`].
 #[must_use]
 pub fn padded_turn_len(body_len: usize) -> usize {
     (TURN_HEADER + body_len).next_multiple_of(BLOCK)
 }
 
 impl TurnHeader {
-    /// A turn's header, checksum included.
+    /// Creates the header of a WAL write, including its checksum.
     #[must_use]
     pub fn new(seed: u32, sequence: WalSeq, info: &TurnInfo) -> Self {
         let mut header = Self {
@@ -251,7 +254,7 @@ impl TurnHeader {
         header
     }
 
-    /// Reads and verifies a turn header; none when there is no sound one of this segment.
+    /// Reads and verifies a turn header. Returns `None` unless it is valid and belongs to this segment.
     #[must_use]
     pub fn read(block: &[u8], seed: u32, sequence: WalSeq) -> Option<TurnInfo> {
         let (header, _) = TurnHeader::read_from_prefix(block).ok()?;
@@ -267,7 +270,7 @@ impl TurnHeader {
         })
     }
 
-    /// The sequence that a block claims as the turn header it may be, unverified.
+    /// Returns the unverified sequence number in a block that starts with the magic of a turn header.
     #[must_use]
     pub fn claimed_sequence(block: &[u8]) -> Option<WalSeq> {
         let (header, _) = TurnHeader::read_from_prefix(block).ok()?;

@@ -1,7 +1,7 @@
-//! Payloads of the frames that are not whole entries: group state, checkpoint, opened segments, placed
-//! batches. Pure; little-endian.
+//! Payloads of the frames that do not hold a whole entry: group state, checkpoint, opened segments and
+//! directly written batches. Pure; little-endian.
 //!
-//! The frame's checksum was verified before these are decoded; they still trust no length.
+//! The frame's checksum is verified before a payload is decoded, but the decoders still check every length.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::entry::{FlushPoint, GroupState, HardState, LogStart};
 use crate::placing::Place;
 use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalSeq};
 
-/// A payload that does not parse: a damaged frame that verifies all the same, or a bug.
+/// A payload that cannot be parsed: either a corrupt frame that passed its checksum, or a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the payload of a WAL frame ends early or has bytes left over")]
 pub struct PayloadError;
@@ -48,8 +48,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A group's state as a frame holds it: nine u64, then configuration and snapshot data with a u64 length
-/// each.
+/// Encodes a group's state as a frame payload: nine u64 values, then the configuration and the snapshot data,
+/// each with a u64 length.
 #[must_use]
 pub fn encode_state(state: &GroupState) -> Bytes {
     let mut out = Vec::with_capacity(88 + state.configuration.len() + state.snapshot_data.len());
@@ -100,7 +100,7 @@ pub fn decode_state(payload: &[u8]) -> Result<GroupState, PayloadError> {
     reader.finish(state)
 }
 
-/// A checkpoint as a frame holds it: 48 bytes a group.
+/// Encodes a checkpoint as a frame payload: 48 bytes per group.
 #[must_use]
 pub fn encode_checkpoint(points: &[(RaftGroupId, FlushPoint)]) -> Bytes {
     let mut out = Vec::with_capacity(points.len() * CHECKPOINT_GROUP);
@@ -141,11 +141,11 @@ pub fn decode_checkpoint(payload: &[u8]) -> Result<Vec<(RaftGroupId, FlushPoint)
 pub struct OpenedSegment {
     /// The segment.
     pub sequence: WalSeq,
-    /// Position after its last turn that counts.
+    /// Position after the segment's last valid WAL write.
     pub end: u64,
 }
 
-/// The list of an opened frame: 16 bytes a segment.
+/// Encodes the segment list of an opened frame: 16 bytes per segment.
 #[must_use]
 pub fn encode_opened(segments: &[OpenedSegment]) -> Bytes {
     let mut out = Vec::with_capacity(segments.len() * OPENED_SEGMENT);
@@ -169,20 +169,21 @@ pub fn decode_opened(payload: &[u8]) -> Result<Vec<OpenedSegment>, PayloadError>
     Ok(segments)
 }
 
-/// What the frame of a placed batch holds: its place, and what the file does not have of it.
+/// The frame payload of a directly written batch: its location, and the bytes that are not in the partition
+/// file yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacedBatch<'a> {
     /// Name of the partition's directory.
     pub directory: &'a str,
-    /// Where the batch lies.
+    /// The location of the batch in the partition's files.
     pub place: Place,
-    /// Its first bytes, the whole header among them, and its last ones.
+    /// The first bytes of the batch, including the whole header, and its last bytes.
     pub ends: (&'a [u8], &'a [u8]),
 }
 
 impl<'a> PlacedBatch<'a> {
-    /// The payload: segment base, position and length of the batch, then the name with a u64 length, then
-    /// the ends.
+    /// Encodes the payload: segment base, position and length of the batch, then the directory name with a
+    /// u64 length, then the two ends.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let (head, tail) = self.ends;
@@ -197,10 +198,10 @@ impl<'a> PlacedBatch<'a> {
         out.into()
     }
 
-    /// The reverse.
+    /// Decodes a payload created by `encode`.
     ///
     /// # Errors
-    /// When the payload does not parse.
+    /// If the payload cannot be parsed.
     pub fn decode(payload: &'a [u8]) -> Result<Self, PayloadError> {
         let mut reader = Reader(payload);
         let segment_base = KafkaOffset(reader.i64()?);
@@ -209,7 +210,7 @@ impl<'a> PlacedBatch<'a> {
         let name_len = usize::try_from(reader.u64()?).map_err(|_| PayloadError)?;
         let directory = std::str::from_utf8(reader.take(name_len)?).map_err(|_| PayloadError)?;
         let is_name = !directory.is_empty() && !directory.contains('/') && !directory.starts_with('.');
-        // A file system has no longer files.
+        // No file system supports positions beyond `i64::MAX`.
         if !is_name || position > i64::MAX.unsigned_abs() {
             return Err(PayloadError);
         }

@@ -1,4 +1,4 @@
-//! Golden bytes, round trips, and what each checksum must tell apart.
+//! Tests of golden bytes, round trips, and the corruption that each checksum must detect.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -58,7 +58,7 @@ fn the_layout_of_the_headers_is_fixed() {
 }
 
 #[test]
-fn a_segment_header_tells_what_is_wrong_with_it() {
+fn invalid_segment_headers_report_the_fault() {
     let info = SegmentInfo { sequence: WalSeq(3), oldest_live: WalSeq(1), len: 1 << 20, has_places: true };
     let block = SegmentHeader::block(&IDENTITY, info);
     assert_eq!(SegmentHeader::read(&block, &IDENTITY), Ok(info));
@@ -83,9 +83,9 @@ fn a_segment_header_tells_what_is_wrong_with_it() {
     assert_eq!(SegmentHeader::read(&newer, &IDENTITY), Err(HeaderFault::Version(FORMAT_VERSION + 1)));
 }
 
-/// Rule 2: a torn write leaves a new frame header before an old batch whose own CRC holds.
+/// Rule 2: a torn write leaves a new frame header in front of an old batch whose own CRC is valid.
 #[test]
-fn a_frame_header_before_another_sound_batch_does_not_verify() {
+fn frame_header_does_not_verify_with_a_different_valid_batch() {
     let (new, old) = (batch(1000, 2, b"new"), batch(900, 2, b"new"));
     assert_eq!(new[61..], old[61..], "they differ in nothing that Kafka's CRC covers");
     assert_eq!(new[12..], old[12..]);
@@ -112,7 +112,7 @@ fn every_bit_of_a_frame_is_covered() {
 }
 
 #[test]
-fn a_batch_that_is_too_short_or_lies_about_its_length_is_not_sound() {
+fn batch_with_a_wrong_length_is_invalid() {
     let good = batch(0, 1, b"x");
     for bad in [&good[..10], &good[..60], &good[..good.len() - 1], &[&good[..], b"x"].concat()] {
         let info = entry_info(EntryKind::Batch, bad);
@@ -196,7 +196,7 @@ proptest! {
 }
 
 #[test]
-fn a_placed_batch_is_read_as_it_was_put_and_nothing_else_is() {
+fn direct_write_payload_round_trips_and_invalid_ones_are_rejected() {
     let place = Place { segment_base: KafkaOffset(70), position: 10_000, len: 20_000 };
     assert_eq!((place.middle(), place.middle_of_batch()), (12_288..28_672, 2_288..18_672));
     let ends = (&[1; 2_288][..], &[2; 1_328][..]);

@@ -1,9 +1,9 @@
-//! The open end of the active segment, where large batches go before they are committed
-//! (core/docs/large-batches.md).
+//! The direct-write region (`Ground`): the space after the end of the active segment, where large batches are
+//! written before they are committed (core/docs/large-batches.md).
 //!
-//! Blocks are allocated ahead of the end, so that a turn of the WAL that writes into them cannot meet a full
-//! disk. They lie behind the file's length and go back when the segment is closed, or when no large batch has
-//! come for a while.
+//! The region's blocks are preallocated, so that a direct write, which is part of a WAL write, cannot fail on
+//! a full disk. They lie beyond the file's length. They are released when the segment is closed, or when no
+//! large batch has arrived for a while.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -20,14 +20,15 @@ use crate::disk::Disk;
 use crate::placing::{Ground, PlacedBehind, PlacedFile};
 
 impl PartitionLog {
-    /// Tells which batches behind the end are in place already: the next append writes only what lies between
-    /// them, and closes no segment before the last one.
+    /// Records which batches beyond the end of the segment were written directly. The next append writes only
+    /// the gaps between them, and does not close the segment before the last of them.
     pub fn set_placed(&mut self, placed: PlacedBehind) {
         self.placed = placed;
     }
 
-    /// Sets whether a new segment begins in a file of the pool. Its stale part counts as allocated ahead: the caller
-    /// must release it with [`Self::give_back_ahead`] when no more large batches come.
+    /// Sets whether a new segment reuses a file from the segment pool. The stale part of such a file counts
+    /// as preallocated: the caller must release it with [`Self::give_back_ahead`] when large batches stop
+    /// arriving.
     pub fn set_uses_pool(&mut self, uses_pool: bool) {
         self.uses_pool = uses_pool;
     }
@@ -38,7 +39,8 @@ impl PartitionLog {
         self.segments.back().is_some_and(|active| active.files.stale_to() > active.shape.log_bytes)
     }
 
-    /// Whether the job in flight, which has ended, has begun a segment in a file from the pool.
+    /// Whether the pending job, which must have finished running, started a segment in a file from the
+    /// segment pool.
     #[must_use]
     pub fn has_taken_from_pool(&self) -> bool {
         let Some(Pending::Append { segments, .. }) = &self.pending else { return false };
@@ -47,20 +49,21 @@ impl PartitionLog {
 
     /// Whether the job in flight closes the active segment.
     ///
-    /// ORDER: its ground is taken back before another entry is put.
+    /// ORDER: the segment's direct-write region must be withdrawn before another entry is added to the WAL.
     #[must_use]
     pub fn is_closing_segment(&self) -> bool {
         matches!(&self.pending, Some(Pending::Append { segments, .. }) if segments.len() > 1)
     }
 
-    /// Up to where blocks of the active segment are allocated.
+    /// Returns the position up to which the active segment is preallocated.
     #[must_use]
     pub fn allocated_to(&self) -> u64 {
         self.allocated_to
     }
 
-    /// A job that allocates blocks up to `bytes` behind the end of the active segment; none without one, or
-    /// while another job is in flight. On a full disk nothing changes.
+    /// Returns a job that preallocates blocks up to `bytes` beyond the end of the active segment. Returns
+    /// `None` if there is no active segment or another job is in flight. On a full disk the job changes
+    /// nothing.
     pub fn allocate_ahead(&mut self, bytes: u64) -> Option<FileJob> {
         let from = self.allocated_to.max(self.written().position);
         let to = self.written().position + bytes;
@@ -73,16 +76,16 @@ impl PartitionLog {
         Some(FileJob(Work::Allocate(AllocateJob { cache, files, from, to: Some(to) })))
     }
 
-    /// A job that gives back what was allocated ahead; none when nothing was, or while another job is in
-    /// flight.
+    /// Returns a job that releases the preallocated blocks. Returns `None` if there are none or another job
+    /// is in flight.
     ///
     /// # Panics
-    /// When batches are in place there.
+    /// If those blocks hold directly written batches.
     pub fn give_back_ahead(&mut self) -> Option<FileJob> {
         if self.is_busy() || self.allocated_to == 0 {
             return None;
         }
-        assert!(self.placed.is_empty(), "what is in place is not cut off");
+        assert!(self.placed.is_empty(), "directly written batches are never truncated");
         let files = Arc::clone(&self.segments.back()?.files);
         let cache = Arc::clone(&self.store.cache);
         let from = self.written().position;
@@ -90,7 +93,7 @@ impl PartitionLog {
         Some(FileJob(Work::Allocate(AllocateJob { cache, files, from, to: None })))
     }
 
-    /// The open end of the active segment, for the batches to come; none where nothing is allocated.
+    /// Returns the direct-write region of the active segment, or `None` if nothing is preallocated.
     #[must_use]
     pub fn ground(&self, policy: &RollPolicy) -> Option<Ground> {
         let Segment { files, shape, .. } = self.segments.back().filter(|_| self.allocated_to > 0)?;
@@ -113,12 +116,12 @@ impl PartitionLog {
     }
 }
 
-/// Allocates blocks behind the end of a `.log` file, or gives them back.
+/// Preallocates or releases blocks beyond the end of a `.log` file.
 pub(super) struct AllocateJob {
     cache: Arc<FileCache>,
     files: Arc<SegmentFiles>,
     from: u64,
-    /// None to give them back.
+    /// End of the range to preallocate; `None` to release the blocks.
     to: Option<u64>,
 }
 
@@ -129,7 +132,7 @@ impl AllocateJob {
         let file = self.cache.writer(disk, &self.files, Part::Log).map_err(failed)?;
         let Some(to) = self.to else { return self.files.cut_log(&*file, self.from) };
         match file.allocate_behind_end(self.from, to - self.from) {
-            // A file system that allocates nothing ahead has no room ahead.
+            // A file system without preallocation is treated as having no space for it.
             Err(error) if error.kind() == ErrorKind::Unsupported => Err(FilesError::NoSpace { path }),
             done => done.map_err(failed),
         }

@@ -1,8 +1,8 @@
-//! Appending: which entry goes into which file at which place is decided here, in pure code, on the shard or,
-//! for compaction, in a job; [`AppendJob::run`] carries it out on a helper thread.
+//! Plans an append: decides the file and position of each entry. The code is pure and runs on the shard or,
+//! for compaction, in a job. [`AppendJob::run`] executes the plan on a helper thread.
 //!
-//! Nothing of a plan takes effect in [`super::PartitionLog`] before its job has succeeded. A job that failed
-//! for want of space has therefore changed nothing: its bytes lie beyond the end that readers see, and are
+//! A plan takes effect in [`super::PartitionLog`] only after its job has succeeded. A job that failed for
+//! lack of space has therefore changed nothing: its bytes lie beyond the end that readers see, and are
 //! written again.
 
 use std::path::PathBuf;
@@ -25,12 +25,13 @@ use crate::placing::PlacedBehind;
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex};
 
-/// Kafka keeps offsets relative to a segment's base in 31 bits; its tools refuse a wider segment.
+/// Kafka stores offsets relative to a segment's base in 31 bits, and its tools reject a segment that spans
+/// more.
 pub(super) const OFFSET_SPAN_MAX: i64 = i32::MAX as i64;
-/// What an entry costs in Kafka's time index: `segment.index.bytes` counts these, so that it means here what
-/// it means there.
+/// Size of an entry in Kafka's time index. `segment.index.bytes` is measured in these entries, so that it has
+/// the same effect as in Kafka.
 pub(super) const KAFKA_INDEX_ENTRY_BYTES: u64 = 12;
-/// Empty entries held back at most for a batch that stands for them.
+/// Maximum number of empty entries held back for an empty batch that may represent them.
 const HELD_MAX: usize = 65_536;
 
 /// Producer state as of an offset, in Kafka's snapshot format, to be kept as `<offset>.snapshot`.
@@ -62,16 +63,17 @@ pub(super) struct Plan<'a> {
     pub(super) wall_ms: i64,
     pub(super) segments: Vec<PlannedSegment>,
     pub(super) snapshots: Vec<ProducerSnapshot>,
-    /// Whether `segments[0]` was there before.
+    /// Whether `segments[0]` existed before this plan.
     pub(super) continues: bool,
-    /// Whether segments end by the policy; those that compaction writes end with what they replace.
+    /// Whether the roll policy applies. A segment written by compaction instead ends where the segments that
+    /// it replaces end.
     pub(super) may_roll: bool,
-    /// Empty entries of one term at the end of what was added. A batch without records that follows stands
-    /// for them.
+    /// Trailing empty entries of one term that are held back, because an empty batch that follows would
+    /// represent them.
     pub(super) held: Vec<LogEntry>,
-    /// Batches whose middle is in the active segment, by index.
+    /// Batches whose middle part was written directly to the active segment, in index order.
     pub(super) placed: PlacedBehind,
-    /// Blocks are allocated behind the end of `segments[0]`.
+    /// Whether blocks are preallocated beyond the end of `segments[0]`.
     pub(super) is_allocated_ahead: bool,
 }
 
@@ -104,7 +106,7 @@ impl Plan<'_> {
         self.segments.push(PlannedSegment { files, created: true, shape, new_others, new_terms, write });
     }
 
-    /// Goes on with the active segment.
+    /// Continues the active segment.
     pub(super) fn resume(&mut self, files: &Arc<SegmentFiles>, shape: Shape) {
         let write = SegmentWrite {
             log_at: shape.log_bytes,
@@ -135,7 +137,8 @@ impl Plan<'_> {
             return self.held.push(entry.clone());
         }
         if self.may_roll && self.must_roll(entry) {
-            // What is held goes into the new segment: it may stand for offsets that the entry goes on from.
+            // The held entries go into the new segment, because they may represent the offsets just before
+            // this entry.
             let held = std::mem::take(&mut self.held);
             self.roll(snapshot);
             self.held = held;
@@ -159,7 +162,7 @@ impl Plan<'_> {
         shape.appended_ms = wall_ms;
     }
 
-    /// Whether an entry may turn out to be one that a batch without records stands for.
+    /// Whether a later empty batch might represent this entry.
     fn may_hold(&mut self, entry: &LogEntry) -> bool {
         let is_of_one_term = self.held.first().is_none_or(|first| first.term == entry.term);
         entry.kind == EntryKind::Empty
@@ -175,15 +178,15 @@ impl Plan<'_> {
         is_without_records && self.held.first().is_some_and(follows)
     }
 
-    /// Leaves the entries held back to the next job, which sees what follows them; unless there is nothing
-    /// else.
+    /// Leaves the held entries to the next job, which can see what follows them, unless this job has nothing
+    /// else to write.
     pub(super) fn leave_held(&mut self, written: RaftIndex) {
         if self.active().shape.last_index > written {
             self.held.clear();
         }
     }
 
-    /// Writes the entries held back as what they are.
+    /// Writes the held entries as ordinary empty entries.
     fn add_held(&mut self) {
         for entry in std::mem::take(&mut self.held) {
             self.add_other(&entry);
@@ -195,18 +198,20 @@ impl Plan<'_> {
         self.segments.last_mut().expect("a plan has a segment")
     }
 
-    /// Kafka's `LogSegment.shouldRoll`, and one case of ours: a log start that ends every batch of the
-    /// segment begins the next one, on every replica alike, so that the segment can go.
+    /// Implements Kafka's `LogSegment.shouldRoll`, plus one more case: a log start entry that deletes every
+    /// batch of the segment starts a new segment. This happens identically on every replica, and allows the
+    /// old segment to be removed.
     fn must_roll(&mut self, entry: &LogEntry) -> bool {
         let (policy, limits, wall_ms) = (self.policy, self.limits, self.wall_ms);
         let shape = self.active().shape;
-        // Whatever the reason: what is in place counts only in its segment (core/docs/large-batches.md).
+        // Never roll before the last directly written batch, because it is valid only in this segment
+        // (core/docs/large-batches.md).
         let is_behind = self.placed.end > shape.log_bytes;
         if is_behind && !is_planted(Bug::PlacedLeftBehind) {
             return false;
         }
         if shape.log_bytes == 0 {
-            // Without a batch the next segment would have the same base offset, thus the same name.
+            // Without a batch, the next segment would have the same base offset and therefore the same name.
             return false;
         }
         if policy.is_compacted && shape.head.version == PLAIN {
@@ -235,7 +240,7 @@ impl Plan<'_> {
         self.placed = PlacedBehind::default();
     }
 
-    /// Ends the segment that grows.
+    /// Seals the active segment.
     pub(super) fn seal(&mut self) -> Shape {
         self.add_held();
         let is_allocated_ahead = self.is_allocated_ahead;
@@ -274,7 +279,7 @@ impl Plan<'_> {
             assert_eq!(
                 (place.segment_base, place.position, place.end()),
                 here,
-                "a batch lies where it was placed"
+                "a batch is appended at the position of its direct write"
             );
             segment.write.in_place.push(place.middle());
         }
@@ -315,7 +320,7 @@ impl Plan<'_> {
         segment.new_others.push(other);
     }
 
-    /// The job that writes what was added.
+    /// Returns the job that writes the added entries.
     pub(super) fn job(&mut self, make: Option<PartitionIdentity>, past_cache: bool) -> AppendJob {
         self.add_held();
         let writes = self

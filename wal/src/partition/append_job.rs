@@ -1,4 +1,4 @@
-//! The disk work of an append: what [`super::append`] has planned, carried out on a helper thread.
+//! The disk I/O of an append: executes the plan from [`super::append`] on a helper thread.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -18,8 +18,8 @@ use crate::placing::zeros;
 use crate::planted::{Bug, is_planted};
 use crate::types::KafkaOffset;
 
-/// A shorter piece goes through the page cache even when it has no reader: writes past the cache go to the
-/// disk at once, one by one, while cached writes of a quiet partition are joined until the next sync.
+/// Minimum size of a write that bypasses the page cache. Such writes go to the disk immediately and
+/// individually, while the cached writes of a quiet partition are merged until the next sync.
 const WRITE_PAST_BYTES_MIN: u64 = 256 << 10;
 
 /// Bytes for one segment's files.
@@ -27,9 +27,9 @@ const WRITE_PAST_BYTES_MIN: u64 = 256 << 10;
 pub(super) struct SegmentWrite {
     pub(super) log_at: u64,
     pub(super) log: Vec<Bytes>,
-    /// Parts of it that are in the file already, in order, each within one batch.
+    /// The ranges of `log` that were already written directly, in order. Each lies within one batch.
     pub(super) in_place: Vec<Range<u64>>,
-    /// The file ends here: what is allocated behind it goes back.
+    /// Whether the file ends after this write, which releases the preallocated blocks beyond it.
     pub(super) cuts_log: bool,
     pub(super) index_at: u64,
     pub(super) index: Vec<u8>,
@@ -41,14 +41,14 @@ pub(super) struct SegmentWrite {
 /// The disk work of one append.
 pub(super) struct AppendJob {
     pub(super) dir: PathBuf,
-    /// Whose directory is to be made; none when it was made before.
+    /// The partition whose directory must be created; `None` if it already exists.
     pub(super) make: Option<PartitionIdentity>,
     pub(super) cache: Arc<FileCache>,
     pub(super) writes: Vec<(Arc<SegmentFiles>, bool, SegmentWrite)>,
     pub(super) snapshots: Vec<ProducerSnapshot>,
-    /// The batches are not expected to be read soon.
+    /// Whether to bypass the page cache, because the batches are not expected to be read soon.
     pub(super) past_cache: bool,
-    /// Longest file of the pool that a new segment may begin in.
+    /// Maximum size of a segment pool file that a new segment may reuse.
     pub(super) pooled_bytes_max: u64,
 }
 
@@ -62,9 +62,9 @@ impl AppendJob {
         result
     }
 
-    /// Removes the files that a failed attempt made: the next one may roll elsewhere, and a start must not
-    /// take them for segments. A file that cannot be removed now is removed by the next start, because it
-    /// lies beyond the checkpoint.
+    /// Removes the files that a failed attempt created. The retry may roll at a different offset, and startup
+    /// must not mistake them for segments. A file that cannot be removed here is removed at the next startup,
+    /// because it lies beyond the checkpoint.
     fn remove_created(&self, disk: &dyn Disk) {
         let created = self.writes.iter().filter(|(_, created, _)| *created);
         for (files, ..) in created {
@@ -78,8 +78,8 @@ impl AppendJob {
         }
     }
 
-    /// A topic made again has the directory names of the one that was deleted, whose helper thread may not
-    /// have moved them aside yet.
+    /// Checks that the directory does not belong to a deleted topic of the same name, which a helper thread
+    /// may not have renamed yet.
     fn check_vacant(&self, disk: &dyn Disk) -> Result<(), FilesError> {
         let Some(identity) = &self.make else { return Ok(()) };
         match topic_id_in(disk, &self.dir) {
@@ -92,15 +92,15 @@ impl AppendJob {
 
     fn write(&self, disk: &dyn Disk) -> Result<(), FilesError> {
         if let Some(identity) = &self.make {
-            let failed = |error| FilesError::write(&self.dir, "making the directory", error);
+            let failed = |error| FilesError::write(&self.dir, "creating the directory", error);
             disk.create_dir_all(&self.dir).map_err(failed)?;
             write_whole(disk, &self.dir.join(METADATA_FILE), identity.metadata_text().as_bytes())?;
         }
         if let Some((files, true, _)) = self.writes.last().filter(|_| self.pooled_bytes_max > 0) {
             files.set_stale_to(self.cache.pool.take(disk, &files.path(Part::Log), self.pooled_bytes_max)?);
         }
-        // ORDER: space for all is reserved before the first byte is written, so that a full disk is met
-        // before.
+        // ORDER: space for all files is reserved first, so that a full disk is detected before any byte is
+        // written.
         for (files, created, write) in &self.writes {
             for part in Part::ALL {
                 let path = files.path(part);
@@ -132,8 +132,10 @@ impl AppendJob {
         Ok(())
     }
 
-    /// ORDER: all that counts in a closed segment lies before its end; what is behind it was replaced, and what
-    /// replaced it is durable.
+    /// Truncates a closed segment's `.log` file after its last batch.
+    ///
+    /// ORDER: all valid data of a closed segment lies before its end. Any data beyond the end was replaced,
+    /// and the replacement is durable.
     fn cut(&self, disk: &dyn Disk, files: &SegmentFiles, write: &SegmentWrite) -> Result<(), FilesError> {
         let (at, bytes) = write.extent(Part::Log);
         let file = self.cache.writer(disk, files, Part::Log);
@@ -163,10 +165,11 @@ impl AppendJob {
         .map_err(failed)
     }
 
-    /// In a file with stale bytes, zeros follow the batches.
+    /// Writes the batches. In a file with stale bytes, zeros are written after them.
     ///
-    /// ORDER: a header is written only once the zeros behind its batch are durable (core/docs/safety.md, rule 34).
-    /// For a batch that was written directly they are. Otherwise the first length stays zero until all else is synced.
+    /// ORDER: a header is written only once the zeros after its batch are durable (core/docs/safety.md, rule
+    /// 34). For a directly written batch they already are. Otherwise, the first batch's length field stays
+    /// zero until everything else is synced.
     fn write_batches(
         &self,
         file: &dyn DiskFile,
@@ -201,7 +204,7 @@ impl AppendJob {
 }
 
 impl SegmentWrite {
-    /// What of the batches is not in the file: pieces and where they go.
+    /// Returns the parts of the batches that are not in the file yet, with their positions.
     fn missing(&self) -> Vec<(u64, Vec<&[u8]>)> {
         let mut pieces = vec![(self.log_at, Vec::new())];
         let mut in_place = self.in_place.iter().peekable();
@@ -221,7 +224,7 @@ impl SegmentWrite {
         pieces
     }
 
-    /// Where the bytes of a part go, and how many they are.
+    /// Returns the position and length of the write to one of the segment's files.
     fn extent(&self, part: Part) -> (u64, u64) {
         match part {
             Part::Log => (self.log_at, self.log.iter().map(|slice| slice.len() as u64).sum()),
@@ -231,7 +234,7 @@ impl SegmentWrite {
     }
 }
 
-/// Where the producer state as of an offset is kept.
+/// Returns the path of the producer snapshot for an offset.
 pub(super) fn snapshot_path(dir: &std::path::Path, offset: KafkaOffset) -> PathBuf {
     dir.join(super::names::file_name(offset, "snapshot"))
 }
@@ -250,7 +253,7 @@ fn reserve(file: &dyn DiskFile, at: u64, bytes: u64) -> std::io::Result<()> {
         return Ok(());
     }
     match file.allocate(at, bytes) {
-        // A file system without fallocate: the write itself meets the full disk, with the same outcome.
+        // On a file system without fallocate, the write itself reports a full disk, with the same outcome.
         Err(error) if error.kind() == std::io::ErrorKind::Unsupported => Ok(()),
         result => result,
     }

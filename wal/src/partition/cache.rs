@@ -1,10 +1,10 @@
-//! Open files and mappings of segments, a bounded LRU that all partitions of the node share: a node may have
-//! more partitions than the system lets it open files.
+//! A bounded LRU cache of open segment files and mappings, shared by all partitions of the node. A node may
+//! have more partitions than its limit of open files.
 //!
-//! Used by the helper threads that run the jobs, never by a shard: opening and mapping block. Dropping an
-//! entry here closes nothing that is in use: a handle or a mapping lives as long as it has a holder
-//! (core/docs/safety.md, rule 7: a mapped file is unlinked after its last reader, because the mapping keeps
-//! the inode).
+//! Used by the helper threads that run the jobs, never by a shard, because opening and mapping block.
+//! Evicting an entry closes nothing that is in use: a handle or mapping lives as long as it has a holder. A
+//! mapping keeps the inode alive, so a mapped file is freed only after its last reader is done
+//! (core/docs/safety.md, rule 7).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,16 +18,17 @@ use super::pool::SegmentPool;
 use super::read_past::ReadBuffers;
 use crate::disk::{Disk, DiskFile, Mapping, OpenMode};
 
-/// The mapping of a growing segment reaches this much beyond its end, so that it serves later reads too.
+/// Number of bytes by which the mapping of a growing segment extends beyond its end, so that it also serves
+/// later reads.
 const MAP_AHEAD_BYTES: u64 = 64 << 20;
 
-/// The LRU. Share one by `Arc` in the whole process.
+/// The LRU cache. The whole process shares one through an `Arc`.
 pub struct FileCache {
     state: Mutex<State>,
     capacity: usize,
     next_id: AtomicU64,
     idle: Arc<IdleWindows>,
-    /// For reads past the page cache.
+    /// Buffers for reads that bypass the page cache.
     pub(super) buffers: Arc<ReadBuffers>,
     pub(super) pool: SegmentPool,
 }
@@ -43,7 +44,7 @@ struct State {
     open: BTreeMap<Key, (Held, u64)>,
     by_use: BTreeMap<u64, Key>,
     uses: u64,
-    /// What all of them count for.
+    /// Total cost of all entries, in descriptors.
     cost: usize,
 }
 
@@ -61,7 +62,8 @@ enum Slot {
 }
 
 impl Key {
-    /// Descriptors that this may take. A `.log` file is opened once more where the page cache is passed by.
+    /// Returns the number of descriptors that this entry may use. A `.log` file is opened a second time to
+    /// bypass the page cache.
     fn cost(self) -> usize {
         match self.slot {
             Slot::Write(Part::Log) | Slot::Read(Part::Log) => 2,
@@ -81,8 +83,8 @@ enum Held {
 }
 
 impl FileCache {
-    /// A cache that keeps at most `capacity` descriptors and mappings. Descriptors that running jobs use come
-    /// on top: a handful for each helper thread.
+    /// Creates a cache that keeps at most `capacity` descriptors and mappings. Running jobs use a few more
+    /// descriptors per helper thread.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         let (state, idle, buffers) = (Mutex::default(), Arc::default(), Arc::default());
@@ -96,13 +98,13 @@ impl FileCache {
         }
     }
 
-    /// How many files and mappings are held now.
+    /// Returns the number of cached files and mappings.
     #[must_use]
     pub fn len(&self) -> usize {
         self.lock().open.len()
     }
 
-    /// Whether nothing is held.
+    /// Whether the cache is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -114,19 +116,19 @@ impl FileCache {
         self.pool.bytes()
     }
 
-    /// Lets go of the half that was used longest ago: other work needs the descriptors more.
+    /// Evicts the least recently used half of the cache, to free descriptors for other work.
     pub fn make_room(&self) {
         let mut state = self.lock();
         let half = state.cost / 2;
         state.shrink_to(half);
     }
 
-    /// A number for a new segment.
+    /// Returns a unique id for a new segment.
     pub(super) fn new_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The file opened for writing, made when it is missing.
+    /// Returns the file opened for writing, creating it if it is missing.
     pub(super) fn writer(
         &self,
         disk: &dyn Disk,
@@ -146,8 +148,8 @@ impl FileCache {
         self.file(disk, files, part, Slot::Read(part), OpenMode::Read)
     }
 
-    /// A handle good for fdatasync: the writer's if it is open, else a new one that cannot make a missing
-    /// file.
+    /// Returns a handle for fdatasync: the cached write handle if there is one, otherwise a read handle,
+    /// which cannot create a missing file.
     pub(super) fn syncer(
         &self,
         disk: &dyn Disk,
@@ -178,7 +180,8 @@ impl FileCache {
         Ok(file)
     }
 
-    /// A mapping of the `.log` file that covers at least its first `bytes`. With `growing`, some more.
+    /// Returns a mapping that covers at least the first `bytes` of the `.log` file. With `growing`, a new
+    /// mapping extends further.
     pub(super) fn map(
         &self,
         disk: &dyn Disk,
@@ -201,18 +204,19 @@ impl FileCache {
         Ok(map)
     }
 
-    /// A mapping that is not kept here, but whose idle pages count with those of the others.
+    /// Wraps a mapping without caching it. Its idle pages count toward the same limit as those of cached
+    /// mappings.
     pub(super) fn watch(&self, map: Arc<dyn Mapping>) -> Arc<MappedLog> {
         MappedLog::new(map, &self.idle)
     }
 
-    /// Lets go of everything of a segment that is dropped, for good.
+    /// Permanently evicts all entries of a dropped segment.
     pub(super) fn forget(&self, files: &SegmentFiles) {
         files.set_dropped();
         self.let_go(files);
     }
 
-    /// Lets go of everything of a segment; it is opened again when it is next needed.
+    /// Evicts all entries of a segment. Its files are reopened when they are next needed.
     pub(super) fn let_go(&self, files: &SegmentFiles) {
         let mut state = self.lock();
         let first = Key { segment: files.id, slot: Slot::Write(Part::Log) };
@@ -255,7 +259,7 @@ impl FileCache {
     }
 }
 
-/// After a file was opened: it is that of these files, and not of a segment that took their place and name.
+/// Checks, after opening a file, that it belongs to this segment and not to a replacement with the same name.
 fn not_replaced(files: &SegmentFiles) -> io::Result<()> {
     if files.is_dropped() { Err(io::ErrorKind::NotFound.into()) } else { Ok(()) }
 }

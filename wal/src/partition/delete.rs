@@ -1,5 +1,5 @@
-//! Whole partitions: deletion, and what the start does with unknown directories (core/docs/safety.md, rule
-//! 19).
+//! Deletion of whole partitions, and the handling of unknown directories at startup (core/docs/safety.md,
+//! rule 19).
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,23 +10,22 @@ use super::jobs::{FileJob, Work, move_directory};
 use super::names::{DELETE_SUFFIX, PartitionIdentity, STRAY_SUFFIX, topic_id_in, topic_id_text};
 use crate::disk::Disk;
 
-/// What [`sweep`] did.
+/// The result of [`sweep`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SweepReport {
-    /// Directories of partitions deleted before the stop that were still there, now removed.
+    /// Directories that were removed because their partitions had been deleted before the last shutdown.
     pub removed: Vec<PathBuf>,
-    /// Directories that the metadata do not know: the new names that they were given. Never deleted by
-    /// chronik.
+    /// The new paths of directories that the metadata does not know. chronik never deletes them.
     pub stray: Vec<PathBuf>,
 }
 
 impl PartitionLog {
-    /// A job that deletes the partition: renames its directory so that no successor meets it, and makes that
-    /// durable. Its outcome says what to remove with [`FileJob::remove_directory`], after
-    /// `file.delete.delay.ms`.
+    /// Returns a job that deletes the partition by durably renaming its directory, so that a new partition
+    /// with the same name does not find it. The job's result is the path to remove with
+    /// [`FileJob::remove_directory`] after `file.delete.delay.ms`.
     ///
     /// # Panics
-    /// While a job that changes files is in flight.
+    /// If a job that changes files is in flight.
     #[must_use]
     pub fn delete(self) -> FileJob {
         assert!(!self.is_busy(), "one job that changes files at a time");
@@ -37,12 +36,13 @@ impl PartitionLog {
     }
 }
 
-/// Tidies the data directory at start: finishes deletions, moves directories of unknown partitions aside.
+/// Cleans up the data directory at startup: completes deletions and renames the directories of unknown
+/// partitions.
 ///
-/// To be called only once the metadata group has caught up: until then a known partition may look unknown.
+/// Call this only after the metadata log has caught up. Until then, an existing partition may look unknown.
 ///
 /// # Errors
-/// What the disk says. Nothing of a known partition has been touched.
+/// If a disk operation fails. The files of known partitions are untouched.
 pub fn sweep(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -65,8 +65,8 @@ pub fn sweep(
         let topic_id = topic_id_in(disk, &path);
         let is_known = match &topic_id {
             Some(id) => known.contains(&(entry.name.clone(), id.clone())),
-            // A crash before the first sync may leave no metadata; such a directory holds nothing that
-            // counts.
+            // A crash before the first sync may leave no `partition.metadata`. Such a directory holds no
+            // durable data.
             None => known.iter().any(|(name, _)| *name == entry.name),
         };
         if is_known {
@@ -79,7 +79,8 @@ pub fn sweep(
     Ok(report)
 }
 
-/// `<name>.<topic id>-stray`, numbered where that is taken and shortened where it would be too long.
+/// Returns the path `<name>.<topic id>-stray`, with a number added if it is taken and the name shortened if
+/// it is too long.
 fn free_name(disk: &dyn Disk, data_dir: &Path, name: &str, id: &str) -> Result<PathBuf, FilesError> {
     let short: String = name.chars().take(200).collect();
     let mut number = 0_u32;

@@ -1,4 +1,4 @@
-//! `chronik-server log dump FILE`: a `.log` file in lines, one a batch, for people.
+//! `chronik-server log dump FILE`: prints a `.log` file in human-readable form, one line per batch.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,23 +12,24 @@ use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::records::{Detail, write_records};
 use crate::types::KafkaOffset;
 
-/// Whether no batch begins here, because the header of the next one is written once it is committed
-/// (core/docs/large-batches.md).
+/// Returns whether the header at `position` is all zeros. The header of a directly written batch is written
+/// only once the batch is committed (core/docs/large-batches.md).
 fn begins_blank(file: &dyn DiskFile, position: u64) -> std::io::Result<bool> {
     let mut start = [0; HEADER_BYTES];
     let count = file.read_at(&mut start, position)?;
     Ok(start[..count].iter().all(|byte| *byte == 0))
 }
 
-/// Writes a line for each batch of a `.log` file: position, offsets, record count, timestamps, leader epoch,
-/// producer, codec, size and whether the checksum holds; its records under it, if they are asked for. Memory
-/// stays bounded by one batch.
+/// Writes one line per batch of a `.log` file: position, offsets, record count, timestamps, leader epoch,
+/// producer, codec, size and whether the checksum is valid. If requested, the batch's records follow. Memory
+/// use is bounded by one batch.
 ///
-/// A wrong checksum is told in its line and the dump goes on; where the chain of batches breaks it ends with
-/// the error.
+/// A wrong checksum is reported in the batch's line, and the dump continues. The dump ends with an error
+/// where the chain of batches breaks.
 ///
 /// # Errors
-/// [`FilesError::Damaged`] where no batch begins; what the disk or the writer says.
+/// [`FilesError::Damaged`] if no batch begins at the expected position; any error from the disk or the
+/// writer.
 pub fn dump_log(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> Result<(), FilesError> {
     let failed = |error| FilesError::read(path, error);
     let told = |error| FilesError::write(path, "writing the dump", error);

@@ -1,4 +1,4 @@
-//! What can go wrong with partition files.
+//! Errors of partition files.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,43 +6,44 @@ use std::sync::Arc;
 
 use crate::disk::lacks_descriptor;
 
-/// An error of the partition files. Cheap to clone, because one failed job may have to be told to many
+/// An error of the partition files. Cheap to clone, because one failed job may have to be reported to many
 /// waiters.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum FilesError {
-    /// The disk is full. Nothing has changed; the same call may be made again when there is space
+    /// The disk is full. Nothing has changed, and the call may be retried when there is space
     /// (core/docs/safety.md, rule 5).
-    #[error("no space left on the disk for {}; free some, writing goes on by itself", path.display())]
+    #[error("no space left on the disk for {}; free some space, and writing resumes automatically", path.display())]
     NoSpace {
         /// The file that could not grow.
         path: PathBuf,
     },
-    /// The directory is that of a deleted topic of the same name and has not been moved aside yet. Nothing
-    /// has changed; the same call may be made again in a moment.
+    /// The directory belongs to a deleted topic of the same name and has not been renamed yet. Nothing has
+    /// changed, and the call may be retried shortly.
     #[error("{} still holds the files of a deleted topic of the same name", dir.display())]
     Occupied {
         /// The directory.
         dir: PathBuf,
     },
-    /// Bytes that were durable are not what was written. This replica must not serve or vote on them.
-    #[error("{}: damaged at byte {position}: {what}; restore the replica from its peers or run `chronik-server log repair`", path.display())]
+    /// Durable data is corrupt. This replica must not serve the data or vote based on it.
+    #[error("{}: corrupt at byte {position}: {what}; restore the replica from its peers or run `chronik-server \
+         log repair`", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where in it.
+        /// Byte position of the corruption.
         position: u64,
-        /// What was expected and what is there.
+        /// Description of the expected and the actual content.
         what: String,
     },
-    /// A write, rename or fsync failed for another reason than a full disk. The process must stop: nothing is
-    /// known about what the disk holds now (core/docs/design.md, decision 7).
+    /// A write, rename or fsync failed for a reason other than a full disk. The process must stop, because
+    /// the state of the disk is unknown (core/docs/design.md, decision 7).
     #[error("{}: {doing} failed: {source}", path.display())]
     Fatal {
         /// The file or directory.
         path: PathBuf,
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
-        /// The operating system's word.
+        /// The operating system's error.
         source: Arc<io::Error>,
     },
     /// A read failed in the operating system (EIO, too many open files).
@@ -50,13 +51,13 @@ pub enum FilesError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The operating system's word.
+        /// The operating system's error.
         source: Arc<io::Error>,
     },
-    /// The segment was dropped between the request and the read: look at the log start and ask again.
-    #[error("{} was deleted meanwhile", path.display())]
+    /// The segment was dropped between the request and the read. Check the log start offset and retry.
+    #[error("{} was deleted before it could be read", path.display())]
     Gone {
-        /// The file that was there.
+        /// The deleted file.
         path: PathBuf,
     },
     /// The directory belongs to another partition, or to an older topic of the same name
@@ -65,23 +66,24 @@ pub enum FilesError {
     Identity {
         /// The directory.
         dir: PathBuf,
-        /// How it differs.
+        /// Description of the mismatch.
         what: String,
     },
     /// The file was written by a newer chronik.
-    #[error("{}: format version {found} is newer than {known}, the newest this build knows; start the build that wrote it", path.display())]
+    #[error("{}: format version {found} is newer than {known}, the newest that this build supports; use the \
+         build that wrote the file", path.display())]
     Version {
         /// The file.
         path: PathBuf,
         /// The version found.
         found: u16,
-        /// The newest known.
+        /// The newest supported version.
         known: u16,
     },
 }
 
 impl FilesError {
-    /// Whether a read failed because there was no file descriptor to read by: it may be made again.
+    /// Whether a read failed because no file descriptor was available. Such a read may be retried.
     #[must_use]
     pub fn lacks_descriptor(&self) -> bool {
         matches!(self, Self::Read { source, .. } if lacks_descriptor(source))
@@ -103,7 +105,7 @@ impl FilesError {
         }
     }
 
-    /// Bytes that are not what was written.
+    /// Creates an error for corrupt data.
     pub(super) fn damaged(path: &Path, position: u64, what: impl Into<String>) -> Self {
         Self::Damaged { path: path.into(), position, what: what.into() }
     }

@@ -1,8 +1,8 @@
-//! The sparse index of a segment, `<base>.sidx`: from an offset, a Raft index or a time to a place in the
-//! `.log` file.
+//! The sparse index of a segment, `<base>.sidx`. Maps an offset, a Raft index or a timestamp to a position in
+//! the `.log` file.
 //!
-//! Wholly derived: it can be built again from the `.log` and `.raft` files, so damage here is mended, never
-//! reported. All numbers little-endian.
+//! The index can be rebuilt from the `.log` and `.raft` files, so corruption in it is repaired, never
+//! reported. All numbers are little-endian.
 //!
 //! ```text
 //! header (32 bytes): magic "CHRNSIDX", version u16, entry bytes u16, crc32c u32 of the rest of the header,
@@ -11,9 +11,9 @@
 //!                    zero u32, crc32c u32 of the 28 bytes before, seeded by the header's checksum
 //! ```
 //!
-//! An entry stands for the batch at `position`: its base offset and its Raft index, both relative to the
-//! segment's, and *of all that lies before it in the segment*: the highest timestamp, and how many entries
-//! that are not batches there are.
+//! An entry describes the batch at `position`: its base offset and its Raft index, both relative to the start
+//! of the segment. It also summarizes *everything before that batch in the segment*: the highest timestamp
+//! and the number of non-batch entries.
 
 use std::io;
 use std::sync::Arc;
@@ -39,12 +39,13 @@ pub(super) struct IndexEntry {
     pub(super) max_timestamp_before: i64,
 }
 
-/// What the entries of one file are relative to.
+/// The base values to which the entries of one index file are relative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IndexOrigin {
     base_offset: KafkaOffset,
     first_index: RaftIndex,
-    /// The header's checksum: seeds those of the entries, so that an entry of another file never verifies.
+    /// The header's checksum. It seeds the entries' checksums, so that an entry from another file never
+    /// verifies.
     seed: u32,
 }
 
@@ -68,10 +69,10 @@ impl IndexOrigin {
         header
     }
 
-    /// An entry as it stands in the file.
+    /// Encodes an entry.
     ///
     /// # Panics
-    /// When a number does not fit 32 bits: a segment is rolled before that.
+    /// If a number does not fit in 32 bits. A segment is rolled before that can happen.
     pub(super) fn encode(&self, entry: &IndexEntry) -> [u8; ENTRY_BYTES] {
         let offset_delta =
             u32::try_from(entry.offset.0 - self.base_offset.0).expect("rolled before 2^31 offsets");
@@ -89,7 +90,7 @@ impl IndexOrigin {
         bytes
     }
 
-    /// The entry in these bytes; none when they do not verify.
+    /// Decodes an entry. Returns `None` if its checksum is wrong.
     pub(super) fn decode(&self, bytes: &[u8; ENTRY_BYTES]) -> Option<IndexEntry> {
         if u32_at(bytes, 28) != crc32c::crc32c_append(self.seed, &bytes[..28]) {
             return None;
@@ -105,12 +106,12 @@ impl IndexOrigin {
     }
 }
 
-/// Where the entry with this number stands in the file.
+/// Returns the file position of the entry with this number.
 pub(super) fn entry_position(number: u32) -> u64 {
     HEADER_BYTES as u64 + u64::from(number) * ENTRY_BYTES as u64
 }
 
-/// An index file open for look-ups, on a helper thread or at start.
+/// An index file opened for lookups, on a helper thread or at startup.
 pub(super) struct IndexReader {
     file: Arc<dyn DiskFile>,
     origin: IndexOrigin,
@@ -118,8 +119,8 @@ pub(super) struct IndexReader {
 }
 
 impl IndexReader {
-    /// The first `count` entries of a file, or as many whole ones as it has; none when the header is not
-    /// ours.
+    /// Creates a reader for the first `count` entries of a file, or for all complete entries if it has fewer.
+    /// Returns `None` if the header does not match `origin`.
     pub(super) fn new(file: Arc<dyn DiskFile>, origin: IndexOrigin, count: u32) -> io::Result<Option<Self>> {
         let mut header = [0; HEADER_BYTES];
         let file_bytes = file.len()?;
@@ -135,21 +136,22 @@ impl IndexReader {
         Ok(Some(Self { file, origin, count }))
     }
 
-    /// How many entries there are to look at.
+    /// Returns the number of readable entries.
     pub(super) fn count(&self) -> u32 {
         self.count
     }
 
-    /// The entry with this number; none when it does not verify.
+    /// Returns the entry with this number, or `None` if its checksum is wrong.
     pub(super) fn entry(&self, number: u32) -> io::Result<Option<IndexEntry>> {
         let mut bytes = [0; ENTRY_BYTES];
         self.file.read_exact_at(&mut bytes, entry_position(number))?;
         Ok(self.origin.decode(&bytes))
     }
 
-    /// How many leading entries satisfy `before`, which must not come true again once it was false, and the
-    /// last of them. An entry that does not verify counts as one that does not satisfy it: the caller then
-    /// scans more of the log from an earlier entry, which is slower and still right.
+    /// Returns the number of leading entries that satisfy `before`, and the last of them. Once `before` is
+    /// false for an entry, it must be false for all later ones. A corrupt entry counts as not satisfying
+    /// `before`. The caller then scans the `.log` file from an earlier entry, which is slower but still
+    /// correct.
     pub(super) fn last_where(
         &self,
         before: impl Fn(&IndexEntry) -> bool,

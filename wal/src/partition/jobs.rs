@@ -1,7 +1,7 @@
-//! The disk work of a partition, to be run on a helper thread, and its outcome.
+//! The disk jobs of a partition, which run on a helper thread, and their results.
 //!
-//! A job owns all it needs; running it touches no state of the shard. Only one that changes files (append,
-//! sync, drop, reset) is in flight for a partition at a time; reads and unlinks run beside it.
+//! A job owns everything it needs and touches no shard state. Per partition, only one job that changes files
+//! (append, sync, drop, reset) is in flight at a time. Reads and unlinks run concurrently with it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -66,44 +66,44 @@ pub(super) enum Work {
 /// The outcome of a [`FileJob`].
 #[derive(Debug)]
 pub enum FileDone {
-    /// Of an append.
+    /// Result of an append.
     Appended(Result<(), FilesError>),
-    /// Of [`super::PartitionLog::allocate_ahead`] or [`super::PartitionLog::give_back_ahead`].
+    /// Result of [`super::PartitionLog::allocate_ahead`] or [`super::PartitionLog::give_back_ahead`].
     Allocated(Result<(), FilesError>),
-    /// Of a sync.
+    /// Result of a sync.
     Synced(Result<(), FilesError>),
-    /// Of [`super::PartitionLog::keep_snapshot`].
+    /// Result of [`super::PartitionLog::keep_snapshot`].
     Kept(Result<(), FilesError>),
-    /// Of a drop or a reset: the files do not count any more.
+    /// Result of a drop or a reset, which removes files from the partition log.
     Dropped(Result<(), FilesError>),
-    /// Of a step of [`super::PartitionLog::compact`]: the round, to go on with.
+    /// Result of one step of [`super::PartitionLog::compact`], with the compaction round to continue.
     Compacted(Box<Compaction>, Result<CompactionStep, FilesError>),
-    /// Of [`super::PartitionLog::replace`]: [`super::PartitionLog::settle_replacement`] comes next.
+    /// Result of [`super::PartitionLog::replace`]. Call [`super::PartitionLog::settle_replacement`] next.
     Replaced(Result<(), FilesError>),
-    /// Of [`super::PartitionLog::settle_replacement`].
+    /// Result of [`super::PartitionLog::settle_replacement`].
     Settled(Result<(), FilesError>),
-    /// Of unlinking what was dropped. An error leaves files that the next start unlinks.
+    /// Result of unlinking dropped files. After an error, the next startup unlinks the remaining files.
     Unlinked(Result<(), FilesError>),
-    /// Of the deletion of a partition: where its directory is now, to be removed by
-    /// [`FileJob::remove_directory`]; none when it had none.
+    /// Result of deleting a partition: the new path of its directory, to be removed with
+    /// [`FileJob::remove_directory`], or `None` if it had no directory.
     Moved(Result<Option<PathBuf>, FilesError>),
-    /// Of a read of batches.
+    /// Result of reading batches.
     Read(Result<ReadBatches, FilesError>),
-    /// Of a read of entries.
+    /// Result of reading Raft log entries.
     Entries(Result<Vec<LogEntry>, FilesError>),
-    /// Of a search by time: offset and timestamp of the record found.
+    /// Result of a timestamp search: the offset and timestamp of the record found.
     FoundTime(Result<Option<(KafkaOffset, i64)>, FilesError>),
 }
 
 impl FileJob {
-    /// Removes a deleted partition's directory and all within. Its outcome is `Unlinked`.
+    /// Returns a job that removes a deleted partition's directory and its contents. Its result is `Unlinked`.
     #[must_use]
     pub fn remove_directory(path: PathBuf) -> Self {
         Self(Work::RemoveDirectory(path))
     }
 
-    /// Does the work. Blocks. When no file descriptor is left, a read fails, since its caller waits for it;
-    /// all other work waits for a descriptor.
+    /// Runs the job, blocking. If no file descriptor is available, a read fails, because its caller is
+    /// waiting for it. All other jobs wait for a descriptor.
     pub fn run(self, disk: &dyn Disk) -> FileDone {
         let patient = &Patient(disk);
         match self.0 {
@@ -124,8 +124,8 @@ impl FileJob {
             }
             Work::Unlink(paths) => FileDone::Unlinked(unlink_all(patient, &paths)),
             Work::Delete { cache, segments, topic_id, from, to } => {
-                // A partition without files has no directory; there may be one of a successor of the same
-                // name.
+                // A partition without files has no directory. A directory with its name may belong to a newer
+                // partition.
                 let own = topic_id_in(patient, &from).is_some_and(|id| id == topic_id_text(topic_id));
                 let moved = if own { move_directory(patient, &from, to) } else { Ok(None) };
                 segments.iter().for_each(|files| cache.forget(files));
@@ -174,15 +174,15 @@ impl std::fmt::Debug for FileJob {
     }
 }
 
-/// Makes durable what was written since the last one.
+/// Makes everything written since the last sync durable.
 pub(super) struct SyncJob {
     pub(super) cache: Arc<FileCache>,
     pub(super) dir: PathBuf,
     pub(super) files: Vec<(Arc<SegmentFiles>, Part)>,
     pub(super) others: Vec<PathBuf>,
-    /// Names were made in the directory.
+    /// Whether files were created in the directory.
     pub(super) names: bool,
-    /// The directory itself was made.
+    /// Whether the directory itself was created.
     pub(super) made: bool,
     /// New contents of `leader-epoch-checkpoint`.
     pub(super) epochs: Option<String>,
@@ -204,8 +204,8 @@ impl SyncJob {
             let path = self.dir.join(EPOCHS_FILE);
             match disk::replace_file(disk, &path, epochs.as_bytes()) {
                 Ok(()) => {}
-                // The table is for Kafka's tools only, and made anew at the next change: no reason to hold up
-                // the log.
+                // Only Kafka's tools read this file, and it is rewritten at the next change, so a failure
+                // need not stall the partition.
                 Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {}
                 Err(error) => return Err(fatal(&path, "replacing", error)),
             }
@@ -221,7 +221,7 @@ impl SyncJob {
     }
 }
 
-/// Keeps a producer snapshot, then removes the snapshots that it replaces.
+/// Durably writes a producer snapshot, then removes the snapshots that it replaces.
 pub(super) struct SnapshotJob {
     pub(super) dir: PathBuf,
     pub(super) path: PathBuf,
@@ -231,17 +231,18 @@ pub(super) struct SnapshotJob {
 
 impl SnapshotJob {
     fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
-        let failed = |error| FilesError::write(&self.dir, "keeping a producer snapshot", error);
-        // ORDER: the new one is durable, name included, before an older one goes.
+        let failed = |error| FilesError::write(&self.dir, "writing a producer snapshot", error);
+        // ORDER: the new snapshot and its name are durable before an older one is removed.
         disk::replace_file(disk, &self.path, &self.bytes).map_err(failed)?;
         unlink_all(disk, &self.obsolete)
     }
 }
 
-/// Renames dropped files, so that no later start takes them for part of the log; they are unlinked later.
+/// Renames dropped files, so that a later startup does not treat them as part of the partition log. They are
+/// unlinked later.
 pub(super) struct DropJob {
     pub(super) cache: Arc<FileCache>,
-    /// Oldest first: the log that a crash leaves then still has no hole.
+    /// Oldest first, so that a crash leaves no gap in the partition log.
     pub(super) segments: Vec<Arc<SegmentFiles>>,
     pub(super) snapshots: Vec<PathBuf>,
 }
@@ -257,7 +258,7 @@ impl DropJob {
         self.snapshots.iter().try_for_each(|path| rename_deleted(disk, path))
     }
 
-    /// The names after the job.
+    /// Returns the paths that the files have after the job.
     pub(super) fn renamed(&self) -> Vec<PathBuf> {
         let parts = self.segments.iter().flat_map(|files| Part::ALL.map(|part| files.path(part)));
         parts.chain(self.snapshots.iter().cloned()).map(|path| deleted_path(&path)).collect()
@@ -277,7 +278,7 @@ pub(super) fn deleted_path(path: &Path) -> PathBuf {
 fn rename_deleted(disk: &dyn Disk, path: &Path) -> Result<(), FilesError> {
     match disk.rename(path, &deleted_path(path)) {
         Ok(()) => Ok(()),
-        // Dropped before by a job that failed half way.
+        // Already renamed by an earlier job that failed partway.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(FilesError::write(path, "renaming", error)),
     }

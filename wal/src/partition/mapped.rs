@@ -1,14 +1,15 @@
-//! A mapped `.log` file, and how much of all of them counts as this process's memory.
+//! A memory-mapped `.log` file, and the limit on how much of all such mappings stays resident in this
+//! process.
 //!
-//! A reader holds the range that it reads ([`Held`]). A window without a holder stays mapped for a while,
-//! since small reads often return to the same place. The whole node keeps at most [`IDLE_WINDOWS_MAX`] such
-//! idle windows; the one that fell idle first is unmapped first. The page cache keeps the bytes: only this
-//! process's page table lets go of them. So a node that reads a long backlog shows some megabytes more, not
-//! the whole backlog.
+//! A reader holds the range that it reads ([`Held`]). A window without a holder is *idle*. It stays mapped
+//! for a while, because small reads often return to the same position. The node keeps at most
+//! [`IDLE_WINDOWS_MAX`] idle windows, and unmaps the one that has been idle longest. Unmapping only drops
+//! this process's page table entries; the bytes stay in the page cache. Reading a long backlog therefore
+//! grows the process's resident memory by some megabytes, not by the size of the backlog.
 //!
-//! Used by helper threads and, when the last slice of an answer is dropped, by shards. It costs an atomic
-//! number for each window of 1 MiB, a short lock when a window falls idle, and a system call when that makes
-//! one idle window too many.
+//! Used by helper threads, and by shards when they drop the last slice of a response. The cost is one atomic
+//! counter per 1 MiB window, a short lock when a window becomes idle, and a system call when that exceeds the
+//! limit.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,14 +19,15 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use super::read_past::ReadPast;
 use crate::disk::Mapping;
 
-/// A mapping is let go of in windows of this size.
+/// Size of a window, the unit in which a mapping's pages are released.
 const WINDOW_BYTES: usize = 1 << 20;
-/// Idle windows that stay mapped, of all files of the node.
+/// Maximum number of idle windows that stay mapped, across all files of the node.
 pub(super) const IDLE_WINDOWS_MAX: usize = 32;
-/// Bit of a window's number that says that it is in the queue of idle windows; the others count its holders.
+/// The bit of a window's counter that is set while the window is in the idle queue. The other bits count its
+/// holders.
 const QUEUED: u32 = 1 << 31;
 
-/// The idle windows of all mapped files: those without a holder. The one that fell idle first is at the
+/// The idle windows (those without a holder) of all mapped files. The window that became idle first is at the
 /// front.
 #[derive(Default)]
 pub(super) struct IdleWindows {
@@ -39,7 +41,7 @@ impl IdleWindows {
             queue.push_back((Arc::downgrade(log), window));
             if queue.len() > IDLE_WINDOWS_MAX { queue.pop_front() } else { None }
         };
-        // Outside the lock: the system call takes a while, and letting go of the last reference unmaps.
+        // Outside the lock, because the system call is slow and dropping the last reference unmaps the file.
         if let Some((log, window)) = oldest
             && let Some(log) = log.upgrade()
         {
@@ -51,9 +53,9 @@ impl IdleWindows {
 /// A mapping and the holders of its windows.
 pub(super) struct MappedLog {
     map: Arc<dyn Mapping>,
-    /// What has been read past the cache: see [`super::read_past`].
+    /// Tracks the reads that bypassed the page cache: see [`super::read_past`].
     pub(super) read_past: ReadPast,
-    /// Of each window: how many hold some of it, and [`QUEUED`].
+    /// Per window: the number of holders, and the [`QUEUED`] bit.
     holders: Box<[AtomicU32]>,
     idle: Arc<IdleWindows>,
 }
@@ -65,7 +67,7 @@ impl MappedLog {
         Arc::new(Self { map, read_past: ReadPast::default(), holders, idle: Arc::clone(idle) })
     }
 
-    /// How many bytes of a range are in the page cache now, about.
+    /// Returns approximately how many bytes of a range are in the page cache.
     pub(super) fn resident_bytes(&self, range: Range<usize>) -> usize {
         self.map.resident_bytes(range)
     }
@@ -78,14 +80,13 @@ impl MappedLog {
     pub(super) fn hold(self: &Arc<Self>, range: Range<usize>) -> Held {
         for holders in &self.holders[windows(&range)] {
             let before = holders.fetch_add(1, Ordering::AcqRel);
-            assert!(before & !QUEUED < QUEUED - 1, "fewer holders than the count takes");
+            assert!(before & !QUEUED < QUEUED - 1, "the holder count does not overflow");
         }
         Held { log: Arc::clone(self), range }
     }
 
-    /// The window has left the queue of idle ones: it is unmapped, unless a reader holds it again. A reader
-    /// that takes hold of it at this very moment can still read it: the pages come back when they are
-    /// touched.
+    /// Unmaps a window that has left the idle queue, unless a reader holds it again. A reader that acquires
+    /// it concurrently can still read it, because the pages are loaded again on access.
     fn leave(&self, window: usize) {
         if self.holders[window].fetch_and(!QUEUED, Ordering::AcqRel) == QUEUED {
             let start = window * WINDOW_BYTES;
@@ -107,7 +108,7 @@ impl Held {
         self.log.map.populate(range)
     }
 
-    /// Bytes of the file that are held.
+    /// Returns bytes from the held range.
     pub(super) fn bytes(&self, range: Range<usize>) -> &[u8] {
         assert!(self.range.start <= range.start && range.end <= self.range.end, "what is read is held");
         self.log.map.bytes(range)
@@ -124,7 +125,7 @@ impl Drop for Held {
     fn drop(&mut self) {
         for window in windows(&self.range) {
             let holders = &self.log.holders[window];
-            // The last one, of a window that is not in the queue.
+            // This was the last holder, and the window is not in the idle queue yet.
             if holders.fetch_sub(1, Ordering::AcqRel) == 1
                 && holders.compare_exchange(0, QUEUED, Ordering::AcqRel, Ordering::Relaxed).is_ok()
             {
@@ -145,7 +146,7 @@ fn windows(range: &Range<usize>) -> Range<usize> {
 mod tests {
     use super::*;
 
-    /// A mapping that notes what it is told to let go of.
+    /// A mapping that records which ranges are released.
     struct Noting {
         bytes: Vec<u8>,
         released: Mutex<Vec<Range<usize>>>,
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_windows_that_fell_idle_first_leave_first() {
+    fn longest_idle_windows_are_released_first() {
         let (noting, log) = mapped(IDLE_WINDOWS_MAX + 3);
         let window =
             |number: usize| number * WINDOW_BYTES..(number * WINDOW_BYTES + WINDOW_BYTES).min(log.len());
@@ -198,7 +199,7 @@ mod tests {
         }
         assert!(
             noting.released.lock().unwrap().is_empty(),
-            "one is held, so that no more are idle than may be"
+            "one window is held, so the idle limit is not exceeded"
         );
         drop(log.hold(window(IDLE_WINDOWS_MAX + 1)));
         assert_eq!(*noting.released.lock().unwrap(), [window(0)]);
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn small_reads_of_one_place_let_go_of_nothing() {
+    fn repeated_small_reads_release_nothing() {
         let (noting, log) = mapped(2);
         for number in 0..10 * IDLE_WINDOWS_MAX {
             drop(log.hold(number..WINDOW_BYTES + number));
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_again_is_not_let_go_of() {
+    fn window_held_again_is_not_released() {
         let (noting, log) = mapped(IDLE_WINDOWS_MAX + 1);
         drop(log.hold(0..1));
         let held = (log.hold(0..1), log.hold(5..6));
@@ -228,11 +229,11 @@ mod tests {
         }
         assert!(noting.released.lock().unwrap().is_empty(), "the first in the queue is held");
         drop(held);
-        assert_eq!(noting.released.lock().unwrap().len(), 1, "now it is in the queue again, one too many");
+        assert_eq!(noting.released.lock().unwrap().len(), 1, "the window is queued again, which exceeds the limit by one");
     }
 
     #[test]
-    fn a_mapping_without_a_user_is_gone() {
+    fn unused_mapping_is_dropped() {
         let (noting, log) = mapped(1);
         let idle = Arc::clone(&log.idle);
         drop(log.hold(0..1));
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn many_threads_hold_and_let_go() {
+    fn many_threads_hold_and_release_windows() {
         let (noting, log) = mapped(2 * IDLE_WINDOWS_MAX);
         std::thread::scope(|threads| {
             for thread in 0..4_usize {

@@ -1,39 +1,41 @@
-//! The files of one partition: committed entries, in segments that are byte for byte Apache Kafka's.
+//! The files of one partition: committed entries, in segments that are byte for byte in Apache Kafka's
+//! format.
 //!
-//! [`PartitionLog`] is pure state, owned by the shard that owns the partition. What it wants done on the disk
-//! it hands out as [`FileJob`]s; a helper thread runs them and the shard feeds the [`FileDone`] back. Nothing
-//! takes effect before that.
+//! [`PartitionLog`] is pure state, owned by the shard that owns the partition. It returns disk work as
+//! [`FileJob`]s. A helper thread runs each job, and the shard passes the resulting [`FileDone`] back. A job
+//! takes effect only then.
 //!
 //! ```text
-//! data/<topic>-<partition>/               made by the first append
-//!     00000000000000000000.log            record batches and nothing else
-//!     00000000000000000000.sidx           sparse index (index.rs), can be built again
-//!     00000000000000000000.raft           entries that are not batches, terms, the seal (raft_log_file.rs)
-//!     00000000000000004711.snapshot       producer state as of an offset, Kafka's format, the caller's bytes
+//! data/<topic>-<partition>/               created by the first append
+//!     00000000000000000000.log            record batches only
+//!     00000000000000000000.sidx           sparse index (index.rs), can be rebuilt
+//!     00000000000000000000.raft           non-batch entries, terms, the seal (raft_log_file.rs)
+//!     00000000000000004711.snapshot       producer state as of an offset, in Kafka's format, encoded by the caller
 //!     leader-epoch-checkpoint             for Kafka's tools
-//!     partition.metadata                  which topic it is
+//!     partition.metadata                  the topic id
 //! ```
 //!
-//! Reading order: this file, `segment`, `write` (over `append`), `ahead`, `read` (over `view`, `mapped`, `read_past`,
-//! `index`), `retention`, `open` (over `open_segment`, `scan`), `salvage`, `delete`; `jobs` is what helper
-//! threads run.
+//! Reading order: this file, `segment`, `write` (built on `append`), `ahead`, `read` (built on `view`,
+//! `mapped`, `read_past`, `index`), `retention`, `open` (built on `open_segment`, `scan`), `salvage`,
+//! `delete`. `jobs` is the code that helper threads run.
 //!
-//! `compact` writes the closed segments of a compacted topic anew, without the records that others replace.
+//! `compact` rewrites the closed segments of a compacted topic without their superseded records.
 //!
 //! Invariants:
-//! - Only committed entries are appended, each one after the one before, so a file is never cut while the
+//! - Only committed entries are appended, in order and without gaps, so a file is never truncated while the
 //!   node runs.
-//! - At most one job that changes files is in flight. Reads run beside it, below the length that was written
-//!   when they were made.
-//! - Only [`PartitionLog::synced`] is durable. At start everything beyond the checkpoint made from it is cut
-//!   off, whatever it is; the shard's WAL has it.
-//! - Every segment but the last is sealed, holds a batch at least, and never changes again: compaction puts
-//!   others in its place.
+//! - At most one job that changes files is in flight. Reads run concurrently with it, and stay below the
+//!   length that had been written when they were created.
+//! - Only the data up to [`PartitionLog::synced`] is durable, and checkpoints record that point. At startup,
+//!   everything beyond the checkpoint is truncated unconditionally, because the shard's WAL still has it.
+//! - Every segment except the last is sealed, holds at least one batch, and is immutable. Compaction replaces
+//!   segments instead of modifying them.
 //!
-//! Measured (2 cores, Linux 6.18, ext4, release build, shared with other builds; `tests/large.rs` repeats
-//! it): 4.3 GB of 16 KB batches in the page cache are walked, checked against their checksums and handed out
-//! in 0.39 s, 0.09 s a GB; a partition of that size opens in 0.3 ms, one of 10,000 segments in 0.28 s; an
-//! append job of one batch of 4 KB takes 22 µs.
+//! Measured with `tests/large.rs` (2 cores shared with other builds, Linux 6.18, ext4, release build):
+//! - Scanning, checksumming and returning 4.3 GB of 16 KB batches from the page cache takes 0.39 s, or 0.09 s
+//!   per GB.
+//! - A partition of that size opens in 0.3 ms, and a partition with 10,000 segments in 0.28 s.
+//! - An append job with one 4 KB batch takes 22 µs.
 
 mod ahead;
 mod append;
@@ -92,21 +94,21 @@ use crate::epochs::EpochTable;
 use crate::placing::PlacedBehind;
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
-/// What all partitions of a node share. Cheap to clone.
+/// State shared by all partitions of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct FileStore {
-    /// The directory that the partitions' directories stand in, `<data dir>/data`.
+    /// The parent of all partition directories, `<data dir>/data`.
     pub data_dir: PathBuf,
     /// Open files and mappings.
     pub cache: Arc<FileCache>,
 }
 
-/// Bounds of the index files.
+/// Limits of the index files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileLimits {
     /// `index.interval.bytes`: an index entry each time this many bytes have been appended.
     pub index_interval_bytes: u32,
-    /// `segment.index.bytes`: a segment is rolled when Kafka's index of it would be as large.
+    /// `segment.index.bytes`: a segment is rolled when its index would reach this size in Kafka's format.
     pub index_bytes_max: u64,
 }
 
@@ -117,16 +119,16 @@ impl Default for FileLimits {
     }
 }
 
-/// When a new segment begins.
+/// The conditions for rolling a new segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RollPolicy {
     /// `segment.bytes`.
     pub segment_bytes: u64,
     /// `segment.ms`.
     pub segment_ms: i64,
-    /// How much sooner than `segment_ms`: drawn by the caller below `segment.jitter.ms`.
+    /// Jitter subtracted from `segment_ms`. The caller picks a random value below `segment.jitter.ms`.
     pub jitter_ms: i64,
-    /// The topic is compacted: batches without records may come from its leader.
+    /// Whether the topic is compacted, in which case its leader may send empty batches.
     pub is_compacted: bool,
 }
 
@@ -136,34 +138,35 @@ pub struct PartitionLog {
     identity: PartitionIdentity,
     limits: FileLimits,
     dir: PathBuf,
-    /// Where the files begin: all that is at or below its index is gone from them.
+    /// The start of the files. They hold no entry at or below its index.
     start: LogStart,
     /// Oldest first; the last one is active.
     segments: VecDeque<Segment>,
-    /// Whether the directory and its `partition.metadata` were made.
+    /// Whether the directory and its `partition.metadata` have been created.
     made: bool,
     dirty: Dirty,
     synced: FlushPoint,
     pending: Option<Pending>,
     /// Offsets of the producer snapshots on disk.
     snapshots: BTreeSet<KafkaOffset>,
-    /// Offset of the newest one that [`Self::keep_snapshot`] has made durable since the files were opened.
+    /// Offset of the newest snapshot that [`Self::keep_snapshot`] has made durable since the files were
+    /// opened.
     kept: Option<KafkaOffset>,
     /// Renamed files and when they are to be unlinked, monotonic ms.
     unlinks: VecDeque<(u64, Vec<PathBuf>)>,
     past_cache: bool,
-    /// A new segment begins in a file of the pool, if there is one.
+    /// Whether a new segment reuses a file from the segment pool, if one is available.
     uses_pool: bool,
-    /// Base offset of a segment that has replaced others and is not settled yet.
+    /// Base offset of a compacted segment that has replaced others, until the replacement is finalized.
     unsettled: Option<KafkaOffset>,
-    /// Up to where blocks of the active segment are allocated ahead; 0 for none.
+    /// Position up to which the active segment is preallocated; 0 for no preallocation.
     allocated_to: u64,
-    /// Batches behind the end that are in place.
+    /// Batches that were written directly beyond the end of the active segment.
     placed: PlacedBehind,
 }
 
 impl PartitionLog {
-    /// A partition with nothing on disk: a new one, or one that begins at a snapshot.
+    /// Creates a partition with no files on disk: a new one, or one that starts from a snapshot.
     #[must_use]
     pub fn new(store: &FileStore, identity: PartitionIdentity, start: LogStart, limits: FileLimits) -> Self {
         let dir = store.data_dir.join(identity.directory_name());
@@ -191,13 +194,14 @@ impl PartitionLog {
         log
     }
 
-    /// Which partition it is.
+    /// Returns the partition's identity.
     #[must_use]
     pub fn identity(&self) -> &PartitionIdentity {
         &self.identity
     }
 
-    /// How far the files hold the log, durably or not. Entries up to here may leave memory.
+    /// Returns the point up to which the partition log is written, though not necessarily durable. Entries up
+    /// to this point may be evicted from memory.
     #[must_use]
     pub fn written(&self) -> FlushPoint {
         let end = self.end();
@@ -210,13 +214,13 @@ impl PartitionLog {
         }
     }
 
-    /// How far the files hold the log durably. A checkpoint may say so.
+    /// Returns the point up to which the files are durable. A checkpoint may record this point.
     #[must_use]
     pub fn synced(&self) -> FlushPoint {
         self.synced
     }
 
-    /// Where the files begin.
+    /// Returns the start of the files.
     #[must_use]
     pub fn start(&self) -> LogStart {
         self.start
@@ -229,26 +233,27 @@ impl PartitionLog {
         self.pending.is_some()
     }
 
-    /// Bytes of all `.log` files: what DescribeLogDirs and the metrics call the partition's size.
+    /// Returns the total size of the `.log` files, which DescribeLogDirs and the metrics report as the
+    /// partition's size.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.shape.log_bytes).sum()
     }
 
-    /// Lets go of descriptors and mappings, which the next read makes again: after a start has read the files
-    /// through, so that a gigabyte of log does not count as the process's memory.
+    /// Releases descriptors and mappings; the next read reopens them. Called after startup has scanned the
+    /// files, so that a gigabyte of mapped data does not count as process memory.
     pub fn unmap(&self) {
         self.segments.iter().for_each(|segment| self.store.cache.let_go(&segment.files));
     }
 
-    /// How many segments there are.
+    /// Returns the number of segments.
     #[must_use]
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// The highest timestamp of any record in the files; −1 for none. [`Self::find_time`] of it finds its
-    /// record.
+    /// Returns the highest record timestamp in the files, or −1 if there is none. Pass it to
+    /// [`Self::find_time`] to find that record.
     #[must_use]
     pub fn max_timestamp(&self) -> i64 {
         let timestamps = self.segments.iter().map(|segment| segment.shape.max_timestamp);
@@ -283,7 +288,7 @@ impl PartitionLog {
         table
     }
 
-    /// The term of an entry in the files, or of the last one before them.
+    /// Returns the term of an entry in the files, or of the entry just before their start.
     #[must_use]
     pub fn term_of(&self, index: RaftIndex) -> Option<Term> {
         if index < self.start.index || index > self.written().index {
@@ -297,13 +302,13 @@ impl PartitionLog {
         Some(run.map_or(segment.shape.head.previous_term, |run| run.term))
     }
 
-    /// The entries in the files that are not batches, from an index on.
+    /// Returns the non-batch entries in the files, starting at index `from`.
     pub fn other_entries(&self, from: RaftIndex) -> impl Iterator<Item = &LogEntry> {
         let others = self.segments.iter().flat_map(|segment| segment.others.iter());
         others.map(|other| &other.entry).filter(move |entry| entry.index >= from)
     }
 
-    /// The last segment; without one, an empty one that begins where the files would.
+    /// Returns the shape of the last segment or, if there is none, of an empty segment at the log start.
     fn end(&self) -> Shape {
         self.segments.back().map_or_else(|| Shape::empty(self.empty_head()), |segment| segment.shape)
     }

@@ -1,5 +1,5 @@
-//! Which partition a directory belongs to, and the names and small text files within it, all as Apache Kafka
-//! has them.
+//! The identity of a partition directory, and the file names and small text files in it. All follow Apache
+//! Kafka's conventions.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,22 +14,22 @@ use crate::types::{KafkaOffset, RaftGroupId};
 pub(super) const METADATA_FILE: &str = "partition.metadata";
 /// File with the table of leader epochs, for Kafka's tools; chronik itself reads the `.raft` files.
 pub(super) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
-/// Ending of files that will replace others and are not complete yet.
+/// Suffix of incomplete files that will replace other files after compaction.
 pub(super) const COMPACTED: &str = ".cleaned";
-/// Ending of a `.raft` file whose segment counts from now on, in place of others.
+/// Suffix of a `.raft` file whose segment has become authoritative and replaces other segments.
 pub(super) const REPLACING: &str = ".swap";
-/// What a dropped file's name ends with until it is unlinked.
+/// Suffix of a dropped file until it is unlinked.
 pub(super) const DELETED: &str = ".deleted";
-/// What a deleted partition's directory ends with.
+/// Suffix of a deleted partition's directory.
 pub(super) const DELETE_SUFFIX: &str = "-delete";
-/// What the directory of a partition that the metadata do not know ends with.
+/// Suffix of the directory of a partition that the metadata does not know.
 pub(super) const STRAY_SUFFIX: &str = "-stray";
-/// Longest file name that Linux file systems take.
+/// Maximum file name length on Linux file systems.
 const NAME_BYTES_MAX: usize = 255;
 /// `partition.metadata` is three short lines.
 const METADATA_BYTES_MAX: usize = 4096;
 
-/// Which partition it is. Two topics of one name that were made one after the other differ in `topic_id` and
+/// Identifies a partition. A topic that is recreated under the same name has a different `topic_id` and
 /// `group`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartitionIdentity {
@@ -68,7 +68,7 @@ impl PartitionIdentity {
         format!("version: 0\ntopic_id: {}\ngroup_id: {}\n", topic_id_text(self.topic_id), self.group)
     }
 
-    /// Compares with the `partition.metadata` of a directory.
+    /// Checks that the `partition.metadata` of a directory matches this identity.
     pub(super) fn check(&self, disk: &dyn Disk, dir: &Path) -> Result<(), FilesError> {
         let path = dir.join(METADATA_FILE);
         let bytes = disk::read_file(disk, &path, METADATA_BYTES_MAX)
@@ -83,7 +83,7 @@ impl PartitionIdentity {
     }
 }
 
-/// The topic id in the `partition.metadata` of a directory, as text; none when there is no readable one.
+/// Returns the topic id in a directory's `partition.metadata` as text, or `None` if it cannot be read.
 pub(super) fn topic_id_in(disk: &dyn Disk, dir: &Path) -> Option<String> {
     let bytes = disk::read_file(disk, &dir.join(METADATA_FILE), METADATA_BYTES_MAX).ok()?;
     let text = String::from_utf8(bytes).ok()?;
@@ -97,7 +97,7 @@ pub(super) fn topic_id_in(disk: &dyn Disk, dir: &Path) -> Option<String> {
 #[must_use]
 pub(super) fn topic_id_text(id: [u8; 16]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    // 128 bits are 21 digits of six bits and one of two, which stand high in the last digit.
+    // 128 bits are 21 six-bit digits plus two bits, which become the high bits of the last digit.
     let number = u128::from_be_bytes(id);
     let digit = |bits: u128| char::from(ALPHABET[(bits & 63) as usize]);
     let mut text: String = (0..21).map(|place| digit(number >> (122 - 6 * place))).collect();
@@ -116,7 +116,8 @@ pub fn log_path(dir: &Path, base_offset: KafkaOffset) -> PathBuf {
     dir.join(file_name(base_offset, Part::Log.extension()))
 }
 
-/// The offset and the extension in a name made by [`file_name`]; none for any other name.
+/// Parses the offset and the extension from a name created by [`file_name`]. Returns `None` for any other
+/// name.
 pub(super) fn parse_name(name: &str) -> Option<(KafkaOffset, &str)> {
     let (digits, extension) = name.split_once('.')?;
     if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -125,17 +126,17 @@ pub(super) fn parse_name(name: &str) -> Option<(KafkaOffset, &str)> {
     Some((KafkaOffset(digits.parse().ok()?), extension))
 }
 
-/// The files of one segment. Known to the shard and to the helper threads that read and write them.
+/// The files of one segment. Shared between the shard and the helper threads that read and write them.
 #[derive(Debug)]
 pub(super) struct SegmentFiles {
     /// Unique in the process: the key of its open files in the cache.
     pub(super) id: u64,
     pub(super) dir: PathBuf,
     pub(super) base_offset: KafkaOffset,
-    /// What the names end with: nothing, or [`COMPACTED`].
+    /// Suffix of the file names: empty, or [`COMPACTED`].
     ending: &'static str,
-    /// Set when the segment is dropped: a read still in flight must not bring it back into the cache, where
-    /// it would keep the disk's space.
+    /// Set when the segment is dropped. A read still in flight must not put its files back into the cache,
+    /// which would keep their disk space in use.
     dropped: AtomicBool,
     /// The `.log` file may have stale bytes between its last batch and this position (core/docs/safety.md, rule 34).
     stale_to: AtomicU64,
@@ -166,7 +167,7 @@ impl SegmentFiles {
         Self::with_ending(id, dir, base_offset, "")
     }
 
-    /// Files that are to take the place of others.
+    /// Creates the file names of a compacted segment that will replace other segments.
     pub(super) fn compacted(id: u64, dir: &Path, base_offset: KafkaOffset) -> Arc<Self> {
         Self::with_ending(id, dir, base_offset, COMPACTED)
     }
@@ -184,11 +185,11 @@ impl SegmentFiles {
         self.stale_to.store(position, Ordering::Release);
     }
 
-    /// Cuts the `.log` file. The cut is synced if it removes stale bytes: nothing marks the end of the batches
-    /// from now on.
+    /// Truncates the `.log` file. If that removes stale bytes, the truncation is synced, because from then on
+    /// no zeros mark the end of the batches.
     pub(super) fn cut_log(&self, file: &dyn DiskFile, len: u64) -> Result<(), FilesError> {
         let path = self.path(Part::Log);
-        file.set_len(len).map_err(|error| FilesError::write(&path, "cutting to its length", error))?;
+        file.set_len(len).map_err(|error| FilesError::write(&path, "truncating", error))?;
         if self.stale_to.swap(0, Ordering::AcqRel) > len {
             file.fdatasync().map_err(|error| fatal(&path, "fdatasync", error))?;
         }

@@ -1,15 +1,15 @@
-//! Opening a partition's files at start.
+//! Opens a partition's files at startup.
 //!
-//! The checkpoint in the shard's WAL says how far the files were durable. All beyond is cut off, whatever it
-//! is: the WAL has it and appends it again (core/docs/safety.md, rule 4). All below must be there: missing
-//! bytes are damage, reported and never cut.
+//! The checkpoint in the shard's WAL records how far the files were durable. Everything beyond it is
+//! truncated unconditionally, and appended again from the WAL (core/docs/safety.md, rule 4). Everything
+//! before it must be present: missing bytes are reported as corruption and never cause a truncation.
 //!
-//! Cost: of a sealed segment its `.raft` file and the last entry of its index; of the active one also the log
-//! from its last index entry on. So the time does not depend on how much the partition holds. Batches further
-//! back are checked when they are read. Runs on a helper thread or before anything is served; no reader has
-//! mapped the files yet, so they may be cut.
+//! For a sealed segment, opening reads the `.raft` file and the last index entry. For the active segment, it
+//! also reads the `.log` file from the last index entry on. The time therefore does not depend on the amount
+//! of data in the partition. Earlier batches are verified when they are read. Opening runs on a helper thread
+//! or before the node serves requests. No reader has mapped the files yet, so they may be truncated.
 //!
-//! Every step may be interrupted and done again: the outcome depends on the checkpoint alone.
+//! Every step may be interrupted and repeated, because the outcome depends only on the checkpoint.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -34,31 +34,33 @@ use crate::entry::{FlushPoint, LogStart};
 use crate::placing::PlacedBehind;
 use crate::types::{KafkaOffset, RaftIndex};
 
-/// A longer producer snapshot is not read: the limits of producers and aborted transactions allow 650 MB.
+/// Maximum size of a producer snapshot to read. The limits on producers and aborted transactions allow 650
+/// MB.
 const SNAPSHOT_BYTES_MAX: usize = 2 << 30;
 
 /// A partition found on disk.
 pub struct Opened {
-    /// Its files, cut to the checkpoint. [`PartitionLog::written`] is the checkpoint, or where the log starts
-    /// if that is later. [`PartitionLog::start`] may lie below the log start by as much as a segment, or more
-    /// after a crash amidst a drop: call [`PartitionLog::drop_below`] again.
+    /// The partition's files, truncated to the checkpoint. [`PartitionLog::written`] is the checkpoint, or
+    /// the log start if that is later. [`PartitionLog::start`] may be up to one segment below the log start,
+    /// or more after a crash during a drop, so call [`PartitionLog::drop_below`] again.
     pub log: PartitionLog,
-    /// The newest good producer snapshot. It may be of an offset beyond the checkpoint: what it covers was
-    /// committed, so the WAL has it, unless something was lost.
+    /// The newest valid producer snapshot. Its offset may be beyond the checkpoint. The batches that it
+    /// covers were committed, so the WAL has them unless data was lost.
     pub snapshot: Option<ProducerSnapshot>,
-    /// The first offset whose batch is not in `snapshot`, or where the files begin when there is none: read
-    /// from here to [`PartitionLog::written`] to have the producer state complete.
+    /// The first offset that `snapshot` does not cover, or the start of the files if there is no snapshot.
+    /// Replay from here to [`PartitionLog::written`] to complete the producer state.
     pub replay_from: KafkaOffset,
 }
 
 impl PartitionLog {
-    /// Opens the files of a partition and cuts them to `checkpoint`; without one nothing was ever durable and
-    /// all goes. `start` is where the log begins by the group's state: segments wholly below are gone.
-    /// `placed` are the batches of the log beyond the checkpoint whose middle only the files have.
+    /// Opens the files of a partition and truncates them to `checkpoint`. Without a checkpoint nothing was
+    /// ever durable, so all segments are removed. `start` is the log start from the Raft group's state;
+    /// segments entirely below it are removed. `placed` lists the directly written batches beyond the
+    /// checkpoint, whose middle parts exist only in these files.
     ///
     /// # Errors
-    /// [`FilesError::Damaged`] when something below the checkpoint is missing or does not verify; `Identity`
-    /// when the directory is another partition's; `Version`; what the disk says.
+    /// [`FilesError::Damaged`] if data below the checkpoint is missing or corrupt; `Identity` if the
+    /// directory belongs to another partition; `Version` for a newer format; any error from the disk.
     pub fn open(
         disk: &dyn Disk,
         store: &FileStore,
@@ -69,13 +71,14 @@ impl PartitionLog {
         limits: FileLimits,
     ) -> Result<Opened, FilesError> {
         let mut log = Self::new(store, identity, start, limits);
-        // A checkpoint at or below the log start names entries that are gone.
+        // A checkpoint at or below the log start refers to entries that were removed.
         let point = checkpoint.filter(|point| point.index > start.index);
         let segment = point.map(|point| point.segment_base);
         if let Some(odd) = placed.batches.iter().find(|placed| Some(placed.place.segment_base) != segment) {
             let path = log_path(&log.dir, odd.place.segment_base);
             let what =
-                format!("raft index {} was placed here, where the checkpoint does not lead", odd.index);
+                format!("raft index {} was written directly to this segment, but the checkpoint does not refer \
+                     to the segment", odd.index);
             return Err(FilesError::damaged(&path, odd.place.position, what));
         }
         log.placed = placed;
@@ -85,26 +88,26 @@ impl PartitionLog {
             None => open_empty(disk, log),
             Some(point) if !found => {
                 let what =
-                    format!("the directory is missing, the log up to offset {} with it", point.next_offset);
+                    format!("the directory is missing, including the partition log up to offset {}", point.next_offset);
                 Err(FilesError::damaged(&log.dir, 0, what))
             }
             Some(point) => open_at(disk, log, point),
         }
     }
 
-    /// Removes the producer snapshots above `end`, durably. For a log that has lost its records from there on:
-    /// other records will get their offsets.
+    /// Durably removes the producer snapshots above `end`. Used when the partition log has lost its records
+    /// from `end` on, so that other records will reuse their offsets.
     ///
     /// # Errors
-    /// What the disk says.
+    /// If a disk operation fails.
     pub fn remove_snapshots_above(&mut self, disk: &dyn Disk, end: KafkaOffset) -> Result<(), FilesError> {
         let above = self.snapshots.split_off(&end.plus(1));
         remove_all(disk, &self.dir, above.into_iter().map(|offset| snapshot_path(&self.dir, offset)))
     }
 }
 
-/// The directory is there, but no segment in it counts. Snapshots from an advanced log start on do: they may be
-/// the only copy of the producers whose records are deleted.
+/// Opens a directory in which no segment is valid. Snapshots at or above an advanced log start are kept,
+/// because they may be the only copy of the state of producers whose records were deleted.
 fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesError> {
     let owner = topic_id_in(disk, &log.dir);
     if let Some(id) = &owner
@@ -119,9 +122,9 @@ fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesErr
     }
     let files = listing.bases.iter().rev().flat_map(|base| segment_paths(&log.dir, *base));
     let snapshots = listing.snapshots.iter().map(|offset| snapshot_path(&log.dir, *offset));
-    // Not made durable: nothing counts in this directory before a checkpoint says so, and the sync before
-    // that covers its names. Thousands of such directories may be there after a crash, and each fsync takes a
-    // millisecond.
+    // Not synced: nothing in this directory is valid until a checkpoint refers to it, and the sync before
+    // that checkpoint covers the directory. There may be thousands of such directories after a crash, and
+    // each fsync takes a millisecond.
     unlink(disk, files.chain(snapshots).chain(listing.leftovers))?;
     let snapshot = newest_snapshot(disk, &log)?;
     // The next append must not write `partition.metadata` again: a crash could leave the snapshots without it.
@@ -141,7 +144,7 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<
         let path = log.dir.join(file_name(point.segment_base, "log"));
         return Err(FilesError::damaged(&path, 0, "the segment that the checkpoint names is missing"));
     }
-    // Newest first: the segments that a crash leaves then still have no hole.
+    // Newest first, so that a crash leaves no gap between the segments.
     let files = gone.iter().rev().flat_map(|base| segment_paths(&log.dir, *base));
     remove_all(disk, &log.dir, files.chain(listing.leftovers))?;
 
@@ -172,7 +175,8 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<
     Ok(Opened { log, snapshot, replay_from })
 }
 
-/// A segment begins where the one before it ended; the first one at or before the log start.
+/// Checks that a segment begins where the previous one ended, or, for the first segment, at or before the log
+/// start.
 fn check_follows(log: &PartitionLog, segment: &Segment) -> Result<(), FilesError> {
     let head = &segment.shape.head;
     let follows = match log.segments.back() {
@@ -198,7 +202,7 @@ fn check_follows(log: &PartitionLog, segment: &Segment) -> Result<(), FilesError
 pub(super) struct Listing {
     pub(super) bases: BTreeSet<KafkaOffset>,
     snapshots: BTreeSet<KafkaOffset>,
-    /// Dropped files that were not unlinked yet, and halves of replaced ones.
+    /// Dropped files that were not unlinked yet, and leftovers of interrupted replacements.
     leftovers: Vec<PathBuf>,
 }
 
@@ -219,8 +223,8 @@ impl Listing {
         Ok(listing)
     }
 
-    /// The segments that count, and those that do not: beyond the checkpoint's, or wholly below the log
-    /// start.
+    /// Splits the segments into those to keep and those to remove. A segment is removed if it comes after the
+    /// checkpoint's segment or lies entirely below the log start.
     pub(super) fn split(
         &self,
         last: KafkaOffset,
@@ -249,7 +253,7 @@ fn remove_all(disk: &dyn Disk, dir: &Path, paths: impl Iterator<Item = PathBuf>)
     Ok(())
 }
 
-/// Unlinks what is there; true when something was.
+/// Unlinks the paths that exist. Returns true if any did.
 fn unlink(disk: &dyn Disk, paths: impl Iterator<Item = PathBuf>) -> Result<bool, FilesError> {
     let mut any = false;
     for path in paths {
@@ -257,7 +261,7 @@ fn unlink(disk: &dyn Disk, paths: impl Iterator<Item = PathBuf>) -> Result<bool,
             Ok(()) => any = true,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => {
-                return Err(FilesError::write(&path, "removing what lies beyond the checkpoint", error));
+                return Err(FilesError::write(&path, "removing files beyond the checkpoint", error));
             }
         }
     }
@@ -272,9 +276,9 @@ fn newest_snapshot(disk: &dyn Disk, log: &PartitionLog) -> Result<Option<Produce
             Ok(bytes) if is_good_snapshot(&bytes) => {
                 return Ok(Some(ProducerSnapshot { offset: *offset, bytes: Bytes::from(bytes) }));
             }
-            // An older one, or the log itself, gives the same state.
+            // An older snapshot, or a replay of the partition log, yields the same state.
             Ok(_) => {
-                tracing::warn!(path = %path.display(), "producer snapshot is damaged: using an older one")
+                tracing::warn!(path = %path.display(), "producer snapshot is corrupt; using an older one")
             }
             Err(error) => return Err(FilesError::read(&path, error)),
         }

@@ -1,5 +1,5 @@
-//! Opening one segment: the sealed ones by their seal, the active one cut to the checkpoint. Part of
-//! [`super::open`].
+//! Opens one segment: a sealed segment from its seal, the active segment by truncating it to the checkpoint.
+//! Part of [`super::open`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Opener<'_> {
         let bytes = bytes.map_err(|error| missing(FilesError::read(&path, error), 0))?;
         let file = RaftFile::decode(&path, bytes, wanted)?;
         if file.header.base_offset != self.base || file.header.group != self.log.identity.group {
-            let what = format!("it is of offset {} and group {}", file.header.base_offset, file.header.group);
+            let what = format!("the file belongs to base offset {} and Raft group {}", file.header.base_offset, file.header.group);
             return Err(FilesError::damaged(&path, 0, what));
         }
         Ok(file)
@@ -54,13 +54,13 @@ impl Opener<'_> {
             return Err(FilesError::damaged(
                 &path,
                 bytes,
-                format!("it ends here; {wanted} bytes were durable"),
+                format!("the file ends here, but {wanted} bytes were durable"),
             ));
         }
         Ok(bytes)
     }
 
-    /// A segment below the checkpoint's: its seal says what it holds.
+    /// Opens a segment before the checkpoint's segment, taking its summary from the seal.
     pub(super) fn sealed(&self) -> Result<Segment, FilesError> {
         let files = self.files();
         let file = self.raft_file(&files, |_| true)?;
@@ -97,7 +97,7 @@ impl Opener<'_> {
         }
     }
 
-    /// Makes a sealed segment's index again from the whole of its log.
+    /// Rebuilds a sealed segment's index from its entire `.log` file.
     fn rebuild(
         &self,
         files: &SegmentFiles,
@@ -105,10 +105,10 @@ impl Opener<'_> {
         seal: &Seal,
         others: &[OtherEntry],
     ) -> Result<(), FilesError> {
-        tracing::warn!(path = %files.path(Part::Index).display(), "index is missing or damaged: making it again");
+        tracing::warn!(path = %files.path(Part::Index).display(), "segment index is missing or corrupt; rebuilding it");
         let mut shape = Shape::empty(sealed.head);
         let index = self.scan(files, &mut shape, others, seal.log_bytes)?;
-        // The index of a smaller interval has another count; all else must be what the seal says.
+        // An index with a smaller interval has a different entry count. All other fields must match the seal.
         let found = Seal { index_count: seal.index_count, appended_ms: seal.appended_ms, ..shape.seal() };
         if found != *seal {
             let what = format!("the segment holds {found:?} where its seal says {seal:?}");
@@ -117,7 +117,8 @@ impl Opener<'_> {
         self.write_index(files, &shape, 0, &index, true)
     }
 
-    /// The segment that the checkpoint lies in, cut to it, and how many index entries were made for it.
+    /// Opens the segment that contains the checkpoint and truncates it there. Also returns the number of
+    /// index entries created for it.
     pub(super) fn active(&self, point: &FlushPoint) -> Result<(Segment, u32), FilesError> {
         let files = self.files();
         let file = self.raft_file(&files, |record| {
@@ -130,7 +131,8 @@ impl Opener<'_> {
         let kept = self.last_mark(&files, &mut shape, point.position, &terms)?;
         let others_before = shape.other_count as usize;
         if others.partition_point(|other| other.entry.index <= shape.last_index) != others_before {
-            let what = format!("{others_before} entries that are not batches were written before this place");
+            let what = format!("the index records {others_before} non-batch entries before this position, which does not \
+                 match this file");
             return Err(FilesError::damaged(&files.path(Part::Raft), file.good_bytes, what));
         }
         let index = self.scan(&files, &mut shape, &others[others_before..], point.position)?;
@@ -144,7 +146,8 @@ impl Opener<'_> {
         self.write_index(&files, &shape, kept, &index, false)?;
         let placed_to = self.log.placed.end;
         let end = if is_planted(Bug::PlacedCutOff) { point.position } else { point.position.max(placed_to) };
-        // A file from the pool has whole blocks. Syncing every other file as well would slow the start down.
+        // A file from the segment pool is a whole number of blocks long. Syncing all other files as well
+        // would slow down startup.
         let may_be_stale = log_bytes.is_multiple_of(BLOCK as u64);
         if may_be_stale && end > point.position {
             self.clear_between_placed(&files, point.position..end.min(log_bytes))?;
@@ -157,7 +160,8 @@ impl Opener<'_> {
         Ok((Segment { files, shape, others: Arc::new(others), terms }, made))
     }
 
-    /// Sets the shape to the last index entry below `end`; how many entries there are up to it.
+    /// Rewinds the shape to the last index entry below `end`. Returns the number of index entries up to and
+    /// including it.
     fn last_mark(
         &self,
         files: &SegmentFiles,
@@ -189,13 +193,13 @@ impl Opener<'_> {
     pub(super) fn view(&self, files: &SegmentFiles, end: u64) -> Result<LogView, FilesError> {
         let path = files.path(Part::Log);
         let failed = |error| FilesError::read(&path, error);
-        // A mapping has a byte at least; none of an empty file is touched.
+        // A mapping must be at least one byte long. For an empty file, that byte is never accessed.
         let len = usize::try_from(end.max(1)).map_err(|_| failed(std::io::ErrorKind::OutOfMemory.into()))?;
         let map = self.disk.open(&path, OpenMode::Read).and_then(|file| file.map(len)).map_err(failed)?;
         Ok(LogView::new(self.log.store.cache.watch(map), path, end))
     }
 
-    /// Walks from where `shape` is to `end`; the index entries made on the way.
+    /// Scans from the end of `shape` to `end`. Returns the index entries created during the scan.
     fn scan(
         &self,
         files: &SegmentFiles,
@@ -219,7 +223,7 @@ impl Opener<'_> {
         Ok(scan.index)
     }
 
-    /// Writes the index: its header and what comes after the first `kept` entries.
+    /// Writes `entries` after the first `kept` entries of the index, and the header if `kept` is 0.
     fn write_index(
         &self,
         files: &SegmentFiles,
@@ -246,7 +250,7 @@ impl Opener<'_> {
         write().map_err(|error| FilesError::write(&path, "writing", error))
     }
 
-    /// Writes zeros over all of `range` that the WAL will write again, which may have stale bytes
+    /// Zeroes the parts of `range` that will be rewritten from the WAL, because they may hold stale bytes
     /// (core/docs/safety.md, rule 34).
     fn clear_between_placed(&self, files: &SegmentFiles, range: Range<u64>) -> Result<(), FilesError> {
         let path = files.path(Part::Log);
@@ -264,7 +268,7 @@ impl Opener<'_> {
             file.fdatasync()
         };
         match clear() {
-            // Only a file system that does not overwrite in place needs space for this. The start must go on.
+            // Only a copy-on-write file system needs space for this write. Startup must continue.
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
             cleared => cleared.map_err(|error| FilesError::write(&path, "clearing stale bytes", error)),
         }
@@ -278,11 +282,11 @@ impl Opener<'_> {
             }
             if durably { file.fdatasync() } else { Ok(()) }
         });
-        cut.map_err(|error| FilesError::write(&path, "cutting to the checkpoint", error))
+        cut.map_err(|error| FilesError::write(&path, "truncating to the checkpoint", error))
     }
 }
 
-/// What was walked must be what the checkpoint says.
+/// Checks that the scan ended exactly at the checkpoint.
 fn check_end(
     files: &SegmentFiles,
     raft: &RaftFile,
@@ -290,9 +294,9 @@ fn check_end(
     point: &FlushPoint,
 ) -> Result<(), FilesError> {
     if shape.last_index < point.index {
-        // The batches are all there, so what is missing is not a batch.
+        // All batches are present, so the missing entries are non-batch entries.
         let what = format!(
-            "entries up to raft index {} were durable, {} is the last",
+            "entries up to raft index {} were durable, but the last one found is {}",
             point.index, shape.last_index
         );
         return Err(FilesError::damaged(&files.path(Part::Raft), raft.good_bytes, what));
@@ -331,7 +335,8 @@ pub(super) fn sort_records(file: &RaftFile) -> (Vec<OtherEntry>, Vec<TermRun>) {
     (others, terms)
 }
 
-/// At start nothing is deleted meanwhile: a file that is not there is missing.
+/// Converts a `Gone` error into corruption. Nothing is deleted concurrently during startup, so an absent file
+/// was lost.
 pub(super) fn missing(error: FilesError, position: u64) -> FilesError {
     match error {
         FilesError::Gone { path } => FilesError::damaged(&path, position, "the file is missing"),

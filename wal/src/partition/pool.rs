@@ -1,10 +1,13 @@
-//! The segment pool: deleted `.log` files that become new segments, because a sync of blocks that were written
-//! before changes no file system metadata (core/docs/large-batches.md). One for the node, used by helper threads.
+//! The segment pool: deleted `.log` files that are reused as new segments, because syncing previously written
+//! blocks changes no file system metadata (core/docs/large-batches.md). Each node has one pool, used by
+//! helper threads.
 //!
 //! Invariants (core/docs/safety.md, rule 34):
-//! - A file is overwritten only if nothing else uses it, and only after its old name is durably gone.
-//! - It gets its new name only after zeros at its beginning are durable.
-//! - No start reuses a file: the pool's directory is named like a deleted partition's, so every version removes it.
+//! - A file is overwritten only if nothing else uses it, and only after the removal of its old name is
+//!   durable.
+//! - It gets its new name only after the zeros at its beginning are durable.
+//! - No file is reused across a restart. The pool's directory is named like a deleted partition's, so every
+//!   release removes it at startup.
 
 use std::io;
 use std::ops::Range;
@@ -21,18 +24,18 @@ use crate::frame::BLOCK;
 use crate::placing::zeros;
 use crate::planted::{Bug, is_planted};
 
-/// Name of the pool's directory, beside those of the partitions.
+/// Name of the pool's directory, next to the partition directories.
 const DIRECTORY: &str = "segment.pool-delete";
 
-/// The pool takes at most this part of the free space above the reserve.
+/// The pool uses at most `1 / SPARE_PART` of the free space above the reserve.
 const SPARE_PART: u64 = 8;
 
 /// Limits of the segment pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolLimits {
-    /// Most bytes of all files together; 0 turns the pool off.
+    /// Maximum total size of all files in bytes; 0 disables the pool.
     pub bytes_max: u64,
-    /// Shorter files are deleted as usual.
+    /// Minimum size of a pooled file. Smaller files are deleted as usual.
     pub file_bytes_min: u64,
     /// A file that is not reused within this time is deleted.
     pub keep_ms: u64,
@@ -58,7 +61,7 @@ pub(super) struct SegmentPool {
     /// The oldest first.
     files: Mutex<Vec<Pooled>>,
     bytes: AtomicU64,
-    /// Names the next file.
+    /// Counter that provides the name of the next file.
     added: AtomicU64,
 }
 
@@ -84,7 +87,7 @@ impl SegmentPool {
         });
         let Some(Pooled { path, .. }) = longest else { return Ok(0) };
         let Some(len) = prepare(disk, &path).ok().flatten().filter(|_| disk.rename(&path, to).is_ok()) else {
-            // Otherwise the next start deletes it.
+            // If this fails, the next startup deletes the file.
             let _ = disk.remove_file(&path);
             return Ok(0);
         };
@@ -93,16 +96,16 @@ impl SegmentPool {
     }
 }
 
-/// Makes a file read as an empty segment. Returns its length, or none if it is still in use.
+/// Prepares a file so that it reads as an empty segment. Returns its length, or `None` if it is still in use.
 fn prepare(disk: &dyn Disk, path: &Path) -> io::Result<Option<u64>> {
     let file = disk.open(path, OpenMode::ReadWrite)?;
     let len = file.len()? / BLOCK as u64 * BLOCK as u64;
     if len == 0 || !(file.is_unused()? || is_planted(Bug::PooledWhileRead)) {
         return Ok(None);
     }
-    // Whole blocks: by that a start knows that the file may have stale bytes.
+    // A length of whole blocks tells startup that the file may have stale bytes.
     file.set_len(len)?;
-    // A restored copy may have holes, and a direct write must not meet a full disk.
+    // A file restored from a backup may have holes, and a direct write must not fail on a full disk.
     file.allocate(0, len)?;
     file.write_all_at(&zeros(BLOCK), 0)?;
     file.fdatasync()?;
@@ -117,15 +120,15 @@ fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), FilesError
     })
 }
 
-/// The zeros that must follow a batch which ends at `end`, in a file with stale bytes before `stale_to`: they cover
-/// the next batch's header and reach to the end of a block.
+/// Returns the range of zeros that must follow a batch ending at `end`, in a file with stale bytes before
+/// `stale_to`. The range covers the next batch's header and extends to the end of a block.
 #[must_use]
 pub(crate) fn end_mark(end: u64, stale_to: u64) -> Range<u64> {
     let to = (end + crate::frame::BATCH_HEADER as u64).next_multiple_of(BLOCK as u64);
     end..if is_planted(Bug::StaleBytesExposed) { end } else { to.min(stale_to).max(end) }
 }
 
-/// Work on the pool: takes in the files of a deletion, and deletes the files beyond the limits.
+/// A job that adds deleted files to the pool and removes the files that exceed the pool's limits.
 pub(super) struct PoolJob {
     store: FileStore,
     limits: PoolLimits,
@@ -135,9 +138,9 @@ pub(super) struct PoolJob {
 }
 
 impl FileJob {
-    /// A job that keeps the pool within its limits and above `reserve_bytes` of free space. `deletion`, from
-    /// [`super::PartitionLog::tick`] or [`FileJob::remove_directory`], runs with it and leaves its `.log` files to
-    /// the pool where they fit. The outcome is `Unlinked`.
+    /// Returns a job that keeps the pool within its limits and leaves at least `reserve_bytes` of free space.
+    /// The job also runs `deletion`, from [`super::PartitionLog::tick`] or [`FileJob::remove_directory`], and
+    /// first moves those of its `.log` files that fit into the pool. The result is `Unlinked`.
     #[must_use]
     pub fn pool(
         store: &FileStore,
@@ -178,7 +181,7 @@ impl PoolJob {
         paths
     }
 
-    /// A file that does not fit or cannot be moved stays where it is, for the deletion.
+    /// Moves a file into the pool. A file that does not fit or cannot be moved is left for the deletion job.
     fn add(&self, disk: &dyn Disk, from: &Path, bytes_max: u64) -> Result<(), FilesError> {
         let pool = &self.store.cache.pool;
         let len = disk.file_len(from).unwrap_or(0);
@@ -200,7 +203,7 @@ impl PoolJob {
             |file: &Pooled| file.since_ms + self.limits.keep_ms <= self.now_ms || pool.bytes() > bytes_max;
         while let Some(file) = pool.change(|files| files.first().is_some_and(is_due).then(|| files.remove(0)))
         {
-            // Otherwise the next start deletes it.
+            // If this fails, the next startup deletes the file.
             let _ = disk.remove_file(&file.path);
         }
     }

@@ -1,9 +1,9 @@
-//! `<base>.raft`: what a segment's `.log` cannot say, because Kafka's format has no room for it
+//! `<base>.raft`: the Raft data of a segment that Kafka's `.log` format cannot represent
 //! (core/docs/safety.md, rule 6).
 //!
-//! Every entry of the segment that is not a batch, the first Raft index, each change of term, and at its end
-//! the seal. With it, Raft index, Kafka offset and position in the `.log` file are fully known from one
-//! another. It cannot be built again from the `.log`, so damage within is reported. All numbers
+//! The file holds the first Raft index, every non-batch entry of the segment, each term change, and finally
+//! the seal. With it, Raft index, Kafka offset and position in the `.log` file can each be derived from the
+//! others. It cannot be rebuilt from the `.log` file, so corruption in it is reported. All numbers are
 //! little-endian.
 //!
 //! ```text
@@ -14,12 +14,14 @@
 //!                    zero [u8; 7], raft index u64, term u64, base offset i64, position in the .log u64; then the data
 //! ```
 //!
-//! Kinds: those of [`EntryKind`], and [`TERM_RUN`] (at this index and offset a batch opens a new term) and
-//! [`SEAL`] (last index and term, next offset, bytes of the `.log`; data: highest timestamp i64, last append
-//! i64 (ms), entries of the index u32). A segment without a seal is the active one.
+//! The record kinds are those of [`EntryKind`], plus:
+//! - [`TERM_RUN`]: the batch at this index and offset starts a new term.
+//! - [`SEAL`]: the last index and term, the next offset and the size of the `.log` file. Its data is the
+//!   highest timestamp (i64), the time of the last append (i64, ms) and the number of index entries (u32). A
+//!   segment without a seal is the active one.
 //!
-//! Version 2 is that of compacted topics: a batch without records may stand for several entries
-//! ([`crate::batch::removed`]), which have no record here. All other segments are of version 1.
+//! Compacted topics use version 2, in which an empty batch may represent several entries
+//! ([`crate::batch::removed`]) that have no record in this file. All other segments use version 1.
 
 use std::path::Path;
 
@@ -35,16 +37,16 @@ pub(super) const HEADER_BYTES: usize = 64;
 pub(super) const RECORD_BYTES: usize = 48;
 /// The version of a segment in which every batch is one entry.
 pub(super) const PLAIN: u16 = 1;
-/// The version of a segment of a compacted topic, and the newest that this build knows.
+/// The version of a compacted topic's segments, and the newest that this build supports.
 pub(super) const COMPACTED: u16 = 2;
 const MAGIC: &[u8; 8] = b"CHRNRAFT";
 /// A record that marks the batch with which a new term begins.
 const TERM_RUN: u8 = 16;
 /// The last record of a sealed segment.
 const SEAL: u8 = 17;
-/// A segment whose `.raft` file has grown so far is rolled: the file is read whole at start.
+/// Size of the `.raft` file at which a segment is rolled, because the whole file is read at startup.
 pub(super) const RAFT_FILE_ROLL_BYTES: u64 = 16 << 20;
-/// A longer file than this is not read: one entry (a batch's worth at most) may cross the roll bound.
+/// Maximum size of a `.raft` file to read. One entry, at most as large as a batch, may exceed the roll limit.
 pub(super) const RAFT_FILE_BYTES_MAX: usize = 128 << 20;
 
 /// Header of the file.
@@ -57,19 +59,19 @@ pub(super) struct RaftFileHeader {
     pub(super) previous_term: Term,
     pub(super) group: RaftGroupId,
     pub(super) created_ms: i64,
-    /// Of each key that is used below this offset only the newest record below it is left; 0 before the
-    /// segment was compacted.
+    /// Below this offset, only the newest record of each key remains. 0 if the segment has not been
+    /// compacted.
     pub(super) compacted_to: KafkaOffset,
 }
 
-/// An entry that is not a batch, and where in the `.log` it belongs.
+/// A non-batch entry and its position in the `.log` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct OtherEntry {
     pub(super) entry: LogEntry,
     pub(super) position: u64,
 }
 
-/// A term and where in the log it begins.
+/// A term and the point in the Raft log where it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TermRun {
     /// The first entry of the term.
@@ -80,7 +82,7 @@ pub struct TermRun {
     pub first_offset: KafkaOffset,
 }
 
-/// What a sealed segment ended with.
+/// The final state of a sealed segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Seal {
     pub(super) last_index: RaftIndex,
@@ -125,7 +127,7 @@ impl RaftFileHeader {
 
     fn decode(path: &Path, file: &[u8]) -> Result<Self, FilesError> {
         let Some(bytes) = file.first_chunk::<HEADER_BYTES>() else {
-            return Err(FilesError::damaged(path, 0, format!("{} bytes hold no header", file.len())));
+            return Err(FilesError::damaged(path, 0, format!("the file has only {} bytes, too few for a header", file.len())));
         };
         if &bytes[..8] != MAGIC {
             return Err(FilesError::damaged(path, 0, "it does not begin with CHRNRAFT"));
@@ -157,7 +159,7 @@ impl RaftRecord {
         let (kind, index, term, offset, position) = match self {
             Self::Other(other) => {
                 let entry = &other.entry;
-                assert!(entry.kind != EntryKind::Batch, "a batch belongs into the .log file");
+                assert!(entry.kind != EntryKind::Batch, "batches belong in the .log file");
                 out.extend_from_slice(&entry.data);
                 (entry.kind as u8, entry.index, entry.term, entry.base_offset, other.position)
             }
@@ -192,7 +194,8 @@ impl RaftRecord {
         }
     }
 
-    /// The record at the start of `bytes` and its length; none when no whole record verifies there.
+    /// Decodes the record at the start of `bytes` and returns it with its length. Returns `None` if the
+    /// record is incomplete or corrupt.
     fn decode(seed: u32, bytes: &Bytes) -> Option<(Self, usize)> {
         if bytes.len() < RECORD_BYTES {
             return None;
@@ -230,7 +233,7 @@ impl RaftRecord {
     }
 }
 
-/// A whole file, as far as it verifies.
+/// The contents of a `.raft` file, up to the first invalid record.
 pub(super) struct RaftFile {
     pub(super) header: RaftFileHeader,
     pub(super) records: Vec<RaftRecord>,
@@ -239,8 +242,8 @@ pub(super) struct RaftFile {
 }
 
 impl RaftFile {
-    /// Reads the records up to the first that does not verify, or that `wanted` refuses: that is where the
-    /// file is cut to the checkpoint. Whether all that should be there is there, the caller knows.
+    /// Reads records until one is invalid or `wanted` rejects it. The caller truncates the file there to
+    /// match the checkpoint, and must check that no expected record is missing.
     pub(super) fn decode(
         path: &Path,
         file: Vec<u8>,

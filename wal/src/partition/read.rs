@@ -1,9 +1,10 @@
-//! Reading: batches for a fetch, entries for Raft, a place by its time. The shard picks the segment
-//! ([`SegmentView`]); the look-up, the page faults and the checksums happen in the job, on a helper thread.
+//! Reads from partition files: batches for a fetch, entries for Raft, and offsets by timestamp. The shard
+//! picks the segment ([`SegmentView`]). The index lookup, page faults and checksum verification happen in the
+//! job, on a helper thread.
 //!
-//! Every batch that leaves here has been compared with its checksum: a flipped bit on one disk must never
-//! reach a consumer or another replica. With the walk over the headers this costs 0.09 s a GB, measured: less
-//! than the copy to the socket.
+//! Every returned batch has been verified against its checksum, so that a flipped bit on one disk never
+//! reaches a consumer or another replica. Together with the header scan, this costs a measured 0.09 s per GB,
+//! less than the copy to the socket.
 
 use std::sync::Arc;
 
@@ -25,27 +26,27 @@ use crate::entry::LogEntry;
 use crate::records::find_timestamp;
 use crate::types::{KafkaOffset, RaftIndex};
 
-/// Most bytes that one read hands out, but for a first batch that is longer by itself: what is brought in
-/// just before a send should still be in memory when it is sent, and a slow client holds no more than that.
+/// Maximum number of bytes that one read returns, unless the first batch alone is larger. Data loaded just
+/// before a send should still be in memory when it is sent, and a slow client should pin no more than this.
 pub const READ_BYTES_MAX: usize = 1 << 20;
-/// Most entries that one read hands out: each is a slice of its own.
+/// Maximum number of entries that one read returns. Each entry is a separate slice.
 pub(super) const READ_ENTRIES_MAX: usize = 4096;
 
 /// Batches read from a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadBatches {
-    /// Whole batches, one after the other, as they lie in the file. Empty when the first is longer than asked
-    /// for, or when the segment has none in the range.
+    /// Consecutive whole batches, as stored in the file. Empty if the first batch exceeds the requested size,
+    /// or if the segment has no batch in the range.
     pub data: Bytes,
-    /// Where the next read goes on: the offset after the last batch, or beyond a gap.
+    /// The offset at which the next read continues: after the last batch, or beyond a gap.
     pub next_offset: KafkaOffset,
-    /// Bytes that the segment holds after them.
+    /// Number of bytes in the segment after these batches.
     pub left_bytes: u64,
     /// The offset after the segment's last batch.
     pub segment_end: KafkaOffset,
 }
 
-/// A segment as a job sees it: fixed when the job was made, so that appends meanwhile do not matter.
+/// A snapshot of a segment, taken when a job is created, so that later appends do not affect the job.
 pub(super) struct SegmentView {
     pub(super) cache: Arc<FileCache>,
     pub(super) files: Arc<SegmentFiles>,
@@ -54,7 +55,7 @@ pub(super) struct SegmentView {
     pub(super) others: Arc<Vec<OtherEntry>>,
 }
 
-/// A place in a segment, and what is known there.
+/// A position in a segment, with the Raft index and offset at that position.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cursor {
     pub(super) position: u64,
@@ -73,7 +74,8 @@ impl SegmentView {
         Ok(LogView::new(map, path, bytes))
     }
 
-    /// Where to begin walking: the last index entry that satisfies `before`, else the start of the file.
+    /// Returns where to start scanning: the last index entry that satisfies `before`, or else the start of
+    /// the file.
     pub(super) fn seek(
         &self,
         disk: &dyn Disk,
@@ -101,7 +103,7 @@ impl SegmentView {
         })
     }
 
-    /// The batches from the one that holds `from` up to `up_to`.
+    /// Reads the batches from the one that contains `from` up to `up_to`.
     pub(super) fn read(
         &self,
         disk: &dyn Disk,
@@ -124,13 +126,13 @@ impl SegmentView {
             }
             let info = match log.header(cursor.position, cursor.offset) {
                 Ok(info) => info,
-                // What comes before the damage is given; the next read, from there, tells.
+                // Return the batches before the corruption. The next read starts there and reports the error.
                 Err(FilesError::Damaged { .. } | FilesError::Read { .. }) if start.is_some() => break,
                 Err(error) => return Err(error),
             };
             let end = cursor.position + info.size_bytes as u64;
-            // The checksum does not cover the base offset: a gap before it counts only if what follows
-            // agrees.
+            // The checksum does not cover the base offset, so a gap before this batch is accepted only if the
+            // following data is consistent with it.
             let gap = info.base_offset.0 - cursor.offset.0;
             let misplaced = gap > 0 && !log.goes_on(end, info.next_offset(), self.shape.next_offset);
             let batch_end = if misplaced { info.next_offset().plus(-gap) } else { info.next_offset() };
@@ -140,8 +142,7 @@ impl SegmentView {
                 }
                 let first = *start.get_or_insert(cursor.position);
                 let bytes = end - first;
-                // The bound on what is populated must not keep back a first batch that fits what was asked
-                // for.
+                // The limit on populated bytes must not withhold a first batch that fits the requested size.
                 let is_first = first == cursor.position;
                 let is_near = is_first || bytes <= READ_BYTES_MAX as u64 && log.is_at_hand(&(first..end));
                 let fits = bytes <= max_bytes as u64 && is_near;
@@ -150,7 +151,7 @@ impl SegmentView {
                     break;
                 }
                 let sound = match misplaced {
-                    true => Err(log.damaged(cursor.position, "its base offset is not what was written")),
+                    true => Err(log.damaged(cursor.position, "the batch's base offset differs from the one that was written")),
                     false => log.checked(cursor.position, &info),
                 };
                 match sound {
@@ -171,7 +172,7 @@ impl SegmentView {
         Ok(ReadBatches { data, next_offset, left_bytes, segment_end: self.shape.next_offset })
     }
 
-    /// The entries of all kinds from `from` on, at least one.
+    /// Reads entries of all kinds starting at `from`; at least one.
     pub(super) fn entries(
         &self,
         disk: &dyn Disk,
@@ -227,8 +228,9 @@ impl SegmentView {
 }
 
 impl PartitionLog {
-    /// A job that reads batches, from the one that holds `from` up to `up_to_exclusive`; none when the files
-    /// hold nothing there. `max_bytes` is cut to [`READ_BYTES_MAX`]; the outcome says where to go on.
+    /// Returns a job that reads batches, from the one that contains `from` up to `up_to_exclusive`, or `None`
+    /// if the files hold nothing in that range. `max_bytes` is capped at [`READ_BYTES_MAX`]. The job's result
+    /// says where to continue.
     #[must_use]
     pub fn read(
         &self,
@@ -240,8 +242,8 @@ impl PartitionLog {
         self.read_job(from, up_to_exclusive, max_bytes, min_one_batch, false)
     }
 
-    /// As [`Self::read`], without the batches that compaction has emptied ([`crate::batch::removed::is_hidden`]).
-    /// If nothing is left, the outcome still says where to go on.
+    /// Like [`Self::read`], but omits the batches that compaction has emptied
+    /// ([`crate::batch::removed::is_hidden`]). Even if no batch remains, the result says where to continue.
     #[must_use]
     pub fn read_for_consumer(
         &self,
@@ -268,7 +270,7 @@ impl PartitionLog {
         Some(FileJob(Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty }))
     }
 
-    /// Identifies the segment that holds an offset. A segment that takes its place has another number.
+    /// Returns the id of the segment that holds an offset. A segment that replaces it has a different id.
     #[must_use]
     pub fn segment_id(&self, offset: KafkaOffset) -> Option<u64> {
         Some(self.segments.get(self.segment_number(offset))?.files.id)
@@ -279,13 +281,14 @@ impl PartitionLog {
         self.segments.partition_point(|segment| segment.shape.next_offset <= offset)
     }
 
-    /// Whether an offset lies in the files, and in a segment to which nothing is added any more.
+    /// Whether an offset is before the active segment.
     #[must_use]
     pub fn is_in_older_segment(&self, offset: KafkaOffset) -> bool {
         self.segments.back().is_some_and(|active| offset < active.shape.head.base_offset)
     }
 
-    /// A job that reads the entries from `from_index` on, one at least; none when the files do not hold it.
+    /// Returns a job that reads at least one entry starting at `from_index`, or `None` if the files do not
+    /// hold that index.
     #[must_use]
     pub fn read_entries(&self, from_index: RaftIndex, max_bytes: usize) -> Option<FileJob> {
         if from_index <= self.start.index || from_index > self.written().index {
@@ -308,7 +311,8 @@ impl PartitionLog {
         let fits =
             |segment: &Segment| segment.shape.max_timestamp >= timestamp && segment.shape.next_offset > from;
         let numbers = (0..self.segments.len()).filter(|number| fits(&self.segments[*number]));
-        // Two: in the first one the record may lie below `from`; of the second one every record is above it.
+        // Two segments suffice. In the first, the matching record may be below `from`; in the second, every
+        // record is above it.
         let views: Vec<SegmentView> = numbers.take(2).filter_map(|number| self.view(number)).collect();
         if views.is_empty() {
             return None;

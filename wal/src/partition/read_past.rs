@@ -1,25 +1,30 @@
-//! Large reads past the page cache, for bytes that are not in memory. They go into buffers that are used
-//! again, so that no cache page has to be found and no page table filled.
+//! Large reads of uncached data that bypass the page cache. They go into reusable buffers, which avoids
+//! allocating cache pages and filling page tables.
 //!
-//! Each read takes more than is asked for; the rest waits in its buffer for the read that continues there.
-//! When more partitions are read in turn than rests may wait, a read takes only what is asked for. As a rule,
-//! a range is read once, by one consumer that is behind. A range that is read a third time goes through the
-//! page cache, where the next reader finds it too ([`ReadPast`]): for two readers, finding its pages costs
-//! more than it saves; for three it is even. Bytes that are in the page cache are read there, by their
-//! mapping. When all buffers are out (slow clients hold them until their answer is sent) reads go through the
-//! page cache as well, and so they do when the disk fails: the mapping then tells which bytes cannot be read.
+//! Each read fetches more than was requested. The remainder (the read-ahead) waits in its buffer for the read
+//! that continues there. If more partitions are being read alternately than there are read-ahead slots, a
+//! read fetches only what was requested.
 //!
-//! Used by helper threads; a buffer comes back from whichever thread drops the last slice of it.
+//! Usually a range is read once, by one lagging consumer. A read goes through the page cache instead in these
+//! cases:
+//! - The range is read for the third time ([`ReadPast`]), so later readers will find it cached. With two
+//!   readers, allocating the pages costs more than it saves; with three it breaks even.
+//! - The bytes are already in the page cache. They are read through their mapping.
+//! - All buffers are in use. Slow clients hold them until their response is sent.
+//! - The disk read fails. The mapping then shows which bytes are unreadable.
 //!
-//! Measured (2-core virtual machine, Linux 6.18, ext4, a disk that reads 2 GB/s; the broker's CPU seconds a
-//! GB and the rate of two native consumers of six partitions, 1 KiB records in batches of 64 KiB):
+//! Used by helper threads. A buffer is returned by whichever thread drops its last slice.
 //!
-//! | | through the page cache | past it |
+//! Measured on a 2-core virtual machine (Linux 6.18, ext4, a disk that reads 2 GB/s), with two native
+//! consumers of six partitions and 1 KiB records in 64 KiB batches. The table shows the broker's CPU seconds
+//! per GB and the consumers' throughput:
+//!
+//! | | through the page cache | bypassing it |
 //! |---|---|---|
 //! | not in memory | 1.2–1.3 s/GB, 710–780 MB/s | 0.35–0.45 s/GB, 1,550–2,050 MB/s |
-//! | in the page cache | 0.48–0.58 s/GB, 2,100–2,500 MB/s | (read by its mapping) |
+//! | in the page cache | 0.48–0.58 s/GB, 2,100–2,500 MB/s | (read through its mapping) |
 //!
-//! Small pages instead of huge ones, and 1 MiB at a time, cost a third more.
+//! Using normal pages instead of huge pages and reading 1 MiB at a time costs a third more.
 
 use std::io;
 use std::ops::Range;
@@ -31,31 +36,33 @@ use bytes::Bytes;
 use super::mapped::MappedLog;
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, DiskFile};
 
-/// A shorter read goes through the page cache: its wait for the disk costs more than the pages, and what
-/// follows is brought in with it.
+/// Minimum size of a read that bypasses the page cache. For a smaller read, waiting for the disk costs more
+/// than allocating the pages, and the page cache also loads the data that follows.
 pub(super) const READ_PAST_BYTES_MIN: usize = 256 << 10;
-/// What is read at a time, with the rest of the blocks at both ends: a huge page of most machines.
+/// Size of one disk read, including the padding to block boundaries at both ends: one huge page on most
+/// machines.
 const BUFFER_BYTES: usize = 2 << 20;
-/// Buffers that may be out at a time, of all partitions of the node.
+/// Maximum number of buffers in use at a time, across all partitions of the node.
 const BUFFERS_MAX: usize = 32;
-/// Buffers that are kept while none is out. While any is out, all are kept: the system clears the memory of a
-/// new buffer, which is a third of the cost of a read.
+/// Maximum number of buffers kept while none is in use. While any is in use, all are kept, because the kernel
+/// zeroes a new buffer, which is a third of the cost of a read.
 const BUFFERS_KEPT_MAX: usize = 4;
-/// Pieces whose rest was not asked for yet, of all partitions of the node.
+/// Maximum number of read-ahead pieces waiting to be requested, across all partitions of the node.
 const AHEAD_MAX: usize = 8;
-/// A piece whose rest has not been asked for while so many others were read is given up.
+/// Number of other reads after which an unrequested read-ahead piece may be discarded.
 const AHEAD_READS_MAX: u64 = 64;
-/// [`ReadPast`] keeps two bits for each unit of so many bytes.
+/// Size of the units that [`ReadPast`] tracks, with two bits each.
 const UNIT_BYTES: usize = 64 << 10;
 /// Units in a word.
 const UNITS_PER_WORD: usize = 32;
 
-/// The parts of a file that were handed out past the cache since it was mapped, and whether more than once.
+/// Tracks which parts of a file were read bypassing the page cache since it was mapped, and whether more than
+/// once.
 #[derive(Default)]
 pub(super) struct ReadPast(OnceLock<Box<[AtomicU64]>>);
 
 impl ReadPast {
-    /// Notes that a range of a file of so many bytes is handed out.
+    /// Records a read of `range` in a file of `file_bytes` bytes.
     fn note(&self, range: &Range<u64>, file_bytes: usize) {
         let words = self.0.get_or_init(|| {
             let words = file_bytes.div_ceil(UNIT_BYTES).div_ceil(UNITS_PER_WORD);
@@ -69,7 +76,7 @@ impl ReadPast {
         }
     }
 
-    /// Whether most of a range was handed out more than once before.
+    /// Whether most of a range has already been read more than once.
     fn knows(&self, range: &Range<u64>) -> bool {
         let Some(words) = self.0.get() else { return false };
         let is_known = |(word, once): &(usize, u64)| {
@@ -79,14 +86,14 @@ impl ReadPast {
     }
 }
 
-/// The words and "once" bits of the units that begin in a range: two reads that follow one another share no
-/// unit.
+/// Returns the word index and the "read once" bit of each unit that begins in a range. Two consecutive reads
+/// therefore share no unit.
 fn units(range: &Range<u64>) -> impl Iterator<Item = (usize, u64)> + use<> {
     let unit = |position: u64| (position as usize).div_ceil(UNIT_BYTES);
     (unit(range.start)..unit(range.end)).map(|unit| (unit / UNITS_PER_WORD, 1 << (unit % UNITS_PER_WORD * 2)))
 }
 
-/// The buffers of a node.
+/// The read buffers of a node.
 #[derive(Default)]
 pub(super) struct ReadBuffers {
     kept: Mutex<Vec<AlignedBuffer>>,
@@ -94,7 +101,7 @@ pub(super) struct ReadBuffers {
     ahead: Mutex<Ahead>,
 }
 
-/// Pieces of files whose rest waits.
+/// The read-ahead pieces that are waiting to be requested.
 #[derive(Default)]
 struct Ahead {
     /// The oldest first.
@@ -105,36 +112,36 @@ struct Ahead {
 
 struct Piece {
     segment: u64,
-    /// Which of the reads it was.
+    /// The value of the read counter when this piece was read.
     read: u64,
     loaded: Loaded,
 }
 
 impl Ahead {
-    /// Takes out the oldest piece that has waited for longer than so many reads.
+    /// Removes and returns the oldest piece if it has waited for more than `reads` reads.
     fn give_up(&mut self, reads: u64) -> Option<Piece> {
         let oldest = self.pieces.first()?;
         (oldest.read + reads < self.reads).then(|| self.pieces.remove(0))
     }
 }
 
-/// A buffer that is out.
+/// A buffer that is in use.
 struct Lent {
-    /// Here until it is dropped.
+    /// `Some` until the value is dropped.
     buffer: Option<AlignedBuffer>,
     from: Arc<ReadBuffers>,
 }
 
-/// Bytes of a file that were read past the cache.
+/// Bytes of a file that were read bypassing the page cache.
 #[derive(Clone)]
 pub(super) struct Loaded {
-    /// Where they lie in the file.
+    /// The position of the bytes in the file.
     pub(super) range: Range<u64>,
     pub(super) bytes: Bytes,
 }
 
 impl ReadBuffers {
-    /// How many are out.
+    /// Returns the number of buffers in use.
     #[cfg(test)]
     pub(super) fn out(&self) -> usize {
         self.out.load(Ordering::Relaxed)
@@ -150,7 +157,8 @@ impl ReadBuffers {
         Some(lent)
     }
 
-    /// A buffer for another read. When all are out, one of a piece that waits, if it has waited for long.
+    /// Returns a buffer for a read. If all are in use, reclaims one from a read-ahead piece that has waited
+    /// too long.
     fn lend_for_read(self: &Arc<Self>) -> Option<Lent> {
         self.lend().or_else(|| {
             let given_up = lock(&self.ahead).give_up(AHEAD_READS_MAX);
@@ -159,19 +167,20 @@ impl ReadBuffers {
         })
     }
 
-    /// Counts a read, and tells whether the rest of what it reads may wait.
+    /// Counts a read, and returns whether there is a slot for its read-ahead.
     fn may_read_ahead(&self) -> bool {
         let mut ahead = lock(&self.ahead);
         ahead.reads += 1;
         let given_up = if ahead.pieces.len() < AHEAD_MAX { None } else { ahead.give_up(AHEAD_READS_MAX) };
         let is_room = ahead.pieces.len() < AHEAD_MAX;
-        // A buffer comes back by another lock.
+        // Unlock first, because returning a buffer takes another lock.
         drop(ahead);
         drop(given_up);
         is_room
     }
 
-    /// The bytes that were read ahead at a place of a segment, if they are worth a read; the rest is kept.
+    /// Returns the read-ahead bytes at the start of `wanted`, if there are enough to be worth using. A piece
+    /// that extends beyond `wanted` is kept.
     fn take_ahead(&self, segment: u64, wanted: &Range<u64>) -> Option<Loaded> {
         let mut ahead = lock(&self.ahead);
         let place = ahead.pieces.iter().position(|piece| {
@@ -198,12 +207,12 @@ impl ReadBuffers {
         if ahead.pieces.len() > AHEAD_MAX {
             gone.push(ahead.pieces.remove(0));
         }
-        // Buffers come back by another lock.
+        // Unlock first, because returning buffers takes another lock.
         drop(ahead);
         drop(gone);
     }
 
-    /// Lets go of what was read ahead of a segment.
+    /// Discards the read-ahead pieces of a segment.
     pub(super) fn forget(&self, segment: u64) {
         let of_segment = |piece: &mut Piece| piece.segment == segment;
         let forgotten: Vec<_> = lock(&self.ahead).pieces.extract_if(.., of_segment).collect();
@@ -229,25 +238,25 @@ impl Drop for Lent {
         let keep = if is_last { kept.len().min(BUFFERS_KEPT_MAX) } else { kept.len() };
         let too_many = kept.split_off(keep);
         drop(kept);
-        // Giving memory back takes a while.
+        // Freed outside the lock, because unmapping is slow.
         drop(too_many);
     }
 }
 
-/// What is to be read of a mapped file.
+/// A request to read part of a mapped file.
 pub(super) struct Wanted<'a> {
-    /// The number of the segment.
+    /// The id of the segment.
     pub(super) segment: u64,
     pub(super) map: &'a MappedLog,
     pub(super) buffers: &'a Arc<ReadBuffers>,
-    /// What is asked for.
+    /// The requested range.
     pub(super) range: Range<u64>,
-    /// Where the written bytes end.
+    /// End of the written bytes in the file.
     pub(super) end: u64,
 }
 
 impl Wanted<'_> {
-    /// Reads it past the cache; nothing when it is better read by the mapping.
+    /// Reads the range bypassing the page cache. Returns `None` if it is better read through the mapping.
     pub(super) fn load(self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> Option<Loaded> {
         if self.range.end - self.range.start < READ_PAST_BYTES_MIN as u64 {
             return None;
@@ -289,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_read_twice_is_known_and_what_follows_is_not() {
+    fn only_ranges_read_twice_are_known() {
         let read_past = ReadPast::default();
         const READ: u64 = 1 << 20;
         let file_bytes = 10 << 20;
@@ -309,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn buffers_are_used_again_and_bounded() {
+    fn buffers_are_reused_and_bounded() {
         let buffers = Arc::new(ReadBuffers::default());
         let mut lent: Vec<_> = (0..BUFFERS_MAX).map(|_| buffers.lend().expect("a buffer")).collect();
         assert!(buffers.lend_for_read().is_none(), "all are out");
@@ -336,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_ahead_is_taken_once() {
+    fn read_ahead_is_consumed_once() {
         let buffers = ReadBuffers::default();
         buffers.keep_ahead(7, piece(5_000));
         assert!(buffers.take_ahead(8, &(5_000..600_000)).is_none(), "of another segment");
@@ -347,13 +356,13 @@ mod tests {
         assert!(buffers.take_ahead(7, &(600_000..1_600_000)).is_none(), "all was taken");
         buffers.keep_ahead(7, piece(5_000));
         buffers.keep_ahead(7, piece(900_000));
-        assert_eq!(lock(&buffers.ahead).pieces.len(), 1, "the later one takes the place of the other's rest");
+        assert_eq!(lock(&buffers.ahead).pieces.len(), 1, "the later piece replaces the remainder of the earlier one");
         buffers.forget(7);
         assert!(buffers.take_ahead(7, &(900_000..1_500_000)).is_none());
     }
 
     #[test]
-    fn rests_that_wait_are_bounded_and_give_way_when_they_are_old() {
+    fn read_ahead_pieces_are_bounded_and_old_ones_are_evicted() {
         let buffers = ReadBuffers::default();
         for segment in 0..AHEAD_MAX as u64 {
             assert!(buffers.may_read_ahead());

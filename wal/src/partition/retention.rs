@@ -1,8 +1,8 @@
-//! Which segments may go, and letting them go.
+//! Retention: selects the segments to delete, and deletes them.
 //!
-//! Retention only proposes: the leader turns [`PartitionLog::retention_candidate`] into a log start entry,
-//! and files go when that is committed and applied (core/docs/safety.md, rule 13). So deleted records do not
-//! come back with another leader.
+//! Retention only proposes a deletion. The leader turns [`PartitionLog::retention_candidate`] into a log
+//! start entry, and files are deleted once that entry is committed and applied (core/docs/safety.md, rule
+//! 13). Deleted records therefore do not reappear after a leader change.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::placing::PlacedBehind;
 use crate::types::KafkaOffset;
 
 impl PartitionLog {
-    /// The log start that retention asks for: the end of the last segment, from the oldest on, that is too
-    /// old (`retention_ms`) or in excess (`retention_bytes`); −1 switches either off. None when nothing is to
-    /// go.
+    /// Returns the log start offset that retention calls for: the end of the run of oldest segments that are
+    /// too old (`retention_ms`) or exceed the size limit (`retention_bytes`). −1 disables either limit.
+    /// Returns `None` if nothing is to be deleted.
     ///
-    /// As in Kafka only whole segments go, and a segment's age is that of its highest timestamp. The active
-    /// segment goes too when all of it has expired: the log start entry itself then opens the next one, on
-    /// every replica.
+    /// As in Kafka, only whole segments are deleted, and a segment's age is determined by its highest
+    /// timestamp. The active segment is also deleted when all of it has expired. The log start entry itself
+    /// then starts the next segment, on every replica.
     #[must_use]
     pub fn retention_candidate(
         &self,
@@ -51,19 +51,19 @@ impl PartitionLog {
         candidate.filter(|candidate| *candidate > self.start.offset)
     }
 
-    /// The base offsets of the segments that lie wholly below a log start. The active one is never among
-    /// them.
+    /// Returns the base offsets of the segments that lie entirely below `log_start`. The active segment is
+    /// never included.
     #[must_use]
     pub fn segments_to_drop(&self, log_start: KafkaOffset) -> Vec<KafkaOffset> {
         let droppable = self.segments.iter().take(self.droppable(log_start));
         droppable.map(|segment| segment.files.base_offset).collect()
     }
 
-    /// Where the files will begin once [`Self::drop_below`] has run with this log start; none when no segment
-    /// goes.
+    /// Returns where the files will begin once [`Self::drop_below`] has run with this log start, or `None` if
+    /// no segment would be dropped.
     ///
     /// ORDER: the group's state with this log start must be durable in the WAL before [`Self::drop_below`] is
-    /// called; a start that finds fewer entries than its log start promises takes that for damage.
+    /// called. If startup finds fewer entries than the log start implies, it reports corruption.
     #[must_use]
     pub fn drop_point(&self, log_start: KafkaOffset) -> Option<LogStart> {
         let last = self.droppable(log_start).checked_sub(1)?;
@@ -72,13 +72,13 @@ impl PartitionLog {
         Some(LogStart { index: shape.last_index, term: shape.last_term, offset: log_start, base_offset })
     }
 
-    /// A job that drops the segments below a log start that is durable: they are renamed at once and unlinked
-    /// by [`Self::tick`] after `delete_delay_ms`. None when none goes or while another job is in flight: call
-    /// it again later.
+    /// Returns a job that drops the segments below a durable log start. They are renamed immediately, and
+    /// unlinked by [`Self::tick`] after `delete_delay_ms`. Returns `None` if there is nothing to drop or
+    /// another job is in flight; call again later.
     ///
-    /// ORDER: only what `durable` says is gone may go. A segment that was rolled after [`Self::drop_point`]
-    /// was asked may lie below the same offset and yet above the index in the durable state; a start would
-    /// then find entries missing.
+    /// ORDER: only entries at or below the index in `durable` may be dropped. A segment rolled after the call
+    /// to [`Self::drop_point`] may be below the same offset but above that index. Dropping it would make
+    /// startup find entries missing.
     pub fn drop_below(&mut self, durable: LogStart, now_ms: u64, delete_delay_ms: u64) -> Option<FileJob> {
         if self.is_busy() {
             return None;
@@ -93,8 +93,9 @@ impl PartitionLog {
         Some(self.drop_job(start, count, snapshots, now_ms + delete_delay_ms))
     }
 
-    /// A job that drops everything, because the group goes on at `start` after a snapshot. None while another
-    /// job is in flight. The ORDER of [`Self::drop_point`] holds here too.
+    /// Returns a job that drops all segments, because the Raft group continues at `start` after a snapshot.
+    /// Returns `None` while another job is in flight. The ORDER rule of [`Self::drop_point`] also applies
+    /// here.
     pub fn reset(&mut self, start: LogStart, now_ms: u64, delete_delay_ms: u64) -> Option<FileJob> {
         if self.is_busy() {
             return None;
@@ -103,8 +104,8 @@ impl PartitionLog {
         Some(self.drop_job(start, self.segments.len(), snapshots, now_ms + delete_delay_ms))
     }
 
-    /// A job that unlinks what was dropped long enough ago; none when nothing is due. It runs beside any
-    /// other.
+    /// Returns a job that unlinks dropped files whose delay has expired, or `None` if none is due. The job
+    /// may run concurrently with any other.
     pub fn tick(&mut self, now_ms: u64) -> Option<FileJob> {
         let (due_ms, _) = self.unlinks.front()?;
         if *due_ms > now_ms {

@@ -1,13 +1,13 @@
-//! Finds the sound part of a partition's files, for `chronik-server log repair`. Reads only, but for one
-//! thing that every start does: where a crash came while compaction replaced segments, it does the rest.
+//! Finds the valid part of a partition's files, for `chronik-server log repair`. Read-only, with one
+//! exception: like every startup, it completes a compaction's segment replacement that a crash interrupted.
 //!
-//! Unlike a start, which trusts the seals of segments that it does not cut, this walks and checks every
-//! batch, up to the first thing that does not verify. What comes before is the longest sound prefix. Only
-//! where nothing at all is left before the damage (the oldest segment is missing or unreadable) does the log
-//! begin at the next segment instead: as after retention.
+//! Startup trusts the seals of the segments that it does not truncate. This module instead verifies every
+//! batch, up to the first corruption, and keeps the longest valid prefix. Only if nothing valid precedes the
+//! corruption (the oldest segment is missing or unreadable) does the partition log start at the next segment,
+//! as it would after retention.
 //!
-//! A prefix may be cut out of a sealed segment: [`PartitionLog::open`] at a checkpoint there makes it the
-//! active one.
+//! The prefix may end inside a sealed segment. [`PartitionLog::open`] with a checkpoint at that position
+//! makes it the active segment.
 
 use std::path::{Path, PathBuf};
 
@@ -25,36 +25,36 @@ use crate::disk::{self, Disk, OpenMode, replace_file};
 use crate::entry::{FlushPoint, LogStart};
 use crate::types::{KafkaOffset, RaftIndex};
 
-/// How far the files may count.
+/// The point up to which the files may be salvaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SalvageTo {
-    /// Up to the checkpoint, as at a start. What is missing below it is damage.
+    /// Up to the checkpoint, as at startup. Data missing below it is corruption.
     Checkpoint(FlushPoint),
-    /// As far as they verify: the WAL that could say where they ended is damaged itself.
+    /// As far as the files verify, because the WAL that records their end is itself corrupt.
     End,
 }
 
-/// What is sound.
+/// The valid part of a partition's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Salvaged {
-    /// Where the sound files begin: the log start that was asked for, or later.
+    /// The start of the valid files: the requested log start, or later.
     pub start: LogStart,
-    /// Where they end; none when no segment survives.
+    /// The end of the valid files; `None` if no segment survives.
     pub end: Option<FlushPoint>,
-    /// What ends them before their time; none when all is sound.
+    /// Description of the first corruption found; `None` if all files are valid.
     pub damage: Option<String>,
-    /// The file that names the partition has to be written again.
+    /// Whether `partition.metadata` must be rewritten.
     pub unnamed: bool,
     /// The segments that survive.
     segments: Vec<(KafkaOffset, u64)>,
 }
 
 impl PartitionLog {
-    /// Looks for the longest sound prefix of a partition's files. Changes nothing that has any doubt about
-    /// it.
+    /// Finds the longest valid prefix of a partition's files. Modifies no data whose validity is in doubt.
     ///
     /// # Errors
-    /// `Version` for files of a newer program, `Identity` for those of another topic, and what the disk says.
+    /// `Version` for files of a newer release, `Identity` for files of another topic, and any error from the
+    /// disk.
     pub fn salvage(
         disk: &dyn Disk,
         store: &FileStore,
@@ -75,7 +75,7 @@ impl PartitionLog {
         }
         if salvaged.unnamed {
             salvaged.damage =
-                Some(format!("{} is missing or damaged", log.dir.join(METADATA_FILE).display()));
+                Some(format!("{} is missing or corrupt", log.dir.join(METADATA_FILE).display()));
         }
         let listing = Listing::read(disk, &log.dir)?;
         let last = match to {
@@ -92,11 +92,11 @@ impl PartitionLog {
         walk.finish()
     }
 
-    /// Makes what was salvaged durable, so that a checkpoint may name it, and writes `partition.metadata`
-    /// where it was lost.
+    /// Makes the salvaged files durable, so that a checkpoint may refer to them, and rewrites
+    /// `partition.metadata` if it was lost.
     ///
     /// # Errors
-    /// What the disk says.
+    /// If a disk operation fails.
     pub fn sync_salvaged(
         disk: &dyn Disk,
         store: &FileStore,
@@ -122,10 +122,10 @@ impl PartitionLog {
         disk.sync_dir(&dir).map_err(|error| FilesError::write(&dir, "fsync of the directory", error))
     }
 
-    /// Gives every batch of what was salvaged.
+    /// Calls `take` for every salvaged batch.
     ///
     /// # Errors
-    /// What the disk says, or damage that came up since.
+    /// If a disk operation fails, or the files were corrupted after they were salvaged.
     pub fn visit_salvaged(
         disk: &dyn Disk,
         store: &FileStore,
@@ -153,8 +153,8 @@ fn expected(to: SalvageTo) -> bool {
     matches!(to, SalvageTo::Checkpoint(_))
 }
 
-/// Whether the file that names the partition is missing or unreadable. One that names another topic is an
-/// error: then these files are none of this partition's.
+/// Returns whether `partition.metadata` is missing or unreadable. Fails if it names another topic, because
+/// the files then do not belong to this partition.
 fn is_unnamed(disk: &dyn Disk, log: &PartitionLog) -> Result<bool, FilesError> {
     let Err(error) = log.identity.check(disk, &log.dir) else { return Ok(false) };
     let own = super::names::topic_id_text(log.identity.topic_id);
@@ -175,7 +175,7 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Looks at one segment; whether the next one may follow.
+    /// Verifies one segment. Returns whether to continue with the next one.
     fn segment(&mut self, base: KafkaOffset) -> Result<bool, FilesError> {
         let opener = Opener { disk: self.disk, log: self.log, base };
         let files = opener.files();
@@ -220,7 +220,7 @@ impl Walk<'_> {
             index_interval_bytes: u32::MAX,
             exact: Some(&terms),
             index: Vec::new(),
-            // The entry before may be an empty one, at the end of the segment before.
+            // The previous segment may have ended with an empty entry.
             is_after_empty: true,
         };
         let walked = scan.run();
@@ -235,7 +235,7 @@ impl Walk<'_> {
         }
         if have < should {
             let error =
-                FilesError::damaged(&path, have, format!("it ends here; {should} bytes were durable"));
+                FilesError::damaged(&path, have, format!("the file ends here, but {should} bytes were durable"));
             return self.ends_with(error, Some((base, shape)));
         }
         self.check_end(base, shape, seal.map(|seal| (seal.last_index, seal.next_offset)), &file, active)
@@ -245,8 +245,8 @@ impl Walk<'_> {
         self.log.dir.join(file_name(base, Part::Raft.extension()))
     }
 
-    /// Whether the `.raft` file surely holds all its records. Each record names an index that is no batch,
-    /// and so shifts the indexes of the batches after it.
+    /// Returns whether the `.raft` file is certain to hold all its records. This matters because each
+    /// non-batch entry takes a Raft index, and so shifts the indexes of the batches after it.
     fn knows_indexes(&self, file: &RaftFile, path: &Path, active: bool) -> Result<bool, FilesError> {
         if matches!(file.records.last(), Some(RaftRecord::Seal(_))) {
             return Ok(true);
@@ -262,8 +262,8 @@ impl Walk<'_> {
         matches!(self.to, SalvageTo::Checkpoint(point) if point.segment_base == base)
     }
 
-    /// What was walked must be what the seal or the checkpoint says; where entries that are no batches are
-    /// lost, the batches after the last that is left cannot be given their indexes.
+    /// Checks that the scan ended where the seal or the checkpoint says. If non-batch entries were lost, the
+    /// Raft indexes of the batches after the last surviving one cannot be determined.
     fn check_end(
         &mut self,
         base: KafkaOffset,
@@ -284,14 +284,16 @@ impl Walk<'_> {
             Some((index, offset)) => {
                 let path = self.raft_path(base);
                 let what = format!(
-                    "it should lead to raft index {index} and offset {offset}, but leads to {} and {}",
+                    "the segment should end at raft index {index} and offset {offset}, but ends at index {} \
+                     and offset {}",
                     shape.last_index, shape.next_offset
                 );
                 let error = FilesError::damaged(&path, file.good_bytes, what);
                 let kept = self.up_to_last_record(base, file)?;
                 self.ends_with(error, kept.map(|shape| (base, shape)))
             }
-            // The newest segment, no checkpoint: it ends where it ends.
+            // The newest segment has no seal and there is no checkpoint, so accept the end that the scan
+            // found.
             None if self.to == SalvageTo::End
                 && self.knows_indexes(file, &self.raft_path(base), active)? =>
             {
@@ -308,7 +310,8 @@ impl Walk<'_> {
         }
     }
 
-    /// The segment up to the last sound record of its `.raft` file: all before it is known by index.
+    /// Returns the segment up to the last valid record of its `.raft` file. All Raft indexes before that
+    /// record are known.
     fn up_to_last_record(&self, base: KafkaOffset, file: &RaftFile) -> Result<Option<Shape>, FilesError> {
         let position = file.records.iter().rev().find_map(|record| match record {
             RaftRecord::Other(other) => Some(other.position),
@@ -328,7 +331,7 @@ impl Walk<'_> {
             index: Vec::new(),
             is_after_empty: true,
         };
-        // The damage that stops it has been reported already.
+        // The corruption that stops the scan has already been reported.
         let _ = scan.run();
         Ok(Some(scan.shape))
     }
@@ -349,12 +352,12 @@ impl Walk<'_> {
         })
     }
 
-    /// The first segment that can be read. The log begins there, and what should come before is lost.
+    /// Starts the partition log at the first readable segment. Any earlier data is lost.
     fn begin_at(&mut self, file: &RaftFile) {
         let head = &file.header;
         if head.first_index > self.log.start.index.next() {
             let what = format!(
-                "{}: the files before offset {} are missing or damaged",
+                "{}: the files before offset {} are missing or corrupt",
                 self.log.dir.display(),
                 head.base_offset
             );
@@ -366,8 +369,8 @@ impl Walk<'_> {
         }
     }
 
-    /// The sound files end here, but for `kept` of the segment at hand. Where nothing precedes the damage,
-    /// the walk goes on.
+    /// Records corruption that ends the valid prefix, keeping the part `kept` of the current segment. Returns
+    /// true, so that the walk continues, if no valid data precedes the corruption.
     fn ends_with(
         &mut self,
         error: FilesError,
@@ -379,7 +382,7 @@ impl Walk<'_> {
         }
         let what = match error {
             FilesError::Damaged { path, position, what } => {
-                format!("{}: damaged at byte {position}: {what}", path.display())
+                format!("{}: corrupt at byte {position}: {what}", path.display())
             }
             other => other.to_string(),
         };
@@ -412,7 +415,7 @@ impl Walk<'_> {
             && found.end != Some(point)
         {
             let path: PathBuf = self.log.dir.join(file_name(point.segment_base, "log"));
-            found.damage.get_or_insert(format!("{}: it is missing", path.display()));
+            found.damage.get_or_insert(format!("{}: the file is missing", path.display()));
         }
         Ok(found)
     }

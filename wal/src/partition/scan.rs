@@ -1,5 +1,4 @@
-//! Walking a `.log` file at start: checks every batch on the way and makes the index entries that are
-//! missing.
+//! Scans a `.log` file at startup: verifies every batch and creates the missing index entries.
 
 use super::append::index_entry;
 use super::error::FilesError;
@@ -10,26 +9,26 @@ use super::view::LogView;
 use crate::entry::EntryKind;
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
-/// A walk from a known place to the end of a segment.
+/// A scan from a known position to the end of a segment.
 pub(super) struct Scan<'a> {
     pub(super) log: LogView,
-    /// The segment as far as it has been walked.
+    /// The shape of the part of the segment scanned so far.
     pub(super) shape: Shape,
-    /// Entries that are not batches, from the place on.
+    /// The non-batch entries from the current position on.
     pub(super) others: &'a [OtherEntry],
     pub(super) index_interval_bytes: u32,
-    /// For a repair: the terms by the `.raft` file, which every batch must agree with, without a gap between
-    /// offsets but after an empty entry: that may be what is left of batches which a compacted leader had
-    /// removed. A batch's checksum covers neither its base offset nor its leader epoch.
+    /// For a repair: the terms from the `.raft` file. Every batch must match them, and offsets must have no
+    /// gaps, because a batch's checksum covers neither its base offset nor its leader epoch. A gap is allowed
+    /// only after an empty entry, which may be the remnant of batches that compaction removed on the leader.
     pub(super) exact: Option<&'a [TermRun]>,
-    /// Index entries made, as they stand in the file.
+    /// The index entries created so far, encoded as in the file.
     pub(super) index: Vec<u8>,
-    /// The entry before is an empty one.
+    /// Whether the previous entry is an empty entry.
     pub(super) is_after_empty: bool,
 }
 
 impl Scan<'_> {
-    /// Walks to the end of the view and then over the entries after its last batch.
+    /// Scans to the end of the view, and then over the non-batch entries after its last batch.
     pub(super) fn run(&mut self) -> Result<(), FilesError> {
         while self.shape.log_bytes < self.log.end() {
             self.pass_others();
@@ -41,7 +40,7 @@ impl Scan<'_> {
             Some(other) => {
                 let (found, after) = (other.entry.index, self.shape.last_index);
                 let what =
-                    format!("it has an entry of raft index {found} right after {after}: batches are missing");
+                    format!("batches are missing: raft index {found} directly follows index {after}");
                 Err(self.log.damaged(self.shape.log_bytes, what))
             }
         }
@@ -75,7 +74,7 @@ impl Scan<'_> {
             let offset = if may_jump { info.base_offset } else { self.shape.next_offset };
             let wanted = (offset, run.map_or(self.shape.head.previous_term, |run| run.term));
             if (info.base_offset, term) != wanted {
-                let what = format!("a batch of {:?} where {wanted:?} was written", (info.base_offset, term));
+                let what = format!("a batch has (base offset, term) {:?}, but {wanted:?} was written", (info.base_offset, term));
                 return Err(self.log.damaged(position, what));
             }
         }
@@ -105,8 +104,8 @@ impl Scan<'_> {
     }
 }
 
-/// Puts a shape back to what it was before the batch of an index entry. `number` counts the index entries up
-/// to and including it.
+/// Rewinds a shape to just before the batch of the index entry `mark`. `number` is the number of index
+/// entries up to and including `mark`.
 pub(super) fn rewind(shape: &mut Shape, number: u32, mark: &IndexEntry, term_before: Term) {
     shape.last_index = RaftIndex(mark.index.0 - 1);
     shape.last_term = term_before;

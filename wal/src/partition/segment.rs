@@ -1,8 +1,8 @@
-//! What the shard knows of a segment: a hundred bytes of numbers, its entries that are not batches, its
+//! The shard's in-memory state of a segment: about a hundred bytes of numbers, the non-batch entries and the
 //! terms.
 //!
-//! No index is kept in memory: look-ups read the `.sidx` file on a helper thread, so that a partition costs
-//! the same memory whatever it holds.
+//! No index is kept in memory. Lookups read the `.sidx` file on a helper thread, so a partition's memory use
+//! does not depend on how much data it holds.
 
 use std::sync::Arc;
 
@@ -11,13 +11,14 @@ use super::names::SegmentFiles;
 use super::raft_log_file::{OtherEntry, RaftFileHeader, Seal, TermRun};
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
-/// The timestamp of a segment without any.
+/// The timestamp of a segment that has no timestamps.
 pub(super) const NO_TIMESTAMP: i64 = -1;
 
-/// A segment's numbers. Plain, so that an append can work on a copy that takes effect when its job is done.
+/// The numeric summary of a segment. Plain data, so that an append can modify a copy that takes effect when
+/// its job is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
-    /// What the `.raft` file's header holds: base offset, first index, term before it, creation time.
+    /// The header of the `.raft` file: base offset, first index, preceding term and creation time.
     pub(super) head: RaftFileHeader,
     pub(super) last_index: RaftIndex,
     pub(super) last_term: Term,
@@ -27,10 +28,10 @@ pub(super) struct Shape {
     pub(super) index_count: u32,
     /// Bytes of batches since the last index entry.
     pub(super) unindexed_bytes: u64,
-    /// Entries that are not batches.
+    /// Number of non-batch entries.
     pub(super) other_count: u32,
     pub(super) max_timestamp: i64,
-    /// Highest timestamp of the first batch: Kafka rolls by time from it.
+    /// Highest timestamp of the first batch. As in Kafka, time-based rolling is measured from it.
     pub(super) first_timestamp: Option<i64>,
     pub(super) appended_ms: i64,
 }
@@ -89,7 +90,8 @@ impl Shape {
         IndexOrigin::new(self.head.base_offset, self.head.first_index)
     }
 
-    /// What retention by time goes by: the highest timestamp, or the last append where batches carry none.
+    /// Returns the timestamp that time-based retention uses: the highest record timestamp, or the time of the
+    /// last append if the batches have none.
     pub(super) fn retention_timestamp(&self) -> i64 {
         if self.max_timestamp >= 0 { self.max_timestamp } else { self.appended_ms }
     }
@@ -100,7 +102,7 @@ impl Shape {
 pub(super) struct Segment {
     pub(super) files: Arc<SegmentFiles>,
     pub(super) shape: Shape,
-    /// Its entries that are not batches, by index. Shared with the reads in flight.
+    /// The non-batch entries, in index order. Shared with the reads in flight.
     pub(super) others: Arc<Vec<OtherEntry>>,
     /// The terms that begin in it.
     pub(super) terms: Vec<TermRun>,

@@ -1,9 +1,10 @@
-//! A segment's `.log` seen through its mapping: the one way in which batches are read back, be it for a
-//! fetch, for recovery or for a dump. A part of it may have been read past the page cache
-//! ([`super::read_past`]) and is then seen there.
+//! A view of a segment's `.log` file through its mapping. All batch reads use it: fetches, recovery and
+//! dumps. If part of the file was read bypassing the page cache ([`super::read_past`]), the view serves that
+//! part from the read buffer.
 //!
-//! Pages are brought in before they are touched, so that an unreadable sector is an error and not a SIGBUS
-//! (core/docs/safety.md, rule 7). A `LogView` is used on helper threads and at start, never on a shard.
+//! Pages are populated before they are accessed, so that an unreadable sector causes an error and not a
+//! SIGBUS (core/docs/safety.md, rule 7). A `LogView` is used on helper threads and at startup, never on a
+//! shard.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -18,10 +19,10 @@ use crate::batch::{BatchInfo, HEADER_BYTES, check_crc, peek};
 use crate::disk::DiskFile;
 use crate::types::KafkaOffset;
 
-/// Pages brought in ahead while headers are walked.
+/// Number of bytes populated ahead while scanning headers.
 const WINDOW_BYTES: u64 = 128 << 10;
-/// Most that one call brings in (core/docs/safety.md, rule 7): a slow disk then holds up other jobs by
-/// little.
+/// Maximum number of bytes that one call populates (core/docs/safety.md, rule 7), so that a slow disk delays
+/// other jobs only briefly.
 const POPULATE_BYTES_MAX: u64 = 1 << 20;
 
 /// The first `end` bytes of a `.log` file.
@@ -30,9 +31,9 @@ pub(super) struct LogView {
     path: PathBuf,
     end: u64,
     populated: Range<u64>,
-    /// What was populated stays mapped while it is walked.
+    /// Keeps the populated range mapped while it is scanned.
     held: Held,
-    /// What was read past the page cache.
+    /// The bytes that were read bypassing the page cache.
     loaded: Option<Loaded>,
 }
 
@@ -44,7 +45,7 @@ impl LogView {
         Self { map, path, end, populated: 0..0, held, loaded: None }
     }
 
-    /// Reads up to `bytes` from `position` on past the page cache, where that is of use.
+    /// Reads up to `bytes` from `position`, bypassing the page cache, if that is worthwhile.
     pub(super) fn load(
         &mut self,
         open: impl FnOnce() -> std::io::Result<Arc<dyn DiskFile>>,
@@ -57,12 +58,12 @@ impl LogView {
         self.loaded = Wanted { segment, map: &self.map, buffers, range, end }.load(open);
     }
 
-    /// Whether a range needs no other way of reading than what was read before it.
+    /// Whether a range can be read from the same source (read buffer or mapping) as the preceding bytes.
     pub(super) fn is_at_hand(&self, range: &Range<u64>) -> bool {
         self.loaded.as_ref().is_none_or(|loaded| range.end <= loaded.range.end)
     }
 
-    /// A range of what was read past the page cache.
+    /// Returns the read buffer and the position of `range` in it, if the buffer covers the range.
     fn loaded(&self, range: &Range<u64>) -> Option<(&Bytes, Range<usize>)> {
         let loaded = self.loaded.as_ref()?;
         let covers = loaded.range.start <= range.start && range.end <= loaded.range.end;
@@ -72,13 +73,13 @@ impl LogView {
         })
     }
 
-    /// Where the written bytes end.
+    /// Returns the end of the written bytes.
     pub(super) fn end(&self) -> u64 {
         self.end
     }
 
-    /// The header of the batch at `position`, checked for shape, for lying within the file and for its base
-    /// offset being at least `offset_min`.
+    /// Returns the header of the batch at `position`. Checks that it is well-formed, that the batch lies
+    /// within the file, and that its base offset is at least `offset_min`.
     pub(super) fn header(&mut self, position: u64, offset_min: KafkaOffset) -> Result<BatchInfo, FilesError> {
         let header = self.end.min(position + HEADER_BYTES as u64);
         let parsed = peek(self.bytes(position..header)?);
@@ -97,8 +98,8 @@ impl LogView {
         Ok(info)
     }
 
-    /// Whether what lies at `position` can follow a batch that ends before `next_offset`. The segment ends at
-    /// `end_offset`.
+    /// Whether the data at `position` can follow a batch that ends before `next_offset`, in a segment that
+    /// ends at `end_offset`.
     pub(super) fn goes_on(
         &mut self,
         position: u64,
@@ -108,7 +109,7 @@ impl LogView {
         next_offset <= end_offset && (position == self.end || self.header(position, next_offset).is_ok())
     }
 
-    /// The bytes of the batch with this header, brought in and compared with its checksum.
+    /// Loads the batch with this header, verifies its checksum and returns its bytes.
     pub(super) fn checked(&mut self, position: u64, info: &BatchInfo) -> Result<&[u8], FilesError> {
         let range = position..position + info.size_bytes as u64;
         if let Err(error) = check_crc(self.bytes(range.clone())?) {
@@ -117,8 +118,8 @@ impl LogView {
         self.bytes(range)
     }
 
-    /// How many entries the batch with this header stands for. Where it is more than one, the checksum is
-    /// compared first.
+    /// Returns the number of Raft log entries that the batch with this header represents. If that is more
+    /// than one, verifies the checksum first.
     pub(super) fn entry_count(&mut self, position: u64, info: &BatchInfo) -> Result<u64, FilesError> {
         let count = info.entry_count();
         if count > 1 {
@@ -127,7 +128,7 @@ impl LogView {
         Ok(count)
     }
 
-    /// A slice that keeps the mapping alive, or the buffer that was read into. No copy.
+    /// Returns a zero-copy slice that keeps the mapping or the read buffer alive.
     pub(super) fn slice(&self, range: Range<u64>) -> Bytes {
         if range.is_empty() {
             return Bytes::new();
@@ -139,7 +140,7 @@ impl LogView {
         Bytes::from_owner(self.map.hold(to_usize(range)))
     }
 
-    /// An error about this file.
+    /// Creates a corruption error for this file.
     pub(super) fn damaged(&self, position: u64, what: impl Into<String>) -> FilesError {
         FilesError::damaged(&self.path, position, what)
     }

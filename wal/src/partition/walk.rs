@@ -1,4 +1,4 @@
-//! Walking a segment in the order of the Raft log, `.log` and `.raft` merged.
+//! Iterates over a segment in Raft log order, merging the `.log` and `.raft` files.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ pub(super) struct EntryWalk<'a> {
     log: LogView,
     cursor: Cursor,
     others: &'a [OtherEntry],
-    /// Entries that the batch at the cursor stands for and that lie behind.
+    /// Number of entries already passed among those that the batch at the cursor represents.
     passed: u64,
 }
 
@@ -25,13 +25,12 @@ impl<'a> EntryWalk<'a> {
     pub(super) fn new(view: &'a SegmentView, disk: &dyn Disk, from: RaftIndex) -> Result<Self, FilesError> {
         let cursor = view.seek(disk, |entry| entry.index <= from)?;
         let skipped = view.others.partition_point(|other| other.entry.index < cursor.index);
-        // A segment without a batch has an empty file, which cannot be mapped: nothing of it is touched
-        // either.
+        // A segment without batches has an empty file, so nothing in its mapping is accessed.
         let log = view.log(disk)?;
         Ok(Self { view, log, cursor, others: &view.others[skipped..], passed: 0 })
     }
 
-    /// The next entry at or above `from`. A batch below it is passed over by its header alone.
+    /// Returns the next entry at or above `from`. For a batch below `from`, only the header is read.
     pub(super) fn next(&mut self, from: RaftIndex) -> Result<Option<LogEntry>, FilesError> {
         while self.cursor.index <= self.view.shape.last_index {
             let index = self.cursor.index;
@@ -82,14 +81,14 @@ impl<'a> EntryWalk<'a> {
         Ok(None)
     }
 
-    /// Goes past entries that were removed.
+    /// Skips entries that compaction removed.
     fn pass(&mut self, count: u64) {
         self.passed += count;
         self.cursor.index = RaftIndex(self.cursor.index.0 + count);
     }
 }
 
-/// What is left of an entry whose batch was removed.
+/// Returns the empty entry that represents a removed batch.
 fn removed_entry(index: RaftIndex, term: Term, info: &BatchInfo) -> LogEntry {
     LogEntry { index, term, kind: EntryKind::Empty, base_offset: info.base_offset, data: Bytes::new() }
 }

@@ -1,4 +1,4 @@
-//! The three calls that change files: append, sync, and taking note of what has finished.
+//! The three calls that change files: appending, syncing, and processing a finished job.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,17 +14,16 @@ use crate::entry::{FlushPoint, LogEntry, LogStart};
 use crate::placing::PlacedBehind;
 use crate::types::KafkaOffset;
 
-/// Most record bytes of one append job: large enough for the disk's full speed, small enough that a job ends
-/// soon.
+/// Maximum number of record bytes per append job: large enough to use the disk's full speed, and small enough
+/// that a job finishes quickly.
 pub const APPEND_BYTES_MAX: usize = 8 << 20;
-/// Most entries of one append job.
+/// Maximum number of entries per append job.
 const APPEND_ENTRIES_MAX: usize = 65_536;
-/// Index entries of the active segment that may be unsynced: they save a start from scanning 64 × 4 KiB per
-/// partition after a power cut, and cost an fdatasync each time, so they are synced only when there are so
-/// many.
+/// Number of unsynced index entries of the active segment at which the index is synced. Each sync costs an
+/// fdatasync, and saves startup from scanning 64 × 4 KiB per partition after a power failure.
 const INDEX_UNSYNCED_MAX: u32 = 64;
 
-/// The job in flight that changes files, and what it will have changed.
+/// The in-flight job that changes files, and the changes to apply when it succeeds.
 pub(super) enum Pending {
     Append {
         segments: Vec<PlannedSegment>,
@@ -59,7 +58,7 @@ pub(super) enum Pending {
     },
 }
 
-/// What was written and is not durable.
+/// The files that were written but are not durable yet.
 #[derive(Default)]
 pub(super) struct Dirty {
     pub(super) segments: Vec<DirtySegment>,
@@ -77,16 +76,17 @@ pub(super) struct DirtySegment {
 }
 
 impl PartitionLog {
-    /// A job that appends as many of `entries` as fit one ([`APPEND_BYTES_MAX`], or one entry); none when
-    /// there are none. When it is done, [`Self::written`] says how far it came. They follow [`Self::written`]
-    /// without a gap, and are committed.
+    /// Returns a job that appends as many of `entries` as fit in one job ([`APPEND_BYTES_MAX`], but at least
+    /// one entry), or `None` if `entries` is empty. The entries must be committed and must follow
+    /// [`Self::written`] without a gap. After the job, [`Self::written`] shows how many were appended.
     ///
-    /// `snapshot` is asked at each roll for the producer state, with the offset where the new segment begins;
-    /// it may give that of a later offset, or none: then recovery replays more.
+    /// At each roll, `snapshot` is called with the base offset of the new segment to get the producer state.
+    /// It may return the state at a later offset, or `None`, in which case recovery replays more.
     ///
     /// # Panics
-    /// When a job that changes files is in flight, when an entry does not follow the one before it, or when a
-    /// batch does not carry its own offset and epoch: written, each of these would be a corrupt log.
+    /// If a job that changes files is in flight, if an entry does not follow the previous one, or if a
+    /// batch's header does not match its entry's offset and epoch. Each of these would corrupt the partition
+    /// log.
     pub fn append(
         &mut self,
         entries: &[LogEntry],
@@ -126,8 +126,7 @@ impl PartitionLog {
             plan.add(entry, snapshot);
         }
         plan.leave_held(self.written().index);
-        // A snapshot that exists already is not written again: if this job fails, it removes the files that
-        // it has made.
+        // Do not rewrite an existing snapshot, because a failed job removes the files that it wrote.
         plan.snapshots.retain(|snapshot| !self.snapshots.contains(&snapshot.offset));
         plan.snapshots.dedup_by_key(|snapshot| snapshot.offset);
         let make = (!self.made).then(|| self.identity.clone());
@@ -139,19 +138,19 @@ impl PartitionLog {
         Some(FileJob(Work::Append(job)))
     }
 
-    /// Sets whether batches are written past the page cache from now on: for a partition whose newest batches
-    /// have no reader in its files. A read still works, from the disk.
+    /// Sets whether subsequent writes bypass the page cache. Used when no reader needs the partition's newest
+    /// batches from its files. Reads still work, but go to the disk.
     pub fn set_past_cache(&mut self, past_cache: bool) {
         self.past_cache = past_cache;
     }
 
-    /// Whether batches are written past the page cache.
+    /// Whether writes of batches bypass the page cache.
     #[must_use]
     pub fn writes_past_cache(&self) -> bool {
         self.past_cache
     }
 
-    /// A job that makes durable all that is written; none when all of it is, or when another job is in
+    /// Returns a job that makes all written data durable, or `None` if it already is or another job is in
     /// flight.
     pub fn sync(&mut self) -> Option<FileJob> {
         let point = self.written();
@@ -189,11 +188,11 @@ impl PartitionLog {
         Some(FileJob(Work::Sync(job)))
     }
 
-    /// A job that keeps the producer state between rolls, durably, so that a start replays little: none while
-    /// another job is in flight, or when there is a newer one. Its offset may lie beyond what is written: the
-    /// WAL has the rest.
+    /// Returns a job that durably writes a producer snapshot between rolls, so that startup has little to
+    /// replay. Returns `None` if another job is in flight or a newer snapshot exists. The snapshot's offset
+    /// may be beyond the written data, because the WAL has the rest.
     ///
-    /// Snapshots that neither begin a segment nor are the newest go with it.
+    /// The job also removes older snapshots, except those at the start of a segment.
     pub fn keep_snapshot(&mut self, snapshot: ProducerSnapshot) -> Option<FileJob> {
         if !self.may_keep_snapshot(snapshot.offset) {
             return None;
@@ -212,8 +211,8 @@ impl PartitionLog {
         Some(FileJob(Work::Snapshot(job)))
     }
 
-    /// Whether [`Self::keep_snapshot`] would take a snapshot of this offset now. The directory and the older
-    /// snapshots must have been synced.
+    /// Whether [`Self::keep_snapshot`] would currently accept a snapshot at this offset. The directory and
+    /// the older snapshots must have been synced.
     #[must_use]
     pub fn may_keep_snapshot(&self, offset: KafkaOffset) -> bool {
         let is_synced = self.made && !self.dirty.made && self.dirty.snapshots.is_empty();
@@ -221,22 +220,22 @@ impl PartitionLog {
         !self.is_busy() && is_synced && is_newest && self.kept != Some(offset)
     }
 
-    /// Whether a snapshot at or above `offset` is known to be durable. One stays for as long as the log start
-    /// does not pass it.
+    /// Whether a snapshot at or above `offset` is known to be durable. Such a snapshot exists until the log
+    /// start passes it.
     #[must_use]
     pub fn has_kept_snapshot(&self, offset: KafkaOffset) -> bool {
         self.kept.is_some_and(|kept| kept >= offset)
     }
 
-    /// Takes note of a finished job.
+    /// Applies the result of a finished job.
     ///
     /// # Errors
-    /// The job's own. [`FilesError::NoSpace`] and [`FilesError::Occupied`] change nothing: make the job again
-    /// later. [`FilesError::Fatal`] must stop the process. The outcome of a read is the caller's business and
-    /// is only passed over here.
+    /// The job's error. [`FilesError::NoSpace`] and [`FilesError::Occupied`] change nothing, so create the
+    /// job again later. [`FilesError::Fatal`] must stop the process. The result of a read is ignored here;
+    /// the caller handles it.
     ///
     /// # Panics
-    /// When no such job is in flight.
+    /// If no such job is in flight.
     pub fn finished(&mut self, done: FileDone) -> Result<(), FilesError> {
         let result = match done {
             FileDone::Appended(result)

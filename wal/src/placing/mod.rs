@@ -1,14 +1,16 @@
-//! Large batches go straight to their place in the partition's file (core/docs/large-batches.md): which, and
-//! where.
+//! Direct writes: decides which large batches are written straight to their final position in the partition
+//! file, and where (core/docs/large-batches.md). Identifiers call this *placing*.
 //!
-//! Pure; part of the shard's WAL. A partition gets [`Ground`] when its files have caught up with its log.
-//! From then on the place of every entry follows from the lengths of those before it.
+//! Pure; part of the shard's WAL. A partition gets a direct-write region ([`Ground`]) when its files have
+//! caught up with its Raft log. From then on, the position of every entry follows from the lengths of the
+//! preceding entries.
 //!
-//! What always holds:
-//! - No block is placed into twice, so that what is durable can be read until something durable replaces it.
-//! - Places of a group follow one another; the segment ends behind the last one that counts. One that was
-//!   replaced counts until that is durable.
-//! - An entry that would begin a new segment ends the ground: where the next one lies is not known yet.
+//! Invariants:
+//! - No block receives two direct writes, so a durable batch stays readable until its replacement is durable.
+//! - A Raft group's direct writes have increasing positions, and the segment ends after the last live one. A
+//!   replaced batch stays live until its replacement is durable.
+//! - An entry that would start a new segment ends the direct-write region, because the position of the next
+//!   entry is not known yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -27,7 +29,7 @@ use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, TurnNumber};
 #[cfg(test)]
 mod tests;
 
-/// Where a batch lies in its partition's files.
+/// The location of a batch in its partition's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Base offset of the segment.
@@ -45,7 +47,8 @@ impl Place {
         self.position + u64::from(self.len)
     }
 
-    /// The whole blocks behind the batch's header. Only they are written with the turn.
+    /// Returns the batch's *middle*: its whole blocks after the header. Only these are written directly, as
+    /// part of the WAL write.
     #[must_use]
     pub fn middle(&self) -> Range<u64> {
         let start = (self.position + BATCH_HEADER as u64).next_multiple_of(BLOCK as u64);
@@ -53,7 +56,7 @@ impl Place {
         start..end.max(start)
     }
 
-    /// The same, counted from the first byte of the batch.
+    /// Returns the range of the middle, relative to the first byte of the batch.
     #[must_use]
     pub fn middle_of_batch(&self) -> Range<usize> {
         let middle = self.middle();
@@ -62,40 +65,40 @@ impl Place {
     }
 }
 
-/// A batch whose middle is in its file.
+/// A directly written batch, whose middle is in its partition file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placed {
-    /// The entry that it is.
+    /// The batch's Raft index.
     pub index: RaftIndex,
-    /// Where it is.
+    /// The batch's location.
     pub place: Place,
 }
 
-/// The batches behind the end of a partition's files whose middle is in place.
+/// The directly written batches beyond the end of a partition's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlacedBehind {
-    /// By index.
+    /// The batches, in index order.
     pub batches: Vec<Placed>,
-    /// No segment ends before this position, and nothing before it is cut off.
+    /// The segment must not be closed or truncated before this position.
     pub end: u64,
 }
 
 impl PlacedBehind {
-    /// These, and something that ends at `end` and may still count.
+    /// Creates a list from `batches`. `end` is the end of any replaced batches that may still be live.
     #[must_use]
     pub fn new(batches: Vec<Placed>, end: u64) -> Self {
         let end = batches.last().map_or(0, |last| last.place.end()).max(end);
         Self { batches, end }
     }
 
-    /// Whether nothing behind the files' end counts.
+    /// Whether there is no live data beyond the end of the files.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.end == 0
     }
 }
 
-/// A file that batches are placed into.
+/// A file that receives direct writes.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PlacedFile {
     /// Name of the partition's directory.
@@ -104,31 +107,32 @@ pub struct PlacedFile {
     pub path: Box<Path>,
 }
 
-/// The open end of a partition's active segment.
+/// The direct-write region: the preallocated space at the end of a partition's active segment.
 #[derive(Clone, Debug)]
 pub struct Ground {
     /// The file.
     pub file: Arc<PlacedFile>,
-    /// Its base offset.
+    /// Base offset of the segment.
     pub segment_base: KafkaOffset,
-    /// The entry that comes next.
+    /// Index of the next entry.
     pub next_index: RaftIndex,
-    /// Where it goes.
+    /// File position of the next batch.
     pub position: u64,
     /// Blocks are allocated up to here.
     pub allocated_to: u64,
-    /// The file came from the pool, and has stale bytes up to here, the end of a block; 0 for a new file.
+    /// End of the stale bytes in a file from the segment pool, on a block boundary; 0 for a new file.
     pub stale_to: u64,
-    /// No batch ends behind this in the segment.
+    /// Maximum end position of a batch in this segment.
     pub bytes_max: u64,
-    /// None has a greater timestamp.
+    /// Maximum timestamp of a batch in this segment.
     pub timestamp_max: i64,
-    /// None reaches beyond this offset.
+    /// Maximum next offset of a batch in this segment.
     pub offset_max: KafkaOffset,
 }
 
 impl Ground {
-    /// Goes on to the entry after this one. Gives the place of a batch; an error when the ground ends here.
+    /// Advances past `entry`. Returns its location if it is a batch, or an error if the region ends at this
+    /// entry.
     fn advance(&mut self, entry: &LogEntry) -> Result<Option<Place>, Ended> {
         if entry.index != self.next_index || entry.kind == EntryKind::LogStart {
             return Err(Ended);
@@ -148,40 +152,43 @@ impl Ground {
     }
 }
 
-/// The ground has ended: where the entry goes is not known.
+/// The direct-write region has ended, so the entry's location is unknown.
 struct Ended;
 
 #[derive(Debug, Default)]
 struct GroupPlaces {
     ground: Option<Ground>,
-    /// The segment that was placed into last, and where the blocks begin that nothing was placed into.
+    /// The segment of the last direct write, and the position of its first block that has received no direct
+    /// write.
     fresh: (KafkaOffset, u64),
-    /// What counts and is not in the files as a whole, by index.
+    /// The live directly written batches that write-behind has not completed yet, in index order.
     placed: VecDeque<Placed>,
-    /// The end of those that were replaced, and the turn that says so; none while that turn fills.
+    /// The end of the replaced batches, and the WAL write that replaces them (`None` while that write is
+    /// being filled).
     replaced: Option<(u64, Option<TurnNumber>)>,
 }
 
-/// The places of all groups of a shard.
+/// The direct-write state of all Raft groups of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     groups: BTreeMap<RaftGroupId, GroupPlaces>,
 }
 
-/// A batch that is to be placed.
+/// A batch that is to be written directly.
 pub(crate) struct Placing {
     pub(crate) place: Place,
     pub(crate) file: Arc<PlacedFile>,
-    /// Bytes of zeros to write behind its middle, in whole blocks (core/docs/safety.md, rule 34).
+    /// Number of zero bytes to write after the batch's middle, in whole blocks (core/docs/safety.md, rule
+    /// 34).
     pub(crate) zeros_len: usize,
 }
 
 impl Places {
-    /// Notes that an entry is put, and says where its blocks go; none when all of it goes through the WAL.
-    /// Batches shorter than `bytes_min` do.
+    /// Records that an entry is appended, and returns the location of its direct write. Returns `None` if the
+    /// whole entry goes through the WAL, as batches shorter than `bytes_min` always do.
     pub(crate) fn put(&mut self, group: RaftGroupId, entry: &LogEntry, bytes_min: usize) -> Option<Placing> {
         let own = self.groups.get_mut(&group)?;
-        // What it replaces counts no more.
+        // Remove the batches that this entry replaces.
         while let Some(replaced) = own.placed.back().copied().filter(|last| last.index >= entry.index) {
             own.placed.pop_back();
             let end = own.replaced.map_or(0, |(end, _)| end).max(replaced.place.end());
@@ -204,15 +211,16 @@ impl Places {
         Some(Placing { place, file: ground.file.clone(), zeros_len: (own.fresh.1 - middle.end) as usize })
     }
 
-    /// The entry that was put last is written with this turn, and what it replaced counts until then.
+    /// Records that the last appended entry is part of WAL write `turn`. The batches that it replaced stay
+    /// live until that write is durable.
     pub(crate) fn put_with(&mut self, group: RaftGroupId, turn: TurnNumber) {
         if let Some((_, by @ None)) = self.groups.get_mut(&group).and_then(|own| own.replaced.as_mut()) {
             *by = Some(turn);
         }
     }
 
-    /// Gives a group ground, the entries that were put and are not in its files being `pending`. Nothing
-    /// changes when one of them begins a new segment.
+    /// Gives a Raft group a direct-write region. `pending` yields the entries that were appended but are not
+    /// in its files yet. Does nothing if one of them starts a new segment.
     pub(crate) fn give<'a>(
         &mut self,
         group: RaftGroupId,
@@ -231,40 +239,42 @@ impl Places {
         own.ground = Some(ground);
     }
 
-    /// Blocks of the group's ground are allocated up to here.
+    /// Records that the group's direct-write region is preallocated up to `allocated_to`.
     pub(crate) fn extend(&mut self, group: RaftGroupId, allocated_to: u64) {
         if let Some(ground) = self.groups.get_mut(&group).and_then(|own| own.ground.as_mut()) {
             ground.allocated_to = ground.allocated_to.max(allocated_to);
         }
     }
 
-    /// The ground that a group has.
+    /// Returns the group's direct-write region, if it has one.
     pub(crate) fn ground(&self, group: RaftGroupId) -> Option<&Ground> {
         self.groups.get(&group)?.ground.as_ref()
     }
 
-    /// Takes a group's ground back. What is placed stays so.
+    /// Withdraws a group's direct-write region. Batches that were already written directly stay valid.
     pub(crate) fn take_back(&mut self, group: RaftGroupId) {
         if let Some(own) = self.groups.get_mut(&group) {
             own.ground = None;
         }
     }
 
-    /// What a start has found of a group.
+    /// Restores the directly written batches that recovery found for a group.
     pub(crate) fn restore(&mut self, group: RaftGroupId, placed: Vec<Placed>) {
         let Some(last) = placed.last().map(|last| last.place) else { return };
         let fresh = (last.segment_base, last.end().next_multiple_of(BLOCK as u64));
         self.groups.insert(group, GroupPlaces { fresh, placed: placed.into(), ..GroupPlaces::default() });
     }
 
-    /// What is placed and not yet in the files as a whole, when all turns up to `durable` are.
+    /// Returns the directly written batches that write-behind has not completed yet, given that all WAL
+    /// writes up to `durable` are durable.
     pub(crate) fn placed(&self, group: RaftGroupId, durable: TurnNumber) -> PlacedBehind {
         let Some(own) = self.groups.get(&group) else { return PlacedBehind::default() };
         let replaced = own.replaced.filter(|(_, by)| by.is_none_or(|turn| turn > durable));
         PlacedBehind::new(own.placed.iter().copied().collect(), replaced.map_or(0, |(end, _)| end))
     }
 
-    /// The files hold the group's log up to this entry. Gives the bytes of it that were placed.
+    /// Records that the group's files are complete up to `index`. Returns how many of the newly completed
+    /// bytes were written directly.
     pub(crate) fn written(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
         let Some(own) = self.groups.get_mut(&group) else { return 0 };
         let mut bytes = 0;
@@ -276,20 +286,20 @@ impl Places {
         bytes
     }
 
-    /// The group is gone, or its log begins anew.
+    /// Forgets a group that was removed or whose Raft log was reset.
     pub(crate) fn remove(&mut self, group: RaftGroupId) {
         self.groups.remove(&group);
     }
 }
 
-/// Blocks that a turn writes into a partition's file.
+/// Blocks that are written directly to a partition file as part of a WAL write.
 #[derive(Clone, Debug)]
 pub struct PlacedWrite {
     /// The file.
     pub file: Arc<PlacedFile>,
-    /// Where they go: a multiple of 4 KiB.
+    /// File position of the blocks, a multiple of 4 KiB.
     pub position: u64,
-    /// As many whole blocks.
+    /// The data, a whole number of blocks.
     pub data: Bytes,
 }
 

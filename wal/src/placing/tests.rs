@@ -1,4 +1,4 @@
-//! One partition's log and files through crashes at any write, with large batches placed into its files.
+//! Tests one partition's WAL and files with direct writes of large batches, crashing at any write.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -37,34 +37,35 @@ fn identity() -> PartitionIdentity {
     PartitionIdentity { topic: "orders".into(), partition: 3, topic_id: [9; 16], group: GROUP }
 }
 
-/// Disks whose lives are tried.
+/// Number of seeds to test.
 const SEEDS: u64 = 50;
 
 /// The machine has stopped.
 #[derive(Debug)]
 struct Stopped;
 
-/// A replica that is alone with its disk; which of its entries are committed is drawn.
+/// One run of a single replica, from startup to a crash. The commit index advances randomly.
 struct Life {
     disk: SimDisk,
     wal: ShardWal,
     files: PartitionLog,
-    /// The log from its first entry on.
+    /// The Raft log, from its first entry on.
     log: Vec<LogEntry>,
     term: Term,
     committed: RaftIndex,
-    /// The log as each turn leaves it.
+    /// The Raft log after each WAL write.
     after: BTreeMap<TurnNumber, Vec<LogEntry>>,
     in_flight: Option<TurnWrite>,
-    /// The turn of the checkpoint that names the active segment, and that segment.
+    /// The WAL write of the checkpoint that refers to the active segment, and that segment's base offset.
     checkpoint: Option<(TurnNumber, KafkaOffset)>,
     rng: SmallRng,
-    /// Batches that were placed.
+    /// Number of direct writes.
     placed: usize,
 }
 
 impl Life {
-    /// Goes on with what a crash has left. `known` is the log as each turn had left it, the durable one first.
+    /// Recovers from the disk that a crash left. `known` is the Raft log after each WAL write, starting with
+    /// the last durable one.
     fn begin(
         disk: SimDisk,
         seed: u64,
@@ -79,8 +80,8 @@ impl Life {
         assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
         let durable = known.keys().next().copied().unwrap_or_default();
         let last_turn = recovered.last_turn;
-        assert!(last_turn >= durable, "turn {durable} was durable, {last_turn} is the last");
-        // What comes after it never was, whatever becomes of this start.
+        assert!(last_turn >= durable, "WAL write {durable} was durable, but {last_turn} is the last");
+        // Later WAL writes are lost permanently, even if this startup fails.
         let expected = known.range(..=last_turn).next_back().map_or_else(Vec::new, |(_, log)| log.clone());
         *known = BTreeMap::from([(last_turn, expected.clone())]);
         let mut wal = ShardWal::open(&disk, config.clone(), &mut recovered).map_err(|_| Stopped)?;
@@ -106,8 +107,8 @@ impl Life {
         }
         let names =
             |log: &[LogEntry]| -> Vec<_> { log.iter().map(|entry| (entry.index, entry.term)).collect() };
-        assert_eq!(names(&log), names(&expected), "after turn {last_turn}");
-        assert!(log == expected, "an entry has other bytes");
+        assert_eq!(names(&log), names(&expected), "after WAL write {last_turn}");
+        assert!(log == expected, "an entry has different bytes");
         let term = Term(log.last().map_or(1, |entry| entry.term.0));
         let after = BTreeMap::from([(wal.durable_turn(), log.clone())]);
         assert!(found.commit <= committed && files.written().index <= committed);
@@ -119,7 +120,7 @@ impl Life {
         Ok(life)
     }
 
-    /// What is written behind reads as it was put.
+    /// Checks that the file holds exactly the entries that write-behind wrote.
     fn check_files(&self) {
         let written = self.files.written();
         let all = self.disk.contents(&crate::partition::log_path(
@@ -161,7 +162,7 @@ impl Life {
         self.files.finished(done).map_err(|_| Stopped)
     }
 
-    /// The last entry that is durable whatever happens.
+    /// Returns the last entry that is certain to survive a crash.
     fn durable(&self) -> RaftIndex {
         let log = self.after.range(..=self.wal.durable_turn()).next_back().map(|(_, log)| log);
         let same = log.into_iter().flatten().zip(&self.log).take_while(|(old, new)| old.term == new.term);
@@ -218,7 +219,7 @@ impl Life {
         let (from, to) = (self.files.written().index.0 as usize, self.committed.0 as usize);
         self.files.set_placed(self.wal.placed(GROUP));
         let entries = self.log[from..to].to_vec();
-        // Administrators may change it at any time.
+        // An administrator may change the segment size at any time.
         let segment_bytes = POLICY.segment_bytes >> self.rng.random_range(0..2);
         let policy = RollPolicy { segment_bytes, ..POLICY };
         if let Some(job) = self.files.append(&entries, policy, 0, &mut |_| None) {
@@ -232,7 +233,7 @@ impl Life {
         Ok(())
     }
 
-    /// The steps to ground, as a shard takes them.
+    /// Takes the next step toward a direct-write region, as a shard does.
     fn prepare(&mut self) -> Result<(), Stopped> {
         let written = self.files.written();
         let synced = self.files.synced();
@@ -260,7 +261,7 @@ impl Life {
         Ok(())
     }
 
-    /// Now and then, the frames of these entries in the log, if all are there.
+    /// Randomly returns `None`, or the WAL frames of these entries if all of them exist.
     fn frames(&mut self, entries: &[LogEntry]) -> Result<Option<Vec<EntryFrame>>, Stopped> {
         if self.rng.random_bool(0.7) {
             return Ok(None);
@@ -289,7 +290,8 @@ impl Life {
         }
         for (group, range) in needs.rewrite_entries {
             let entries = self.log[*range.start() as usize - 1..*range.end() as usize].to_vec();
-            // As a shard does it that does not serve the group, and has not read its batches.
+            // Copying frames is what a shard does when it does not serve the group and has not read its
+            // batches.
             match self.frames(&entries)? {
                 Some(frames) => self.wal.rewrite_frames(group, &frames),
                 None => self.wal.rewrite_entries(group, self.committed, &entries),
@@ -302,11 +304,11 @@ impl Life {
     }
 }
 
-/// Tells which seed has failed.
+/// Prints the seed if the test panics.
 struct Seed(u64);
 
 impl Drop for Seed {
-    #[expect(clippy::print_stdout, reason = "the seed is what a person needs to see")]
+    #[expect(clippy::print_stdout, reason = "the seed is needed to reproduce a failure")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("with seed {}", self.0);
@@ -314,7 +316,7 @@ impl Drop for Seed {
     }
 }
 
-/// Some lives on one disk, each ended by a crash. Gives how many batches were placed.
+/// Performs several runs on one disk, each ended by a crash. Returns the number of direct writes.
 fn lives(seed: u64) -> usize {
     let _seed = Seed(seed);
     let mut rng = SmallRng::seed_from_u64(seed);
@@ -324,7 +326,7 @@ fn lives(seed: u64) -> usize {
         disk.crash_after(rng.random_range(5..400));
         if let Ok(mut life) = Life::begin(disk.clone(), rng.random(), &mut known, committed) {
             while life.step().is_ok() {}
-            assert!(life.disk.has_crashed(), "nothing else ends a life");
+            assert!(life.disk.has_crashed(), "only a crash ends a run");
             (known, placed, committed) = (life.after, placed + life.placed, life.committed);
         }
         let survival = [Survival::SyncedOnly, Survival::Random, Survival::All][rng.random_range(0..3)];
@@ -334,15 +336,15 @@ fn lives(seed: u64) -> usize {
 }
 
 #[test]
-fn what_is_durable_outlives_a_crash_at_any_write() {
+fn durable_entries_survive_a_crash_at_any_write() {
     let placed: usize = (0..SEEDS).map(lives).sum();
-    assert!(placed > 100, "{placed} batches were placed");
+    assert!(placed > 100, "{placed} batches were written directly");
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "how quickly each was found")]
-fn the_lives_find_planted_bugs() {
-    // With each the seed to begin with: one that found it once, so that the suite is quick.
+#[expect(clippy::print_stdout, reason = "reports which seed found each bug")]
+fn crash_runs_detect_planted_bugs() {
+    // Each bug starts at a seed that has detected it before, to keep the suite fast.
     for (bug, first) in [
         (Bug::PlacedUnchecked, 26),
         (Bug::PlacedNotSynced, 3),

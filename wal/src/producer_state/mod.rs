@@ -1,26 +1,26 @@
-//! What a partition knows of its producers (KIP-98): the batches of idempotent ones, so that a batch sent
-//! twice is stored once, and their transactions (`transactions.rs`).
+//! The producer state of a partition (KIP-98): the recent batches of idempotent producers, so that a batch
+//! sent twice is stored once, and their transactions (`transactions.rs`).
 //!
 //! Owned by the partition, on its shard; pure. Every replica calls [`ProducerTable::apply`] for each
-//! committed batch, in log order, also at replay; only a leader calls [`ProducerTable::check`] and
+//! committed batch in log order, including during replay. Only a leader calls [`ProducerTable::check`] and
 //! [`ProducerTable::propose`].
 //!
-//! Per producer id there is *applied* state, the epoch and the last five batches, and on a leader the batches
-//! *in flight*, proposed but not committed. A batch is judged against the newest of both. A duplicate of an
-//! applied batch gets that batch's offset at once; a duplicate of one in flight must wait for the very same
-//! entry (index, term), for until that is committed the original may yet be lost, and an acknowledgement now
-//! would be of nothing.
+//! Each producer id has *applied* state: the epoch and the last five batches. On a leader it also has batches
+//! *in flight*, which are proposed but not committed. A new batch is checked against the newest of both. A
+//! duplicate of an applied batch gets that batch's offset immediately. A duplicate of an in-flight batch must
+//! wait for that exact entry (index, term), because the original can still be lost until it is committed.
 //!
-//! Invariants
-//! - At most [`BATCHES_KEPT`] applied batches a producer, their sequence ranges adjoining, oldest first.
-//! - Applying a batch never removes a producer. A full table makes the leader reject new producers
-//!   ([`ProducerTable::is_full`]); one with batches in flight or an open transaction never expires.
-//! - The state cut back to an offset ([`ProducerTable::forget_from`]), followed by the batches from that
-//!   offset on, is the same state again. Restart and catch-up both rely on this.
+//! Invariants:
+//! - Each producer has at most [`BATCHES_KEPT`] applied batches, oldest first, with contiguous sequence
+//!   ranges.
+//! - Applying a batch never removes a producer. When the table is full, the leader rejects new producers
+//!   ([`ProducerTable::is_full`]). A producer with batches in flight or an open transaction never expires.
+//! - Rolling the state back to an offset ([`ProducerTable::forget_from`]) and applying the batches from that
+//!   offset on yields the same state again. Restart and catch-up both rely on this.
 //! - `in_flight` lists exactly the entries in the producers' own queues.
-//! - A new leader judges nothing before it has applied all entries of earlier terms (core/docs/safety.md,
-//!   rule 11), so what [`ProducerTable::abandon_in_flight`] forgets has been applied, or is gone from the
-//!   log, by the next check.
+//! - A new leader checks no batch before it has applied all entries of earlier terms (core/docs/safety.md,
+//!   rule 11). By the next check, every batch that [`ProducerTable::abandon_in_flight`] forgot has therefore
+//!   been applied or removed from the Raft log.
 
 mod producer;
 mod snapshot;
@@ -41,15 +41,17 @@ use crate::planted::{Bug, is_planted};
 use crate::records::Marker;
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
-/// Applied batches kept a producer: clients send at most five at once
+/// Number of applied batches kept per producer. Clients have at most five in flight
 /// (`max.in.flight.requests.per.connection`).
 pub const BATCHES_KEPT: usize = 5;
-/// Default limit of producers per partition: about 600 MB of memory. One batch of each fits a Raft snapshot.
+/// Default limit of producers per partition, which take about 600 MB of memory. One batch per producer fits
+/// in a Raft snapshot.
 pub const PRODUCERS_MAX_DEFAULT: usize = 2_000_000;
-/// `producer.id.expiration.ms` unless told otherwise: a day.
+/// Default of `producer.id.expiration.ms`: one day.
 pub const EXPIRATION_MS_DEFAULT: i64 = 86_400_000;
 
-/// Sequence numbers wrap at 2^31: within half of that a batch is ahead of another, beyond it behind.
+/// Maximum distance at which one sequence number counts as ahead of another: half of 2^31, where sequence
+/// numbers wrap. At a greater distance it counts as behind.
 const AHEAD_MAX: i32 = 1 << 30;
 /// Size at which the table evicts with [`Bug::ProducersEvicted`].
 const PLANTED_PRODUCERS_MAX: usize = 2;
@@ -69,42 +71,46 @@ impl Default for ProducerLimits {
     }
 }
 
-/// What to do with a produced batch.
+/// The result of checking a produced batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProducerCheck {
-    /// Propose it.
+    /// The batch is new and may be proposed.
     New,
-    /// It is in the log already and committed: answer as the first time, with no error.
+    /// The batch is already committed. Send the same successful response as the first time.
     Duplicate {
         /// The original's base offset.
         base_offset: KafkaOffset,
-        /// The original's max timestamp: the log append time to answer, where the topic has that.
+        /// The original's max timestamp, which is the log append time in the response if the topic uses
+        /// LogAppendTime.
         timestamp: i64,
     },
-    /// It has been proposed already. Answer when, and only if, that entry is committed in that term.
+    /// The batch has already been proposed. Acknowledge it if and only if that entry is committed in that
+    /// term.
     DuplicateInFlight {
-        /// The original's entry.
+        /// The original's Raft index.
         index: RaftIndex,
-        /// And its term.
+        /// The original's term.
         term: Term,
         /// The original's base offset.
         base_offset: KafkaOffset,
         /// The original's max timestamp.
         timestamp: i64,
     },
-    /// A gap, or older than the batches kept: OUT_OF_ORDER_SEQUENCE_NUMBER (45).
+    /// The sequence number leaves a gap, or is older than the kept batches: OUT_OF_ORDER_SEQUENCE_NUMBER
+    /// (45).
     OutOfOrder {
-        /// The base sequence that is due.
+        /// The expected base sequence.
         expected: i32,
     },
-    /// A newer incarnation of the producer has written: INVALID_PRODUCER_EPOCH (47).
+    /// The producer has already written with a newer epoch: INVALID_PRODUCER_EPOCH (47).
     InvalidEpoch {
         /// The newest epoch known.
         current: i16,
     },
-    /// It would begin a transaction here, of which the transaction's coordinator has not been asked.
+    /// The batch would start a transaction in this partition that has not been verified with the transaction
+    /// coordinator.
     NotAdmitted,
-    /// A transaction of the producer is open, and this is no part of it: INVALID_TXN_STATE (48).
+    /// The batch is not transactional, but its producer has an open transaction: INVALID_TXN_STATE (48).
     OutsideTransaction,
 }
 
@@ -117,20 +123,21 @@ pub struct ProducerTable {
     in_flight: BTreeMap<RaftIndex, i64>,
     /// The log start offset.
     log_start: KafkaOffset,
-    /// Below this offset everything is in the state already, whatever is applied again.
+    /// The state already reflects all batches below this offset, so reapplying them has no effect.
     as_of: KafkaOffset,
-    /// Where each open transaction began.
+    /// First offset and producer id of each open transaction.
     open: BTreeSet<(KafkaOffset, i64)>,
-    /// In the order of their markers.
+    /// The aborted transactions, in the order of their markers.
     aborted: VecDeque<AbortedTransaction>,
-    /// No aborted transaction spans more offsets: bounds the search for those of a fetch.
+    /// Largest offset span of any aborted transaction. Bounds the search for the aborted transactions of a
+    /// fetch.
     aborted_span_max: i64,
-    /// Where this replica leads: the producers that wait for their transactions' coordinators, or may begin.
+    /// On the leader: pending and granted transaction verifications, by producer id.
     admissions: BTreeMap<i64, Admission>,
     admission_count: u64,
 }
 
-/// What is applied of a producer.
+/// The applied state of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerView {
     /// Its id.
@@ -143,7 +150,7 @@ pub struct ProducerView {
     pub last_timestamp: i64,
     /// The epoch of the transaction coordinator that wrote its last marker; −1 for none.
     pub coordinator_epoch: i32,
-    /// Where its open transaction began.
+    /// First offset of its open transaction.
     pub transaction_start: Option<KafkaOffset>,
 }
 
@@ -154,12 +161,12 @@ impl ProducerTable {
         Self { limits, ..Self::default() }
     }
 
-    /// Changes the bounds, as a config change does. Takes effect at the next expiry and insert.
+    /// Changes the limits after a config change. Takes effect at the next expiry or insert.
     pub fn set_limits(&mut self, limits: ProducerLimits) {
         self.limits = limits;
     }
 
-    /// Known producers, including those with nothing but a batch in flight.
+    /// Returns the number of known producers, including those that have only an in-flight batch.
     #[must_use]
     pub fn len(&self) -> usize {
         self.producers.len()
@@ -177,16 +184,16 @@ impl ProducerTable {
         self.producers.contains_key(&producer_id)
     }
 
-    /// Whether there is nothing to be kept.
+    /// Whether there is no state to persist.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty() && self.aborted.is_empty()
     }
 
-    /// Judges a batch that this leader has received. Changes nothing.
+    /// Checks a batch that this leader has received. Does not modify the table.
     ///
-    /// As in Kafka, the first batch of a producer that is not known may have any sequence number: its state
-    /// may have expired, or gone with deleted records.
+    /// As in Kafka, the first batch of an unknown producer may have any sequence number, because its state
+    /// may have expired or been deleted with its records.
     #[must_use]
     pub fn check(&self, info: &BatchInfo) -> ProducerCheck {
         match self.check_sequence(info) {
@@ -215,7 +222,7 @@ impl ProducerTable {
             return ProducerCheck::InvalidEpoch { current: epoch };
         }
         if info.producer_epoch > epoch {
-            // A new incarnation begins at 0, unless none was known before it.
+            // A new epoch must start at sequence 0, unless no earlier epoch is known.
             return match info.base_sequence {
                 0 => ProducerCheck::New,
                 _ if epoch == NO_PRODUCER_EPOCH => ProducerCheck::New,
@@ -233,14 +240,14 @@ impl ProducerTable {
         }
     }
 
-    /// Whether anything of the producer is known in this epoch.
+    /// Whether `epoch` is the producer's newest known epoch.
     #[must_use]
     pub fn knows_epoch(&self, producer_id: i64, epoch: i16) -> bool {
         self.producers.get(&producer_id).is_some_and(|producer| producer.newest_epoch() == epoch)
     }
 
-    /// Whether batches of the producer come before this one that are not known here: by the sequence number
-    /// that is due, or, of a producer that is not known or has a newer epoch, by one above 0.
+    /// Whether this batch is ahead of earlier batches that have not arrived here: its base sequence is above
+    /// the expected one. For an unknown producer or a newer epoch, the expected sequence is 0.
     #[must_use]
     pub fn is_ahead(&self, info: &BatchInfo) -> bool {
         if !is_tracked(info) {
@@ -255,11 +262,12 @@ impl ProducerTable {
         (1..=AHEAD_MAX).contains(&distance)
     }
 
-    /// Notes a batch that [`Self::check`] found new and raft has accepted at (`index`, `term`). `info` has
-    /// its assigned base offset.
+    /// Records a batch that [`Self::check`] found to be new and that Raft has accepted at (`index`, `term`).
+    /// `info` contains its assigned base offset.
     ///
     /// # Panics
-    /// When something is in flight at `index` or above: a truncation or the loss of leadership was not told.
+    /// If an entry is in flight at or above `index`, which means that a truncation or a loss of leadership
+    /// was not reported.
     pub fn propose(&mut self, info: &BatchInfo, index: RaftIndex, term: Term) {
         if !is_tracked(info) {
             return;
@@ -285,11 +293,11 @@ impl ProducerTable {
         push_sparingly(&mut self.producer_mut(producer_id).in_flight, flying);
     }
 
-    /// Takes a committed batch into the state. Called on every replica, in log order, also at replay.
-    /// `wall_ms` is the time now; at replay that too, which only makes a producer live longer.
+    /// Applies a committed batch. Called on every replica in log order, including during replay. `wall_ms` is
+    /// always the current time; during replay, this only delays a producer's expiry.
     ///
-    /// A batch that the state has already changes nothing: a replay may begin before the place that a
-    /// snapshot was taken at.
+    /// A batch that is already part of the state has no effect, so a replay may begin before the offset of a
+    /// snapshot.
     pub fn apply(&mut self, info: &BatchInfo, index: RaftIndex, wall_ms: i64) {
         self.settle_in_flight(index);
         if info.base_offset < self.as_of || !is_tracked(info) {
@@ -317,7 +325,7 @@ impl ProducerTable {
         }
     }
 
-    /// As [`Self::apply`], for any committed batch; gives the marker that it is, if it is one.
+    /// Like [`Self::apply`], but also handles transaction markers. Returns the marker if the batch is one.
     pub fn apply_any(
         &mut self,
         info: &BatchInfo,
@@ -336,27 +344,27 @@ impl ProducerTable {
         Some(marker)
     }
 
-    /// Says that the state holds everything below an offset.
+    /// Declares that the state reflects all batches below `offset`.
     #[must_use]
     pub fn as_of(mut self, offset: KafkaOffset) -> Self {
         self.as_of = offset;
         self
     }
 
-    /// The producer, which is being applied to.
+    /// Returns the producer and updates its last activity time.
     fn used(&mut self, producer_id: i64, wall_ms: i64) -> &mut Producer {
         let producer = self.producer_mut(producer_id);
         producer.applied_wall_ms = wall_ms;
         producer
     }
 
-    /// Forgets every batch in flight: leadership is lost.
+    /// Forgets every batch in flight, after a loss of leadership.
     pub fn abandon_in_flight(&mut self) {
         self.admissions.clear();
         self.abandon_in_flight_from(RaftIndex(0));
     }
 
-    /// Forgets the batches in flight at `index` and above: the log has been truncated there.
+    /// Forgets the batches in flight at or above `index`, after the Raft log was truncated there.
     pub fn abandon_in_flight_from(&mut self, index: RaftIndex) {
         let abandoned = self.in_flight.split_off(&index);
         for producer_id in abandoned.into_values() {
@@ -366,9 +374,9 @@ impl ProducerTable {
         }
     }
 
-    /// Cuts the state back: forgets the batches that reach `end` or beyond, and what happened to transactions
-    /// at `start` or later. An aborted transaction that spans `start` is open again, so that its marker lists it
-    /// with its first offset. Applying the log from `start` on restores everything.
+    /// Rolls the state back: forgets the batches that reach `end` or beyond, and all transaction events at or
+    /// after `start`. An aborted transaction that spans `start` is reopened, so that reapplying its marker
+    /// records its first offset again. Applying the partition log from `start` on restores everything.
     pub fn forget_from(&mut self, end: KafkaOffset, start: KafkaOffset) {
         self.as_of = KafkaOffset(0);
         self.open.retain(|(first, _)| *first < start);
@@ -382,7 +390,7 @@ impl ProducerTable {
             if is_planted(Bug::AbortedForgotten) {
                 break;
             }
-            // It may have expired since its marker.
+            // The producer may have expired since the marker was written.
             let producer = self.producers.entry(producer_id).or_insert_with(Producer::blank);
             producer.epoch = producer.epoch.max(0);
             producer.transaction_start = Some(first_offset);
@@ -396,8 +404,8 @@ impl ProducerTable {
         });
     }
 
-    /// The applied state that the log from `offset` on cannot restore: what has to be stored elsewhere when the
-    /// log below `offset` is deleted.
+    /// Returns the applied state that replaying from `offset` cannot restore. It must be stored elsewhere
+    /// when the partition log below `offset` is deleted.
     #[must_use]
     pub fn below(&self, offset: KafkaOffset) -> Self {
         let needed = self.producers.iter().filter(|(_, producer)| producer.has_state_below(offset));
@@ -430,7 +438,7 @@ impl ProducerTable {
         with_more.map(|producer| drop(producer.batches.drain(..producer.batches.len() - 1))).count()
     }
 
-    /// The producers of which something is applied, by id.
+    /// Returns the producers that have applied state, ordered by id.
     pub fn views(&self) -> impl Iterator<Item = ProducerView> {
         let known = self.producers.iter().filter(|(_, producer)| producer.epoch != NO_PRODUCER_EPOCH);
         known.map(|(producer_id, producer)| {
@@ -446,30 +454,31 @@ impl ProducerTable {
         })
     }
 
-    /// Where the last applied batch of each producer begins.
+    /// Returns the base offset of each producer's last applied batch.
     #[must_use]
     pub fn last_batches(&self) -> BTreeMap<i64, KafkaOffset> {
         let last = |(id, producer): (&i64, &Producer)| Some((*id, producer.batches.back()?.base_offset));
         self.producers.iter().filter_map(last).collect()
     }
 
-    /// For each producer, the offset of the oldest batch or marker that its state rests on. Compaction keeps the
-    /// producer's batch headers and markers from there on, so that a replica filled from a compacted log gets
-    /// the same state.
+    /// Returns, for each producer, the offset of the oldest batch or marker that its state depends on.
+    /// Compaction keeps the producer's batch headers and markers from there on, so that a replica filled from
+    /// a compacted log gets the same state.
     #[must_use]
     pub fn oldest_batches(&self) -> BTreeMap<i64, KafkaOffset> {
         self.producers.iter().filter_map(|(id, producer)| Some((*id, producer.offsets().min()?))).collect()
     }
 
-    /// Forgets producers idle for `producer.id.expiration.ms`; gives how many. To be called every ten minutes
-    /// or so.
+    /// Removes the producers that have been idle for `producer.id.expiration.ms`, and returns their number.
+    /// Call this about every ten minutes.
     pub fn expire(&mut self, wall_ms: i64) -> usize {
         self.remove_older(wall_ms, |producer| producer.applied_wall_ms)
     }
 
-    /// Forgets the producers whose last *record timestamp* is older than `producer.id.expiration.ms`, as Kafka
-    /// does; returns how many. For a table at its limit only: clients choose timestamps, but a replica that was
-    /// filled from an old log has no other way to tell that its producers are long gone.
+    /// Removes the producers whose last *record timestamp* is older than `producer.id.expiration.ms`, as
+    /// Kafka does, and returns their number. Use this only when the table is full, because clients choose the
+    /// timestamps. A replica that was filled from an old partition log has no other way to detect that its
+    /// producers are long inactive.
     pub fn evict_by_timestamp(&mut self, wall_ms: i64) -> usize {
         // A batch that compaction has emptied has no timestamp.
         let time_ms = |producer: &Producer| match producer.last_timestamp {
@@ -488,7 +497,7 @@ impl ProducerTable {
         before - self.producers.len()
     }
 
-    /// Takes the entry at `index`, and any below, out of what is in flight.
+    /// Removes the in-flight entries at or below `index`.
     fn settle_in_flight(&mut self, index: RaftIndex) {
         while let Some(first) = self.in_flight.first_entry() {
             if *first.key() > index {
@@ -517,7 +526,7 @@ impl ProducerTable {
     }
 }
 
-/// Whether a batch bears on this table: it has a producer id, is no marker, and has sequence numbers or is
+/// Whether a batch affects this table: it has a producer id, is not a marker, and has sequence numbers or is
 /// part of a transaction.
 fn is_tracked(info: &BatchInfo) -> bool {
     info.has_producer_id() && !info.is_control() && (info.base_sequence >= 0 || info.is_transactional())

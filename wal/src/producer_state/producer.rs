@@ -1,4 +1,4 @@
-//! One producer id: what of it is applied, and, on a leader, what is on its way.
+//! The state of one producer id: its applied state and, on a leader, its entries in flight.
 
 use std::collections::VecDeque;
 
@@ -17,12 +17,12 @@ pub(super) struct Producer {
     pub(super) epoch: i16,
     /// Epoch of the transaction coordinator that wrote the last marker; −1 for none.
     pub(super) coordinator_epoch: i32,
-    /// Where the open transaction began.
+    /// First offset of the open transaction.
     pub(super) transaction_start: Option<KafkaOffset>,
     /// Applied batches of `epoch`, oldest first.
     pub(super) batches: VecDeque<AppliedBatch>,
     pub(super) in_flight: VecDeque<InFlight>,
-    /// The highest timestamp in what was applied last; −1 for none.
+    /// The highest timestamp of the last applied batch or marker; −1 for none.
     pub(super) last_timestamp: i64,
     /// Wall clock of the last apply. Not the batch's own timestamp, which the client chooses.
     pub(super) applied_wall_ms: i64,
@@ -56,7 +56,7 @@ pub(super) struct InFlight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flying {
     Batch {
-        /// None for offsets that are committed in a transaction.
+        /// `None` for transactional offset commits.
         sequences: Option<SequenceRange>,
         base_offset: KafkaOffset,
         timestamp: i64,
@@ -73,14 +73,14 @@ pub(super) struct SequenceRange {
 }
 
 impl SequenceRange {
-    /// Of a batch; none where it has no sequence numbers.
+    /// Returns the range of a batch, or `None` if it has no sequence numbers.
     pub(super) fn of(info: &BatchInfo) -> Option<Self> {
         (info.base_sequence >= 0).then(|| Self { first: info.base_sequence, last: info.last_sequence() })
     }
 }
 
 impl Producer {
-    /// One of which nothing is known yet.
+    /// Creates a producer with no state.
     pub(super) fn blank() -> Self {
         Self {
             epoch: NO_PRODUCER_EPOCH,
@@ -118,7 +118,7 @@ impl Producer {
         self.epoch == NO_PRODUCER_EPOCH && !self.is_held()
     }
 
-    /// Whether it must stay whatever its age.
+    /// Whether the producer must not expire, regardless of its age.
     pub(super) fn is_held(&self) -> bool {
         !self.in_flight.is_empty() || self.transaction_start.is_some()
     }
@@ -127,7 +127,7 @@ impl Producer {
         self.in_flight.back().map_or(self.epoch, |flying| flying.epoch)
     }
 
-    /// The newest sequence numbers of the newest epoch; none when nothing of it has been kept.
+    /// Returns the last sequence range of the newest epoch, or `None` if no batch of that epoch is kept.
     fn newest_sequences(&self) -> Option<SequenceRange> {
         let epoch = self.newest_epoch();
         let of_epoch = self.in_flight.iter().rev().take_while(|flying| flying.epoch == epoch);
@@ -139,12 +139,12 @@ impl Producer {
         flying.next().or_else(applied)
     }
 
-    /// The base sequence due next in the newest epoch; 0 when nothing of it has been kept.
+    /// Returns the next expected base sequence in the newest epoch, or 0 if no batch of that epoch is kept.
     pub(super) fn next_sequence(&self) -> i32 {
         self.newest_sequences().map_or(0, |sequences| sequence_plus(sequences.last, 1))
     }
 
-    /// Whether the next batch would belong to a transaction that is open when all in flight is applied.
+    /// Whether a transaction will be open once all in-flight entries are applied.
     pub(super) fn is_in_transaction(&self) -> bool {
         let newest = self.in_flight.iter().rev().find_map(|flying| match flying.what {
             Flying::Marker(_) => Some(false),
@@ -153,7 +153,7 @@ impl Producer {
         newest.unwrap_or(self.transaction_start.is_some())
     }
 
-    /// The epoch of the newest coordinator that has ended a transaction of it.
+    /// Returns the epoch of the newest coordinator that has ended one of this producer's transactions.
     pub(super) fn newest_coordinator_epoch(&self) -> i32 {
         let newest = self.in_flight.iter().rev().find_map(|flying| match flying.what {
             Flying::Marker(marker) => Some(marker.coordinator_epoch),
@@ -165,13 +165,14 @@ impl Producer {
     /// The batch that this one repeats: same epoch, same first and last sequence number.
     pub(super) fn find_duplicate(&self, info: &BatchInfo) -> Option<ProducerCheck> {
         let wanted = SequenceRange::of(info);
-        // With write caching many batches are in flight, and the next one in sequence repeats none of them.
+        // With write caching, many batches are in flight. The next batch in sequence cannot be a duplicate,
+        // so skip the search.
         let is_next =
             self.newest_epoch() == info.producer_epoch && info.base_sequence == self.next_sequence();
         if is_next && self.in_flight.len() > BATCHES_KEPT {
             return None;
         }
-        // Newest first: a retry is nearly always of a recent one.
+        // Newest first, because a retry nearly always repeats a recent batch.
         let in_flight = self.in_flight.iter().rev();
         for flying in in_flight.take_while(|flying| flying.epoch == info.producer_epoch) {
             if let Flying::Batch { sequences, base_offset, timestamp, .. } = flying.what
@@ -189,7 +190,7 @@ impl Producer {
         Some(ProducerCheck::Duplicate { base_offset, timestamp })
     }
 
-    /// What is applied from now on is of this epoch.
+    /// Switches the applied state to this epoch.
     pub(super) fn enter_epoch(&mut self, epoch: i16) {
         if self.epoch != epoch {
             self.batches.clear();
@@ -206,8 +207,8 @@ impl Producer {
     }
 }
 
-/// Appends to a producer's queue. The first element gets room for itself alone: most of a million producers
-/// send one batch.
+/// Appends to a producer's queue. The first push reserves capacity for only one element, because when there
+/// are a million producers, most of them send only one batch.
 pub(super) fn push_sparingly<T>(queue: &mut VecDeque<T>, element: T) {
     if queue.capacity() == 0 {
         queue.reserve_exact(1);

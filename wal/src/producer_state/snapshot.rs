@@ -1,5 +1,5 @@
-//! A [`ProducerTable`] as a file: Kafka's own `.snapshot` format, version 1, so that `kafka-dump-log` reads
-//! it.
+//! The file format of a [`ProducerTable`]: Kafka's `.snapshot` format, version 1, so that `kafka-dump-log`
+//! can read it.
 //!
 //! ```text
 //! version i16 = 1 | crc u32 (CRC-32C of all that follows) | count i32 |
@@ -8,14 +8,15 @@
 //! | { producer id i64 | first offset i64 | marker's offset i64 } for each aborted transaction
 //! ```
 //!
-//! Big-endian. Kafka writes one entry a producer, and so forgets four of its five batches with each restart.
-//! Here a producer has an entry for each batch kept, oldest first: Kafka's reader lets the last one of an id
-//! win, which is the very one that it would have written, and our own puts the five together again. The
-//! aborted transactions, which Kafka keeps elsewhere, stand after what its reader looks at: they must be as
-//! old as the rest.
+//! All integers are big-endian. Kafka writes one entry per producer, and so forgets four of the five batches
+//! at each restart. chronik writes one entry per kept batch, oldest first. Kafka's reader uses the last entry
+//! of each id, which is the entry that Kafka would have written; chronik's reader restores all five.
 //!
-//! Two kinds of entry have the sequence number −1 and stand before the batches of their producer, so that a
-//! reader which does not know them loses nothing:
+//! Kafka stores aborted transactions in other files. Here they are in the snapshot, because they must be
+//! consistent with the producer entries. They follow the part that Kafka's reader parses.
+//!
+//! Two special kinds of entry have the sequence number −1. They precede their producer's batches, so that a
+//! reader that does not know them loses nothing:
 //!
 //! | offset delta | last offset | timestamp |
 //! |---|---|---|
@@ -36,12 +37,13 @@ use crate::batch::NO_SEQUENCE;
 use crate::types::KafkaOffset;
 
 const VERSION: i16 = 1;
-/// Where the bytes begin that the CRC covers: with the count.
+/// Position of the first byte that the CRC covers, which is the count field.
 const CRC_START: usize = 6;
 const ENTRIES_START: usize = 10;
-/// Offset delta of an entry that tells when producers were last active.
+/// The offset delta that marks an activity entry, which records when producers were last active.
 const ACTIVITY_DELTA: i32 = -1;
-/// Such entries per `producer.id.expiration.ms`: a restart delays an expiry by one such share at most.
+/// Number of activity entries per `producer.id.expiration.ms`. A restart delays an expiry by at most one such
+/// interval.
 const ACTIVITY_STEPS: i64 = 64;
 
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -80,40 +82,40 @@ const _: () = assert!(size_of::<FileEntry>() == 46);
 /// Why a producer snapshot cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SnapshotError {
-    /// Not even a header, or not as many entries as it counts.
+    /// The file is shorter than a header, or its size does not match the entry count.
     #[error("producer snapshot is {have} bytes long where its header calls for {needed}")]
     WrongSize {
-        /// Bytes there are.
+        /// Actual size in bytes.
         have: usize,
-        /// Bytes that there should be.
+        /// Expected size in bytes.
         needed: usize,
     },
-    /// Written by something newer.
+    /// The file was written by a newer release.
     #[error("producer snapshot has version {version}; this release reads 1")]
     Version {
-        /// The field.
+        /// The version in the file.
         version: i16,
     },
     /// The bytes have changed since they were written.
     #[error("producer snapshot CRC-32C is {computed:#010x} but its header says {stored:#010x}")]
     BadCrc {
-        /// What the header says.
+        /// The CRC in the header.
         stored: u32,
-        /// What the bytes give.
+        /// The CRC computed from the bytes.
         computed: u32,
     },
-    /// Numbers that no producer state has.
-    #[error("producer snapshot entry {entry} is impossible: {reason}")]
+    /// An entry has invalid values.
+    #[error("producer snapshot entry {entry} is invalid: {reason}")]
     BadEntry {
-        /// Which, from 0.
+        /// Index of the entry, from 0.
         entry: usize,
-        /// What is wrong.
+        /// Description of the problem.
         reason: &'static str,
     },
 }
 
 impl ProducerTable {
-    /// The applied state as a snapshot file's bytes. What is in flight is not part of it.
+    /// Encodes the applied state as a snapshot file. In-flight entries are not included.
     #[must_use]
     pub fn encode_snapshot(&self) -> Vec<u8> {
         self.encode(Vec::new(), |_| true)
@@ -131,14 +133,15 @@ impl ProducerTable {
         self.encode(Vec::new(), |producer| producer.transaction_start.is_some())
     }
 
-    /// An upper bound of the size of a snapshot, but for a few entries; takes constant time.
+    /// Returns an upper bound on the size of a snapshot, ignoring a few extra entries. Takes constant time.
     #[must_use]
     pub fn snapshot_bytes_max(&self) -> usize {
         let entries = self.producers.len() * (BATCHES_KEPT + 1);
         entries * size_of::<FileEntry>() + self.aborted.len() * size_of::<AbortedEntry>()
     }
 
-    /// For each step of time: the lowest last offset, and the latest time, of the producers last active in it.
+    /// For each time interval, returns the lowest last offset and the latest activity time among the
+    /// producers that were last active in it.
     fn activity(&self) -> Vec<(KafkaOffset, i64)> {
         let step_ms = (self.limits.expiration_ms / ACTIVITY_STEPS).max(1);
         let mut steps: BTreeMap<i64, (KafkaOffset, i64)> = BTreeMap::new();
@@ -182,11 +185,11 @@ impl ProducerTable {
         bytes
     }
 
-    /// The table of a snapshot file. Where the file does not tell when a producer was last active, that is
-    /// `wall_ms`: the timestamps of records are the client's choice.
+    /// Decodes a table from a snapshot file. If the file does not record when a producer was last active,
+    /// `wall_ms` is used, because record timestamps are chosen by the client.
     ///
     /// # Errors
-    /// [`SnapshotError`]. The remedy is to replay the log from its start.
+    /// [`SnapshotError`]. The caller can then replay the partition log from its start.
     pub fn decode_snapshot(
         bytes: &[u8],
         limits: ProducerLimits,
@@ -241,8 +244,9 @@ impl ProducerTable {
         Ok(table)
     }
 
-    /// Gives each producer the latest time that an entry at or below its last offset has. Its own step is among
-    /// these entries, so it never expires early, even if the clock went back.
+    /// Sets each producer's activity time to the latest time among the activity entries at or below its last
+    /// offset. These include the entry of its own interval, so a producer never expires early, even if the
+    /// clock went backwards.
     fn restore_activity(&mut self, mut activity: Vec<(KafkaOffset, i64)>, wall_ms: i64) {
         activity.sort_unstable();
         let mut latest_ms = i64::MIN;
@@ -258,7 +262,7 @@ impl ProducerTable {
     }
 }
 
-/// The entries of a file whose version, size and CRC are right.
+/// Verifies the version, size and CRC of a file, and returns its entries.
 fn checked_entries(bytes: &[u8]) -> Result<(&[FileEntry], &[AbortedEntry]), SnapshotError> {
     let Ok((header, rest)) = FileHeader::ref_from_prefix(bytes) else {
         return Err(SnapshotError::WrongSize { have: bytes.len(), needed: ENTRIES_START });
@@ -282,7 +286,7 @@ fn checked_entries(bytes: &[u8]) -> Result<(&[FileEntry], &[AbortedEntry]), Snap
 }
 
 impl FileEntry {
-    /// The batch that it tells of, if it tells of one.
+    /// Returns the batch that this entry describes, if any.
     fn batch(&self) -> Result<Option<AppliedBatch>, &'static str> {
         let (last_offset, delta) = (self.last_offset.get(), self.offset_delta.get());
         let last_sequence = self.last_sequence.get();
@@ -292,7 +296,7 @@ impl FileEntry {
         if delta < 0 || last_sequence < 0 || i64::from(delta) > last_offset {
             return Err("negative sequence number, offset or offset delta");
         }
-        // Back over the wrap from 0 to 2^31−1, if the batch went over it.
+        // The mask handles a batch whose sequence numbers wrapped from 2^31−1 to 0.
         let first = (i64::from(last_sequence) - i64::from(delta)) & i64::from(i32::MAX);
         Ok(Some(AppliedBatch {
             sequences: SequenceRange { first: first as i32, last: last_sequence },

@@ -8,7 +8,7 @@ use crate::records::BatchBuilder;
 
 const TERM: Term = Term(4);
 
-/// A batch of `count` records as it is after assignment.
+/// Returns a batch of `count` records with its base offset assigned.
 fn batch(producer_id: i64, epoch: i16, sequence: i32, count: i32, base_offset: i64) -> BatchInfo {
     let mut builder =
         BatchBuilder::new().producer(producer_id, epoch, sequence).base_offset(KafkaOffset(base_offset));
@@ -43,7 +43,7 @@ fn in_flight(index: u64, base_offset: i64) -> ProducerCheck {
 }
 
 #[test]
-fn batches_without_a_producer_are_not_judged() {
+fn batches_without_a_producer_id_are_not_checked() {
     let mut table = table();
     let plain = batch(-1, -1, -1, 3, 0);
     assert_eq!(table.check(&plain), ProducerCheck::New);
@@ -53,7 +53,7 @@ fn batches_without_a_producer_are_not_judged() {
 }
 
 #[test]
-fn the_last_five_batches_are_known_again() {
+fn last_five_batches_are_detected_as_duplicates() {
     let table = table_with(7);
     for number in 0..2 {
         let old = batch(7, 0, number, 1, 99);
@@ -64,12 +64,12 @@ fn the_last_five_batches_are_known_again() {
     }
     assert_eq!(table.check(&batch(7, 0, 7, 4, 99)), ProducerCheck::New);
     assert_eq!(table.check(&batch(7, 0, 8, 1, 99)), ProducerCheck::OutOfOrder { expected: 7 });
-    // The same first sequence number with another last one is another batch.
+    // A batch with the same first sequence number but a different last one is not a duplicate.
     assert_eq!(table.check(&batch(7, 0, 6, 2, 99)), ProducerCheck::OutOfOrder { expected: 7 });
 }
 
 #[test]
-fn what_is_told_of_producers_is_what_is_applied() {
+fn views_show_only_applied_state() {
     let mut table = table_with(3);
     table.propose(&batch(7, 0, 3, 1, 3), RaftIndex(4), TERM);
     table.propose(&batch(8, 0, 0, 1, 4), RaftIndex(5), TERM);
@@ -91,7 +91,7 @@ fn an_unknown_producer_may_begin_anywhere() {
 }
 
 #[test]
-fn sequences_go_on_over_the_wrap() {
+fn sequences_continue_across_the_wrap() {
     let mut table = table();
     let last = batch(7, 0, i32::MAX - 1, 4, 0);
     assert_eq!(last.last_sequence(), 1);
@@ -137,7 +137,7 @@ fn a_batch_is_ahead_when_earlier_ones_are_not_known() {
 }
 
 #[test]
-fn a_duplicate_in_flight_waits_for_the_very_same_entry() {
+fn duplicate_in_flight_waits_for_the_original_entry() {
     let mut table = table_with(2);
     for number in 2..9 {
         let next = batch(7, 0, number, 1, i64::from(number));
@@ -181,9 +181,10 @@ fn truncation_abandons_from_an_index_up() {
     assert_eq!(table.check(&batch(7, 0, 3, 1, 99)), ProducerCheck::OutOfOrder { expected: 2 });
 }
 
-/// The proposal was truncated by another leader's entry at the same index, without word from above.
+/// Another leader's entry replaced the proposal at the same index, and the caller did not report the
+/// truncation.
 #[test]
-fn an_entry_of_another_at_the_index_settles_what_was_proposed_there() {
+fn applying_another_entry_clears_the_proposal_at_its_index() {
     let mut table = table_with(1);
     table.propose(&batch(8, 0, 0, 1, 1), RaftIndex(2), TERM);
     table.apply(&batch(9, 0, 0, 1, 1), RaftIndex(2), 0);
@@ -226,7 +227,7 @@ fn eviction_by_timestamp_spares_a_producer_whose_records_are_compacted() {
 }
 
 #[test]
-fn idle_time_counts_on_across_a_snapshot() {
+fn idle_time_is_preserved_across_a_snapshot() {
     let limits = ProducerLimits { expiration_ms: 500, ..ProducerLimits::default() };
     let mut table = ProducerTable::new(limits);
     table.apply(&batch(7, 0, 0, 1, 0), RaftIndex(1), 1000);
@@ -257,7 +258,7 @@ fn a_snapshot_keeps_all_five_batches() {
 /// A file that Kafka 4.3.1's `ProducerStateManager` wrote: producer 4242, epoch 3, one batch of two records
 /// at offset 100 with the sequence numbers 7 and 8.
 #[test]
-fn a_snapshot_of_kafka_is_read() {
+fn reads_a_snapshot_written_by_kafka() {
     let hex = "0001151f6b740000000100000000000010920003000000080000000000000065000000010000000000\
                0003e8ffffffffffffffffffffffff";
     let bytes: Vec<u8> =
@@ -283,14 +284,14 @@ fn a_replay_may_begin_before_the_snapshot() {
 
 #[test]
 #[should_panic(expected = "proposed at index 5, after one at 5")]
-fn a_truncation_that_was_not_told_is_noticed() {
+fn unreported_truncation_panics() {
     let mut table = table();
     table.propose(&batch(1, 0, 0, 1, 0), RaftIndex(5), TERM);
     table.propose(&batch(2, 0, 0, 1, 0), RaftIndex(5), TERM);
 }
 
 #[test]
-fn damaged_snapshots_are_refused() {
+fn corrupt_snapshots_are_rejected() {
     let decode = |bytes: &[u8]| ProducerTable::decode_snapshot(bytes, ProducerLimits::default(), 0);
     let good = table_with(3).encode_snapshot();
     assert!(decode(&good).is_ok());
@@ -335,8 +336,8 @@ proptest! {
         }
     }
 
-    /// A client that sends in order, retries at will and sees its leader change: each batch is stored exactly
-    /// once, in order, whatever is lost in flight.
+    /// With a client that sends in order, retries arbitrarily and sees leader changes, each batch is stored
+    /// exactly once and in order, even if in-flight entries are lost.
     #[test]
     fn each_batch_is_stored_once(steps in proptest::collection::vec((0..8u8, 0..6usize), 1..120)) {
         let mut table = table();
@@ -350,13 +351,13 @@ proptest! {
                     applied += 1;
                     table.apply(&log[applied - 1], RaftIndex(applied as u64), 0);
                 }
-                // Leadership is lost with all that is not committed, and comes back.
+                // Leadership is lost, along with all uncommitted entries, and then regained.
                 2 => {
                     log.truncate(applied);
                     table.abandon_in_flight();
                     sequence = log.len() as i32;
                 }
-                // Sends the next batch, or one of the last again.
+                // Sends the next batch, or resends a recent one.
                 _ => {
                     let wanted = (sequence - back as i32).max(0);
                     let base_offset = log.len() as i64;
@@ -405,12 +406,12 @@ fn end(table: &mut ProducerTable, producer_id: i64, epoch: i16, commits: bool, o
 }
 
 #[test]
-fn a_transaction_begins_only_with_its_coordinators_word() {
+fn transaction_starts_only_after_verification() {
     let mut table = table();
     let first = in_transaction(7, 0, 0, 0);
     assert_eq!(table.check(&first), ProducerCheck::NotAdmitted);
     let number = table.ask_admission(7, 0);
-    assert_eq!(table.check(&first), ProducerCheck::NotAdmitted, "asked is not granted");
+    assert_eq!(table.check(&first), ProducerCheck::NotAdmitted, "the verification is still pending");
     assert!(!table.grant_admission(7, number + 1) && table.grant_admission(7, number));
     assert_eq!(table.check(&first), ProducerCheck::New);
     assert_eq!(table.check(&in_transaction(7, 1, 0, 0)), ProducerCheck::NotAdmitted, "another epoch");
@@ -423,7 +424,7 @@ fn a_transaction_begins_only_with_its_coordinators_word() {
 }
 
 #[test]
-fn a_marker_overtakes_an_admission() {
+fn marker_invalidates_a_pending_verification() {
     let mut table = table();
     let number = table.ask_admission(7, 0);
     let marker = Marker { commits: false, coordinator_epoch: 3 };
@@ -431,7 +432,7 @@ fn a_marker_overtakes_an_admission() {
     assert_eq!(table.check_marker(7, 0, marker, 1), Ok(()));
     table.propose_marker(&info, marker, 1, RaftIndex(1), TERM);
     assert!(table.has_marker_in_flight());
-    assert!(!table.grant_admission(7, number), "what the coordinator says now is of the transaction before");
+    assert!(!table.grant_admission(7, number), "the coordinator's reply refers to the previous transaction");
     assert_eq!(table.check(&in_transaction(7, 0, 0, 1)), ProducerCheck::NotAdmitted);
     // A coordinator that was replaced writes no marker.
     let zombie = Marker { commits: true, coordinator_epoch: 2 };
@@ -439,9 +440,10 @@ fn a_marker_overtakes_an_admission() {
     assert_eq!(table.check_marker(7, -1, marker, 1), Err(MarkerRefusal::InvalidEpoch));
 }
 
-/// A client of version 2 begins its next transaction as soon as the end of the last one is decided.
+/// With transaction version 2, a client begins its next transaction as soon as the outcome of the previous
+/// one is decided.
 #[test]
-fn the_next_transaction_may_wait_for_the_marker_of_the_last() {
+fn verification_of_the_next_transaction_survives_the_previous_marker() {
     let mut table = table();
     table.apply(&in_transaction(7, 0, 0, 0), RaftIndex(1), 0);
     let number = table.ask_admission(7, 1);
@@ -450,7 +452,8 @@ fn the_next_transaction_may_wait_for_the_marker_of_the_last() {
     table.propose_marker(&info, marker, 2, RaftIndex(2), TERM);
     assert!(table.grant_admission(7, number));
     assert_eq!(table.check(&in_transaction(7, 1, 0, 2)), ProducerCheck::New);
-    // The marker of a transaction that never wrote here comes from above its epoch.
+    // The marker of a transaction that never wrote to this partition has a higher epoch than its
+    // verification.
     let number = table.ask_admission(8, 0);
     let info = peek(&marker.batch(8, 1, 0)).unwrap();
     table.propose_marker(&info, marker, 2, RaftIndex(3), TERM);
@@ -475,7 +478,7 @@ fn a_late_marker_does_not_end_the_next_transaction() {
 }
 
 #[test]
-fn aborted_transactions_are_listed_for_what_is_read() {
+fn aborted_transactions_are_listed_for_the_read_range() {
     let mut table = table();
     // Producer 1 writes at 0 and 2 and aborts at 5; producer 2 writes at 1 and 3, aborts at 4; 3 commits.
     for (offset, producer, sequence) in [(0, 1, 0), (1, 2, 0), (2, 1, 1), (3, 2, 1)] {
@@ -494,7 +497,7 @@ fn aborted_transactions_are_listed_for_what_is_read() {
     assert_eq!((producers(0, 1), producers(0, 8)), (vec![1], vec![1, 2]));
     assert_eq!((producers(4, 5), producers(5, 8), producers(6, 8)), (vec![1, 2], vec![1], vec![]));
 
-    // The same comes out of a snapshot, and of what is applied once more after it.
+    // A snapshot gives the same result, even if batches are reapplied after it.
     let bytes = table.encode_snapshot();
     let read = ProducerTable::decode_snapshot(&bytes, ProducerLimits::default(), 0).unwrap();
     let mut read = read.as_of(KafkaOffset(8));
@@ -506,7 +509,7 @@ fn aborted_transactions_are_listed_for_what_is_read() {
     assert_eq!(read.aborted(KafkaOffset(0), KafkaOffset(9)).len(), 1);
 }
 
-/// However many producers there are, and however long ago they wrote.
+/// An open transaction is kept regardless of the number of producers and of its age.
 #[test]
 fn an_open_transaction_is_never_forgotten() {
     let limits = ProducerLimits { producers_max: 50, expiration_ms: 10 };
@@ -520,10 +523,10 @@ fn an_open_transaction_is_never_forgotten() {
     let bytes = table.encode_transactions();
     let read = ProducerTable::decode_snapshot(&bytes, limits, 0).unwrap();
     assert_eq!(read.first_open(), Some(KafkaOffset(0)));
-    // Where the log has lost its end, what it has left says which are open.
+    // If the partition log has lost its end, the remaining records determine which transactions are open.
     let mut cut = read.clone();
     cut.forget_from(KafkaOffset(9), KafkaOffset(0));
-    assert_eq!(cut.first_open(), None, "it comes with the log");
+    assert_eq!(cut.first_open(), None, "replaying the partition log restores it");
     cut = read;
     cut.forget_from(KafkaOffset(9), KafkaOffset(5));
     assert_eq!(cut.first_open(), Some(KafkaOffset(0)), "its records are deleted");
@@ -531,7 +534,7 @@ fn an_open_transaction_is_never_forgotten() {
 
 /// Offsets that are committed in a transaction have no sequence numbers.
 #[test]
-fn offsets_of_a_transaction_open_it_too() {
+fn transactional_offset_commit_opens_a_transaction() {
     let mut table = table();
     let offsets = in_transaction(9, 2, -1, 3);
     assert_eq!(table.check(&offsets), ProducerCheck::NotAdmitted);
@@ -542,9 +545,9 @@ fn offsets_of_a_transaction_open_it_too() {
     assert!(!table.is_admitted(9, 2));
 }
 
-/// As of an offset in the middle of a batch this is not in the log either.
+/// A batch that spans the end offset is forgotten too.
 #[test]
-fn what_lies_behind_the_end_of_the_log_is_forgotten() {
+fn state_beyond_the_log_end_is_forgotten() {
     let mut table = table_with(8);
     table.apply(&batch(8, 0, 0, 3, 8), RaftIndex(9), 1000);
     table.apply(&batch(9, 0, 0, 1, 2), RaftIndex(10), 1000);
@@ -552,11 +555,11 @@ fn what_lies_behind_the_end_of_the_log_is_forgotten() {
     cut.forget_from(KafkaOffset(100), KafkaOffset(0));
     assert_eq!(cut.encode_snapshot(), table.encode_snapshot());
     cut.forget_from(KafkaOffset(10), KafkaOffset(0));
-    assert_eq!(cut.len(), 2, "producer 8 has written nothing that is there");
+    assert_eq!(cut.len(), 2, "producer 8 has no remaining batch");
     cut.forget_from(KafkaOffset(6), KafkaOffset(0));
     assert_eq!(cut.check(&batch(7, 0, 5, 1, 0)), duplicate(5));
-    assert_eq!(cut.check(&batch(7, 0, 6, 1, 0)), ProducerCheck::New, "it comes with the log");
-    // What then comes makes it what it was.
+    assert_eq!(cut.check(&batch(7, 0, 6, 1, 0)), ProducerCheck::New, "replaying the partition log restores it");
+    // Reapplying the batches restores the original state.
     for offset in [6, 7] {
         cut.apply(&batch(7, 0, offset, 1, i64::from(offset)), RaftIndex(9), 1000);
     }
@@ -566,8 +569,8 @@ fn what_lies_behind_the_end_of_the_log_is_forgotten() {
     assert_eq!(cut.check(&batch(9, 0, 0, 1, 0)), duplicate(2));
 }
 
-/// Applies a log from an offset on. A step is a producer and what it does: 0 commits, 1 aborts, 2 aborts with a
-/// new epoch, anything else writes in a transaction. Returns the data batches.
+/// Applies a partition log from offset `from` on. Each step is a producer and an action: 0 commits, 1 aborts,
+/// 2 aborts with a new epoch, and anything else writes in a transaction. Returns the data batches.
 fn apply_log(table: &mut ProducerTable, steps: &[(i64, u8)], from: usize) -> Vec<BatchInfo> {
     let (mut producers, mut written) = ([(0, 0); 3], Vec::new());
     for (offset, (id, step)) in steps.iter().copied().enumerate() {
@@ -589,9 +592,9 @@ fn apply_log(table: &mut ProducerTable, steps: &[(i64, u8)], from: usize) -> Vec
 }
 
 proptest! {
-    /// What a replica gets from a Raft snapshot, or from its own WAL after a restart.
+    /// This is how a replica restores its state from a Raft snapshot, or from its own WAL after a restart.
     #[test]
-    fn the_state_below_any_offset_and_the_log_from_there_give_the_whole_state(
+    fn state_below_any_offset_plus_replay_gives_the_whole_state(
         steps in proptest::collection::vec((0..3i64, 0..9u8), 1..60),
         (start, taken) in (0..60usize, 0..60usize),
     ) {

@@ -1,14 +1,15 @@
-//! Transactions in one partition: which are open, which were aborted, and who may begin one.
+//! The transactions of one partition: the open ones, the aborted ones, and which producers may start one. An
+//! *admission* is the verification of a new transaction with its coordinator.
 //!
 //! ```text
-//! first batch ─▶ the coordinator is asked (an admission) ─▶ open: nothing from here on is stable ─▶ marker
+//! first batch ─▶ verification with the coordinator ─▶ open: the last stable offset stops here ─▶ marker
 //! ```
 //! Invariants:
-//! - Whether a batch or a marker fits is judged by the newest state, in flight included; what readers see
-//!   (the first open offset, the aborted transactions) comes from applied entries alone, and is the same on
-//!   every replica at the same offset.
-//! - An admission is worth nothing once a marker of its producer is proposed: a batch that was delayed past
-//!   the end of its transaction would open one that nothing ends (KIP-890).
+//! - Batches and markers are validated against the newest state, including entries in flight. The state that
+//!   readers see (the first open offset and the aborted transactions) comes only from applied entries, and is
+//!   the same on every replica at the same offset.
+//! - A verification becomes invalid once a marker of its producer is proposed. Otherwise a batch that was
+//!   delayed past the end of its transaction would open a transaction that never ends (KIP-890).
 
 use std::collections::BTreeMap;
 
@@ -19,15 +20,14 @@ use crate::planted::{Bug, is_planted};
 use crate::records::Marker;
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
-/// A transaction that was aborted: its records are there, and consumers that want committed ones pass over
-/// them.
+/// An aborted transaction. Its records remain in the partition log, and `read_committed` consumers skip them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTransaction {
     /// Its producer.
     pub producer_id: i64,
-    /// Where it began in this partition.
+    /// Its first offset in this partition.
     pub first_offset: KafkaOffset,
-    /// Where its marker is.
+    /// The offset of its abort marker.
     pub last_offset: KafkaOffset,
 }
 
@@ -36,11 +36,11 @@ pub struct AbortedTransaction {
 pub enum MarkerRefusal {
     /// The producer has a newer epoch: INVALID_PRODUCER_EPOCH (47).
     InvalidEpoch,
-    /// A newer coordinator has written one: TRANSACTION_COORDINATOR_FENCED (52).
+    /// A newer coordinator has written a marker: TRANSACTION_COORDINATOR_FENCED (52).
     CoordinatorFenced,
 }
 
-/// A producer that wants to begin a transaction here, or may.
+/// A pending or granted verification that a producer may start a transaction in this partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Admission {
     number: u64,
@@ -49,8 +49,8 @@ pub(super) struct Admission {
 }
 
 impl ProducerTable {
-    /// Whether a transactional batch of the producer may be proposed: its transaction is open here, or its
-    /// coordinator has said that it may begin.
+    /// Whether a transactional batch of the producer may be proposed: its transaction is open in this
+    /// partition, or the coordinator has verified it.
     #[must_use]
     pub fn is_admitted(&self, producer_id: i64, epoch: i16) -> bool {
         let is_open = |producer: &Producer| producer.is_in_transaction() && producer.newest_epoch() == epoch;
@@ -64,8 +64,8 @@ impl ProducerTable {
         self.producers.get(&producer_id).is_some_and(Producer::is_in_transaction)
     }
 
-    /// Whether a batch that is in sequence may be proposed: it is in no transaction, or in one that is
-    /// admitted.
+    /// Whether an in-sequence batch may be proposed: it is not transactional, or its transaction is open or
+    /// verified.
     #[must_use]
     pub fn may_append(&self, info: &BatchInfo) -> bool {
         !info.is_transactional()
@@ -73,7 +73,8 @@ impl ProducerTable {
             || is_planted(Bug::ZombieAdmitted)
     }
 
-    /// The coordinator is about to be asked whether the producer may begin; gives the number of the question.
+    /// Records that a verification request is about to be sent to the coordinator. Returns the number of the
+    /// request.
     pub fn ask_admission(&mut self, producer_id: i64, epoch: i16) -> u64 {
         self.admission_count += 1;
         let number = self.admission_count;
@@ -81,7 +82,8 @@ impl ProducerTable {
         number
     }
 
-    /// The coordinator has agreed. False when that comes too late: the transaction has ended meanwhile.
+    /// Records that the coordinator verified the transaction. Returns false if the reply is stale because the
+    /// transaction has already ended.
     pub fn grant_admission(&mut self, producer_id: i64, number: u64) -> bool {
         let asked = self.admissions.get_mut(&producer_id).filter(|asked| asked.number == number);
         asked.is_some_and(|asked| {
@@ -90,15 +92,16 @@ impl ProducerTable {
         })
     }
 
-    /// The coordinator has refused, or has not answered.
+    /// Records that the coordinator rejected the verification or did not reply.
     pub fn drop_admission(&mut self, producer_id: i64, number: u64) {
         if self.admissions.get(&producer_id).is_some_and(|asked| asked.number == number) {
             self.admissions.remove(&producer_id);
         }
     }
 
-    /// Judges a marker that this leader is to write. From `version` 2 on the marker's epoch is above that of
-    /// the transaction's records, so that a late one is told from the next transaction's.
+    /// Validates a marker that this leader is asked to write. With `version` 2 and later, the marker's epoch
+    /// is higher than that of the transaction's records, which distinguishes a delayed marker from the next
+    /// transaction's marker.
     ///
     /// # Errors
     /// [`MarkerRefusal`].
@@ -111,7 +114,7 @@ impl ProducerTable {
     ) -> Result<(), MarkerRefusal> {
         let Some(producer) = self.producers.get(&producer_id) else { return Ok(()) };
         let current = producer.newest_epoch();
-        // A marker that is written once more says nothing new, and must not be refused for ever.
+        // A repeated marker changes nothing. It must be accepted, or its retries would fail forever.
         let is_repeated = epoch == current && (!producer.is_in_transaction() || epoch == i16::MAX);
         let is_valid = epoch > current || is_repeated || (version < 2 && epoch == current);
         if !is_valid {
@@ -123,9 +126,9 @@ impl ProducerTable {
         }
     }
 
-    /// Notes a marker that raft has accepted at (`index`, `term`). Whatever the coordinator says of the
-    /// transaction that it ends is worth nothing from now on. `version` is that of [`Self::check_marker`]:
-    /// from 2 on the marker's epoch is already that of the next transaction, which may be waiting to begin.
+    /// Records a marker that Raft has accepted at (`index`, `term`). This invalidates any verification of the
+    /// transaction that it ends. `version` is as in [`Self::check_marker`]: with version 2 and later, the
+    /// marker already has the epoch of the next transaction, which may be waiting for verification.
     pub fn propose_marker(
         &mut self,
         info: &BatchInfo,
@@ -142,7 +145,7 @@ impl ProducerTable {
         self.push_in_flight(info.producer_id, flying);
     }
 
-    /// Whether a marker is on its way.
+    /// Whether any marker is in flight.
     #[must_use]
     pub fn has_marker_in_flight(&self) -> bool {
         let mut producers = self.in_flight.values().filter_map(|id| self.producers.get(id));
@@ -150,7 +153,7 @@ impl ProducerTable {
             .any(|producer| producer.in_flight.iter().any(|flying| matches!(flying.what, Flying::Marker(_))))
     }
 
-    /// A marker is committed: the producer's transaction has ended.
+    /// Applies a committed marker, which ends the producer's transaction.
     pub(super) fn apply_marker(&mut self, info: &BatchInfo, marker: Marker, wall_ms: i64) {
         let producer = self.used(info.producer_id, wall_ms);
         if info.producer_epoch > producer.epoch {
@@ -179,14 +182,14 @@ impl ProducerTable {
         self.aborted.len()
     }
 
-    /// The offset up to which a read from `from` passes `count` abort markers; none if fewer follow.
+    /// Returns the offset after the `count`-th abort marker at or above `from`, or `None` if there are fewer.
     #[must_use]
     pub fn after_aborted(&self, from: KafkaOffset, count: usize) -> Option<KafkaOffset> {
         let first = self.aborted.partition_point(|aborted| aborted.last_offset < from);
         self.aborted.get(first + count.saturating_sub(1)).map(|aborted| aborted.last_offset.plus(1))
     }
 
-    /// A record of a transaction is committed to the log.
+    /// Applies a committed transactional batch, opening the producer's transaction if it is not open yet.
     pub(super) fn open_transaction(&mut self, info: &BatchInfo) {
         let Some(producer) = self.producers.get_mut(&info.producer_id) else { return };
         if producer.transaction_start.is_none() {
@@ -195,20 +198,20 @@ impl ProducerTable {
         }
     }
 
-    /// Where the oldest open transaction began.
+    /// Returns the first offset of the oldest open transaction.
     #[must_use]
     pub fn first_open(&self) -> Option<KafkaOffset> {
         self.open.first().map(|(offset, _)| *offset)
     }
 
-    /// How many transactions are open.
+    /// Returns the number of open transactions.
     #[must_use]
     pub fn open_count(&self) -> usize {
         self.open.len()
     }
 
-    /// The aborted transactions that have records, or their marker, in `from..end`, by their first records:
-    /// kafkajs goes through them in that order.
+    /// Returns the aborted transactions that have records or their marker in `from..end`. They are sorted by
+    /// first offset, because kafkajs relies on that order.
     #[must_use]
     pub fn aborted(&self, from: KafkaOffset, end: KafkaOffset) -> Vec<AbortedTransaction> {
         let first = self.aborted.partition_point(|aborted| aborted.last_offset < from);
@@ -228,24 +231,24 @@ impl ProducerTable {
         self.aborted.iter().map(entry).collect()
     }
 
-    /// Forgets the transactions that were aborted below an offset: their records are gone.
+    /// Forgets the transactions that were aborted below an offset, because their records were deleted.
     pub fn forget_aborted(&mut self, below: KafkaOffset) {
         let gone = self.aborted.partition_point(|aborted| aborted.last_offset < below);
         self.aborted.drain(..gone);
     }
 
-    /// The log starts at this offset now. Open transactions keep their first offsets, as in Kafka, so that it
-    /// makes no difference whether a replica learns of the log start before or after their batches.
+    /// Advances the log start offset. As in Kafka, open transactions keep their first offsets, so it does not
+    /// matter whether a replica learns the log start before or after applying their batches.
     pub fn begin_at(&mut self, start: KafkaOffset) {
         self.log_start = self.log_start.max(start);
         self.forget_aborted(start);
     }
 
-    /// Ends the open transactions that began below an offset: compaction has been there, which comes after
-    /// the markers only, and has removed them. If the producer has written at or above the offset since, that
-    /// part stays open until its own marker.
+    /// Ends the open transactions that began below `below`, the offset up to which the partition is
+    /// compacted. Compaction covers only transactions that have ended, so it must have removed their markers.
+    /// If the producer has since written at or above that offset, that part stays open until its own marker.
     pub fn end_compacted(&mut self, below: KafkaOffset) {
-        // An open transaction does not hold compaction back below the log start.
+        // Below the log start, an open transaction does not block compaction.
         if below <= self.log_start {
             return;
         }

@@ -11,7 +11,8 @@ use crate::batch::{
 use crate::compress::{Compression, CompressionLevels, compress_into};
 use crate::types::{KafkaOffset, LeaderEpoch};
 
-/// A batch in the making. Records get the offset deltas 0, 1, 2… in the order in which they are pushed.
+/// A builder for a record batch. Records get the offset deltas 0, 1, 2… in the order in which they are
+/// pushed.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
     base_offset: KafkaOffset,
@@ -57,7 +58,7 @@ impl BatchBuilder {
         }
     }
 
-    /// Sets the base offset; `assign` does it later for a batch that is proposed.
+    /// Sets the base offset. For a batch that is proposed, `assign` sets it later.
     #[must_use]
     pub fn base_offset(mut self, base_offset: KafkaOffset) -> Self {
         self.base_offset = base_offset;
@@ -71,7 +72,7 @@ impl BatchBuilder {
         self
     }
 
-    /// Makes it the batch of an idempotent producer.
+    /// Sets the id, epoch and base sequence of an idempotent producer.
     #[must_use]
     pub fn producer(mut self, id: i64, epoch: i16, base_sequence: i32) -> Self {
         self.producer_id = id;
@@ -147,17 +148,17 @@ impl BatchBuilder {
         self.count == 0
     }
 
-    /// Size of the batch as it stands, in bytes, before compression.
+    /// Returns the current size of the batch in bytes, before compression.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The finished batch.
+    /// Returns the finished batch.
     ///
     /// # Errors
-    /// [`BatchError::InvalidField`] without any record; [`BatchError::TooLarge`] beyond what a length field
-    /// can say; [`BatchError::Decompression`] when the encoder fails.
+    /// [`BatchError::InvalidField`] if it has no records; [`BatchError::TooLarge`] if its size overflows the
+    /// length field; [`BatchError::Decompression`] if the encoder fails.
     pub fn build(self) -> Result<BytesMut, BatchError> {
         if self.count == 0 {
             return Err(BatchError::field("record count", 0, "a batch needs a record"));
@@ -186,8 +187,8 @@ impl BatchBuilder {
     }
 }
 
-/// Makes a batch of a header and its records, which lie in `plain` after the space for the header: compresses
-/// them, and sets codec, length and CRC.
+/// Builds a batch from a header and its records, which are in `plain` after the space reserved for the
+/// header. Compresses the records, and sets the codec, length and CRC.
 pub(super) fn seal(
     mut header: BatchHeader,
     codec: Compression,
@@ -213,8 +214,8 @@ pub(super) fn seal(
     Ok(batch)
 }
 
-/// Writes a record but for its headers, whose `header_bytes` come next. `deltas` are those of timestamp and
-/// offset.
+/// Writes a record up to its headers; the caller appends their `header_bytes` bytes. `deltas` is the
+/// timestamp delta and the offset delta.
 #[inline]
 pub(super) fn put_record(
     output: &mut BytesMut,

@@ -1,24 +1,24 @@
-//! Records as lines of text, for people.
+//! Prints records as human-readable lines.
 
 use std::io::{self, Write};
 
 use super::Records;
 use crate::compress::DecompressCaps;
 
-/// How much of a log is told.
+/// The level of detail of a dump.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
     /// A line for each batch.
     Batches,
-    /// Under it, a line for each of its records.
+    /// A line for each batch, followed by a line for each of its records.
     Records,
 }
 
-/// Writes a line for each record of a batch: offset, timestamp, key, value, headers. What cannot be read is
-/// told in a line, too.
+/// Writes one line per record of a batch: offset, timestamp, key, value and headers. Unreadable records are
+/// reported in a line as well.
 ///
 /// # Errors
-/// What the writer says.
+/// If writing to `out` fails.
 pub fn write_records(batch: &[u8], out: &mut dyn Write) -> io::Result<()> {
     let records = match Records::open(batch, &DecompressCaps::default()) {
         Ok(records) => records,
@@ -39,9 +39,9 @@ pub fn write_records(batch: &[u8], out: &mut dyn Write) -> io::Result<()> {
     Ok(())
 }
 
-/// A quoted value. Of a command of the metadata log that stores a password, the fields that end in `_key` are left
-/// out: the password could be guessed from them, and dumps are sent to others. It is told by its form, since its
-/// file may have been copied anywhere.
+/// Redacts a quoted value if it is a metadata log command that stores a password. The fields that end in
+/// `_key` are hidden, because the password could be guessed from them and dumps are often shared. The command
+/// is recognized by its content, since its file may have been copied anywhere.
 fn without_verifiers(value: String) -> String {
     const BEFORE: &str = r#"_key\":\""#;
     if !value.starts_with(r#""{\"version\":"#) || !value.contains(r#"\"stored_key\":"#) {
@@ -52,7 +52,7 @@ fn without_verifiers(value: String) -> String {
     parts.fold(first, |all, part| all + BEFORE + "[hidden]" + part.trim_start_matches(|c| c != '\\'))
 }
 
-/// Text in quotes with its control characters escaped; what is no text has all but ASCII escaped.
+/// Quotes a value. In UTF-8 text, control characters are escaped; in other data, all non-ASCII bytes are too.
 fn quoted(bytes: Option<&[u8]>) -> String {
     match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
         None => "null".to_owned(),
@@ -68,7 +68,7 @@ mod tests {
     use crate::records::BatchBuilder;
 
     #[test]
-    fn each_record_is_a_line_whatever_its_bytes() {
+    fn each_record_is_one_line_regardless_of_its_bytes() {
         let mut builder = BatchBuilder::new().compression(Compression::Zstd, CompressionLevels::default());
         builder.push(7, None, Some("zwei\nZeilen ü".as_bytes()));
         builder.push_with_headers(8, Some(b"k"), None, &[(b"h", Some(b"\xff"))]);

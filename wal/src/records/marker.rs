@@ -1,7 +1,8 @@
-//! Markers: the control batches that end a transaction in a partition, byte for byte as Kafka writes them.
+//! Transaction markers: the control batches that end a transaction in a partition, byte for byte as Kafka
+//! writes them.
 //!
-//! One record. Key: i16 version 0, i16 type (0 abort, 1 commit). Value: i16 version 0, i32 epoch of the
-//! transaction's coordinator. The producer's id and epoch stand in the batch's header.
+//! A marker has one record. Key: i16 version 0, i16 type (0 abort, 1 commit). Value: i16 version 0, i32 epoch
+//! of the transaction coordinator. The producer id and epoch are in the batch header.
 
 use bytes::BytesMut;
 
@@ -12,12 +13,12 @@ use crate::compress::DecompressCaps;
 const ABORT: i16 = 0;
 const COMMIT: i16 = 1;
 
-/// How a transaction ends.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marker {
-    /// Its records count; else none of them ever does.
+    /// True for a commit, false for an abort.
     pub commits: bool,
-    /// The epoch of the coordinator that decided so.
+    /// The epoch of the coordinator that decided the outcome.
     pub coordinator_epoch: i32,
 }
 
@@ -34,7 +35,7 @@ impl Marker {
         builder.build().expect("a batch with one short record")
     }
 
-    /// What a control batch says; none when it is another kind of control batch, or has lost its record.
+    /// Parses a control batch. Returns `None` if it is another kind of control batch or has lost its record.
     #[must_use]
     pub fn read(batch: &[u8]) -> Option<Self> {
         let records = Records::open(batch, &DecompressCaps::default()).ok()?;
@@ -56,7 +57,8 @@ mod tests {
     use crate::batch::{assign, check_crc, peek};
     use crate::types::{KafkaOffset, LeaderEpoch};
 
-    /// What Kafka 4.3.1's `MemoryRecords.withEndTransactionMarker` gives for the same values.
+    /// The expected bytes are those of Kafka 4.3.1's `MemoryRecords.withEndTransactionMarker` for the same
+    /// values.
     #[test]
     fn markers_have_kafkas_bytes() {
         let marker = Marker { commits: true, coordinator_epoch: 7 };
@@ -75,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn other_batches_are_no_markers() {
+    fn other_batches_are_not_markers() {
         let mut other = BatchBuilder::new().control();
         other.push(0, Some(&[0, 0, 0, 9]), Some(&[0; 6]));
         assert_eq!(Marker::read(&other.build().unwrap()), None);

@@ -1,15 +1,16 @@
-//! The records within a batch: reading, building, finding by timestamp. Pure; used on every shard.
+//! Reads and builds the records within a batch, and finds them by timestamp. Pure; used on every shard.
 //!
-//! A record (KIP-98), all numbers zigzag varints:
+//! The layout of a record (KIP-98), in which all numbers are zigzag varints:
 //!
 //! ```text
 //! length | attributes i8 | timestamp delta | offset delta | key length (−1 null), key | value length (−1 null), value
 //!        | header count | { key length, key | value length (−1 null), value }*
 //! ```
 //!
-//! Invariants: a record is yielded only when it has been parsed to its last header and fills its length
-//! exactly, so a [`Record`]'s headers iterate without errors; nothing is allocated but the decompressed
-//! payload, within [`DecompressCaps`].
+//! Invariants:
+//! - A record is yielded only after it has been parsed to its last header and exactly fills its declared
+//!   length, so iterating over a [`Record`]'s headers cannot fail.
+//! - The only allocation is the decompressed payload, limited by [`DecompressCaps`].
 
 mod builder;
 mod dump;
@@ -37,10 +38,10 @@ use crate::compress::{Compression, DecompressCaps, decompress};
 use crate::types::KafkaOffset;
 use varint::Reader;
 
-/// The least that a record takes: its length, attributes, two deltas, two null lengths, no headers.
+/// Minimum size of a record: its length, attributes, two deltas, two null lengths and a header count of 0.
 const RECORD_BYTES_MIN: usize = 7;
 
-/// A batch whose records can be read: decompressed when they had to be.
+/// A batch whose records can be read, decompressed if necessary.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     info: BatchInfo,
@@ -48,11 +49,12 @@ pub struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// Opens a whole batch. Checks neither CRC nor records; the latter are checked as they are read.
+    /// Prepares a complete batch for reading, decompressing it if necessary. Does not check the CRC. Records
+    /// are validated as they are read.
     ///
     /// # Errors
-    /// What [`peek`] refuses, a cut batch, an unknown codec, a damaged or too large payload, an impossible
-    /// record count.
+    /// Any error of [`peek`], a truncated batch, an unknown codec, a corrupt or oversized payload, or an
+    /// impossible record count.
     pub fn open(batch: &'a [u8], caps: &DecompressCaps) -> Result<Self, BatchError> {
         let info = peek(batch)?;
         let Some(payload) = batch.get(HEADER_BYTES..info.size_bytes) else {
@@ -65,7 +67,7 @@ impl<'a> Records<'a> {
         let count = usize::try_from(info.record_count).unwrap_or(usize::MAX);
         if count > body.len() / RECORD_BYTES_MIN {
             let value = i64::from(info.record_count);
-            return Err(BatchError::field("record count", value, "so many records do not fit the batch"));
+            return Err(BatchError::field("record count", value, "the batch is too small for that many records"));
         }
         Ok(Self { info, body })
     }
@@ -76,7 +78,7 @@ impl<'a> Records<'a> {
         &self.info
     }
 
-    /// The records as they lie in an uncompressed batch.
+    /// Returns the uncompressed bytes of the records.
     #[must_use]
     pub fn body(&self) -> &[u8] {
         &self.body
@@ -104,12 +106,12 @@ impl<'r> IntoIterator for &'r Records<'_> {
     }
 }
 
-/// One record, its fields still in the batch's bytes.
+/// One record, whose fields borrow from the batch's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     /// Its offset.
     pub offset: KafkaOffset,
-    /// Its offset less the batch's base offset.
+    /// Its offset minus the batch's base offset.
     pub offset_delta: i32,
     /// Its timestamp in ms; with LogAppendTime the batch's max timestamp.
     pub timestamp: i64,
@@ -121,7 +123,7 @@ pub struct Record<'a> {
     pub headers: Headers<'a>,
 }
 
-/// A record's headers. Iterates over (key, value); their bytes have been checked when the record was read.
+/// An iterator over a record's headers as (key, value) pairs. They were validated when the record was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Headers<'a> {
     bytes: &'a [u8],
@@ -129,7 +131,7 @@ pub struct Headers<'a> {
 }
 
 impl Headers<'_> {
-    /// How many are left.
+    /// Returns the number of remaining headers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
@@ -165,10 +167,10 @@ pub struct RecordIter<'a> {
 }
 
 impl<'a> RecordIter<'a> {
-    /// The next record; none after the last one that the header counts.
+    /// Returns the next record, or `None` once the header's record count is reached.
     ///
     /// # Errors
-    /// [`BatchError::MalformedRecord`], also for bytes left over after the last record.
+    /// [`BatchError::MalformedRecord`], including when bytes remain after the last record.
     pub fn next_record(&mut self) -> Result<Option<Record<'a>>, BatchError> {
         if self.failed {
             return Ok(None);
@@ -236,14 +238,15 @@ impl<'a> Iterator for RecordIter<'a> {
     }
 }
 
-/// Takes the headers, which must be the rest of the record.
+/// Parses the headers, which must fill the rest of the record.
 fn parse_headers<'a>(record: &mut Reader<'a>) -> Result<Headers<'a>, &'static str> {
     let count = record.varint().ok_or("its header count is cut short")?;
     let count = usize::try_from(count).map_err(|_| "its header count is negative")?;
     let bytes = record.rest();
-    // A header takes two bytes at least. Checked first, so that a hostile count costs no loop.
+    // A header takes at least two bytes. Check this first, so that a malicious count cannot cause a long
+    // loop.
     if count > bytes.len() / 2 {
-        return Err("so many headers do not fit the record");
+        return Err("the record is too small for its header count");
     }
     for _ in 0..count {
         read_header(record).ok_or("a header is cut short")?;

@@ -1,7 +1,7 @@
 //! The partition of a record with a key, for producers.
 
-/// The partition of a key as the Java client has it: murmur2 without its sign, modulo the number of
-/// partitions.
+/// Returns the partition of a key as the Java client computes it: murmur2 with the sign bit cleared, modulo
+/// the number of partitions.
 #[must_use]
 pub fn partition_of_key(key: &[u8], partition_count: usize) -> usize {
     let positive = murmur2(key) & 0x7fff_ffff;
@@ -33,7 +33,7 @@ mod tests {
 
     /// The values of Kafka's own `UtilsTest.testMurmur2`.
     #[test]
-    fn murmur2_is_that_of_the_java_client() {
+    fn murmur2_matches_the_java_client() {
         let known: [(&[u8], i32); 6] = [
             (b"21", -973_932_308),
             (b"foobar", -790_332_482),
@@ -45,7 +45,8 @@ mod tests {
         for (key, hash) in known {
             assert_eq!(murmur2(key).cast_signed(), hash, "{}", key.escape_ascii());
         }
-        // Without its sign, not its absolute value: 0x7fffffff & -973932308 is 1173551340.
+        // The sign bit is cleared, which differs from the absolute value: 0x7fffffff & -973932308 is
+        // 1173551340.
         assert_eq!(partition_of_key(b"21", 1000), 340);
         assert_eq!(partition_of_key(b"abc", 7), 479_470_107 % 7);
     }

@@ -1,4 +1,4 @@
-//! A batch under another codec, for a topic whose `compression.type` is not the producer's.
+//! Recompresses a batch for a topic whose `compression.type` differs from the producer's codec.
 
 use bytes::{BufMut, BytesMut};
 use zerocopy::FromBytes;
@@ -7,14 +7,14 @@ use super::{Records, builder::seal};
 use crate::batch::{BatchError, BatchHeader, COMPRESSION_MASK, HEADER_BYTES, TimestampType};
 use crate::compress::{Compression, CompressionLevels, DecompressCaps};
 
-/// The same records under `target`: offset deltas, timestamps, producer fields and flags stay as they are.
-/// The max timestamp becomes the records' own, and the CRC is new.
+/// Recompresses a batch with `target`. Offset deltas, timestamps, producer fields and flags are unchanged.
+/// The max timestamp is recomputed from the records, and so is the CRC.
 ///
-/// Reads every record, so a damaged payload is refused. The result may be larger than the original: hold it
-/// against `max.message.bytes` once more, as Kafka does.
+/// Reads every record, so a corrupt payload is rejected. The result may be larger than the original, so check
+/// it against `max.message.bytes` again, as Kafka does.
 ///
 /// # Errors
-/// As [`Records::open`] and [`super::RecordIter::next_record`], and when the encoder fails.
+/// The errors of [`Records::open`] and [`super::RecordIter::next_record`], and encoder failures.
 pub fn recompress(
     batch: &[u8],
     target: Compression,

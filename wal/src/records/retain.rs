@@ -1,5 +1,5 @@
-//! A batch without some of its records, for the cleaner of compacted topics. What stays keeps its offset,
-//! key, value, headers and timestamp.
+//! Removes records from a batch, for compaction. Retained records keep their offset, key, value, headers and
+//! timestamp.
 
 use bytes::{BufMut, BytesMut};
 use zerocopy::FromBytes;
@@ -12,25 +12,25 @@ use crate::batch::{
 };
 use crate::compress::{CompressError, CompressionLevels, DecompressCaps};
 
-/// What is left of a batch.
+/// The part of a batch that is retained.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Retained {
-    /// All of it, byte for byte.
+    /// The whole batch, byte for byte.
     All,
-    /// This.
+    /// A rewritten batch.
     Some(BytesMut),
-    /// Nothing.
+    /// No records.
     None,
 }
 
-/// Removes the records that `stays` refuses.
+/// Removes the records for which `stays` returns false.
 ///
-/// A batch that keeps a tombstone for the first time is marked with `horizon_ms`, the time from which the
-/// tombstone may be removed too: it is in the place of the base timestamp, from which the records' timestamps
-/// count.
+/// The first time that a batch retains a tombstone, it gets the delete horizon `horizon_ms`: the time from
+/// which the tombstone may also be removed. The horizon replaces the base timestamp, to which the records'
+/// timestamps are relative.
 ///
 /// # Errors
-/// As [`Records::open`] and [`super::RecordIter::next_record`], and when the encoder fails.
+/// The errors of [`Records::open`] and [`super::RecordIter::next_record`], and encoder failures.
 pub fn retain(
     batch: &[u8],
     horizon_ms: i64,
@@ -70,7 +70,8 @@ pub fn retain(
         plain.put_slice(headers.bytes);
     }
     if plain.len() - HEADER_BYTES > caps.bytes_max {
-        // Marked, its timestamps may take so much more that no reader would open it again.
+        // With a delete horizon, the timestamp deltas may grow so much that the batch exceeds the readers'
+        // decompression limit.
         let (codec, input, limit) = (info.compression()?, info.size_bytes, caps.bytes_max);
         return Err(BatchError::Decompression(CompressError::TooLarge { codec, input, limit }));
     }
@@ -81,7 +82,7 @@ pub fn retain(
 struct Kept {
     count: i32,
     max_timestamp: i64,
-    /// The batch gets the mark of a delete horizon.
+    /// Whether the batch gets a delete horizon.
     is_marked: bool,
 }
 
@@ -126,7 +127,7 @@ mod tests {
         records.iter().map(take).collect()
     }
 
-    /// Ten records; each third one is a tombstone.
+    /// Ten records, of which every third is a tombstone.
     fn batch(codec: Compression) -> BytesMut {
         let mut builder = BatchBuilder::new()
             .base_offset(KafkaOffset(100))
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_is_as_it_was_under_every_codec() {
+    fn retained_records_are_unchanged_with_every_codec() {
         let codecs =
             [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
         for codec in codecs {
@@ -167,13 +168,13 @@ mod tests {
     }
 
     #[test]
-    fn a_tombstone_is_given_its_time_once() {
+    fn delete_horizon_is_set_only_once() {
         let caps = DecompressCaps::default();
         let whole = batch(Compression::None);
         let marked = some(retain(&whole, HORIZON_MS, &caps, &mut |_| true).unwrap());
         let info = peek(&marked).unwrap();
         assert!(info.has_delete_horizon() && info.base_timestamp == HORIZON_MS);
-        assert_eq!(plain(&marked), plain(&whole), "timestamps count from another base and are the same");
+        assert_eq!(plain(&marked), plain(&whole), "timestamps are unchanged despite the new base");
         assert_eq!(retain(&marked, 2 * HORIZON_MS, &caps, &mut |_| true).unwrap(), Retained::All);
         let values = some(retain(&marked, 0, &caps, &mut |record| record.value.is_some()).unwrap());
         assert_eq!(peek(&values).unwrap().base_timestamp, HORIZON_MS);
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn no_mark_makes_a_batch_that_cannot_be_opened() {
+    fn delete_horizon_never_grows_a_batch_beyond_the_caps() {
         let whole = batch(Compression::None);
         let caps = DecompressCaps { bytes_max: whole.len() - HEADER_BYTES, ..DecompressCaps::default() };
         let refused = retain(&whole, HORIZON_MS, &caps, &mut |_| true);
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn all_or_nothing_costs_no_new_batch() {
+    fn retaining_all_or_no_records_builds_no_new_batch() {
         let caps = DecompressCaps::default();
         let mut builder = BatchBuilder::new();
         builder.push(1, Some(b"a"), Some(b"1")).push(2, Some(b"b"), Some(b"2"));
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_brokers_timestamp_stays_that_of_all_records() {
+    fn log_append_time_is_preserved() {
         let mut whole = batch(Compression::None);
         stamp_log_append_time(&mut whole, 9_000);
         let left =

@@ -1,8 +1,7 @@
-//! Records as they come out of a decoder: offsets and timestamps are read, keys, values and headers only
-//! passed over.
+//! Streams records from a decoder: reads offsets and timestamps, and skips keys, values and headers.
 //!
-//! For callers that need no more than that of a compressed batch: memory stays at one piece of output,
-//! however large the batch becomes. Holds the records to the very rules of [`super::RecordIter`].
+//! For callers that need only these fields of a compressed batch. Memory use is one output buffer, however
+//! large the decompressed batch is. Records are validated by the same rules as in [`super::RecordIter`].
 
 use std::io::{ErrorKind, Read};
 
@@ -11,19 +10,19 @@ use crate::batch::{BatchError, BatchInfo, HEADER_BYTES, TimestampType, peek};
 use crate::compress::{CompressError, Compression, damaged, with_decoder};
 use crate::types::KafkaOffset;
 
-/// Output that is held at a time.
+/// Size of the output buffer.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Most that one batch may become. No client holds more than 2 GiB in one piece, and so much takes a helper
-/// thread some seconds.
+/// Maximum decompressed size of a batch. No client holds more than 2 GiB in one buffer, and that much takes a
+/// helper thread several seconds.
 pub const STREAMED_BYTES_MAX: u64 = 2 << 30;
 
-/// What is read of a record.
+/// The fields of a record that streaming reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Glimpse {
     /// Its offset.
     pub offset: KafkaOffset,
-    /// Its offset less the batch's base offset.
+    /// Its offset minus the batch's base offset.
     pub offset_delta: i32,
     /// Its timestamp in ms; with LogAppendTime the batch's max timestamp.
     pub timestamp: i64,
@@ -31,12 +30,12 @@ pub struct Glimpse {
     pub has_key: bool,
 }
 
-/// Shows every record of a whole batch to `see`, in order, until that breaks off. Checks no CRC.
+/// Calls `see` for every record of a complete batch, in order, until it returns `Some`. Does not check the
+/// CRC. The records after an early stop are not validated.
 ///
 /// # Errors
-/// What [`peek`] refuses, a cut batch, an unknown codec, a damaged payload or one that becomes more than
-/// [`STREAMED_BYTES_MAX`], a record that cannot be parsed, bytes after the last one; and what `see` returns.
-/// What follows a record at which `see` breaks off is not looked at.
+/// Any error of [`peek`], a truncated batch, an unknown codec, a payload that is corrupt or decompresses to
+/// more than [`STREAMED_BYTES_MAX`], a malformed record, bytes after the last record, or an error from `see`.
 pub fn glance<B>(
     batch: &[u8],
     mut see: impl FnMut(Glimpse) -> Result<Option<B>, BatchError>,
@@ -64,16 +63,17 @@ pub fn glance<B>(
         }
     });
     match broken_off {
-        // The decoder may complain that it was not read to its end.
+        // Ignore the decoder's result, which may be an error because it was not read to the end.
         Some(value) => Ok(Some(value)),
         None => whole.map(|()| None),
     }
 }
 
-/// The first record with this timestamp or a later one, at `from` or above: its offset and timestamp.
+/// Returns the offset and timestamp of the first record at or above `from` whose timestamp is at least
+/// `timestamp`.
 ///
 /// # Errors
-/// As [`glance`], as far as it had to read.
+/// Same as [`glance`], for the records that had to be read.
 pub fn find_timestamp(
     batch: &[u8],
     timestamp: i64,
@@ -85,7 +85,7 @@ pub fn find_timestamp(
     })
 }
 
-/// Why there is no record.
+/// Why a record cannot be read.
 enum Flaw {
     Payload(CompressError),
     Record(&'static str),
@@ -106,7 +106,7 @@ impl Flaw {
     }
 }
 
-/// The output of a decoder, a piece at a time.
+/// A buffered reader over the output of a decoder.
 struct Source<'d> {
     codec: Compression,
     input_bytes: usize,
@@ -114,9 +114,9 @@ struct Source<'d> {
     piece: Vec<u8>,
     at: usize,
     filled: usize,
-    /// Bytes that the decoder has put out.
+    /// Number of bytes that the decoder has produced.
     total: u64,
-    /// Bytes that the record being read still has.
+    /// Number of unread bytes in the current record.
     left: usize,
 }
 
@@ -147,7 +147,7 @@ impl<'d> Source<'d> {
     }
 
     fn record(&mut self, info: &BatchInfo, last_delta: i32) -> Result<Glimpse, Flaw> {
-        // The length itself belongs to no record.
+        // The length field is not counted in the record's length.
         self.left = usize::MAX;
         let length = self.varint("its length is cut short")?;
         self.left = usize::try_from(length).map_err(|_| Flaw::Record("its length is negative"))?;
@@ -175,9 +175,10 @@ impl<'d> Source<'d> {
         const CUT: &str = "a header is cut short";
         let count = self.varint("its header count is cut short")?;
         let count = usize::try_from(count).map_err(|_| Flaw::Record("its header count is negative"))?;
-        // A header takes two bytes at least. Checked first, so that a hostile count costs no loop.
+        // A header takes at least two bytes. Check this first, so that a malicious count cannot cause a long
+        // loop.
         if count > self.left / 2 {
-            return Err(Flaw::Record("so many headers do not fit the record"));
+            return Err(Flaw::Record("the record is too small for its header count"));
         }
         for _ in 0..count {
             let key_bytes = usize::try_from(self.varint(CUT)?).map_err(|_| Flaw::Record(CUT))?;
@@ -190,7 +191,7 @@ impl<'d> Source<'d> {
         }
     }
 
-    /// Passes over a length and as many bytes. False for null.
+    /// Skips a length-prefixed byte string. Returns false if it is null.
     fn skip_nullable(&mut self, cut: &'static str) -> Result<bool, Flaw> {
         match usize::try_from(self.varint(cut)?) {
             Ok(length) => self.skip(length, cut).map(|()| true),

@@ -29,7 +29,7 @@ fn golden_builder() -> BatchBuilder {
 }
 
 #[test]
-fn the_builder_makes_the_very_bytes_of_kafkas_client() {
+fn builder_output_matches_kafkas_client() {
     assert_eq!(golden_builder().build().unwrap(), golden("none"));
     let mut simple = BatchBuilder::new();
     simple.push(GOLDEN_MS, None, Some(b"plain"));
@@ -85,7 +85,7 @@ fn recompression_keeps_a_log_append_time() {
 
 #[test]
 fn levels_reach_the_encoders() {
-    // Words in an order without a pattern, but the same at each run.
+    // Words in a pseudo-random order that is the same in every run.
     let words = ["epoch", "offset", "leader", "batch", "record", "quorum", "segment", "turn"];
     let order = (0..40_000u32).map(|number| number.wrapping_mul(2_654_435_761) >> 13);
     let text: Vec<u8> = order.flat_map(|number| words[number as usize % words.len()].bytes()).collect();
@@ -147,7 +147,7 @@ fn malformed_records_end_the_reading() {
     builder.push(5, Some(b"key"), Some(b"value")).push(6, Some(b"key"), Some(b"value"));
     let good = builder.build().unwrap();
     let body = HEADER_BYTES;
-    // Place in the first record, new byte, and what must be said.
+    // Position in the first record, new byte value, and expected error.
     for (at, byte, reason) in [
         (0, 0x01, "its length is negative"),
         (0, 0x7e, "it is longer than the batch"),
@@ -159,7 +159,7 @@ fn malformed_records_end_the_reading() {
         (8, 0x40, "its value is cut short"),
         (8, 0x0c, "its header count is cut short"),
         (14, 0x01, "its header count is negative"),
-        (14, 0x7e, "so many headers do not fit the record"),
+        (14, 0x7e, "the record is too small for its header count"),
         (8, 0x08, "its header count is negative"),
     ] {
         let mut batch = good.clone();
@@ -197,7 +197,7 @@ fn an_empty_batch_is_not_built() {
 }
 
 #[test]
-fn size_is_told_before_building() {
+fn size_is_known_before_building() {
     let builder = golden_builder();
     assert_eq!(builder.len(), 3);
     assert_eq!(builder.size_bytes(), builder.build().unwrap().len());
@@ -238,7 +238,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn varints_come_back(value: i64, small: i32) {
+    fn varints_round_trip(value: i64, small: i32) {
         let mut bytes = BytesMut::new();
         put_varlong(&mut bytes, value);
         prop_assert_eq!(bytes.len(), varlong_bytes(value));
@@ -249,7 +249,7 @@ proptest! {
     }
 
     #[test]
-    fn records_come_back(records in proptest::collection::vec(any_record(), 1..20), codec in 0..5usize) {
+    fn records_round_trip(records in proptest::collection::vec(any_record(), 1..20), codec in 0..5usize) {
         let mut builder = BatchBuilder::new()
             .compression(CODECS[codec], CompressionLevels::default())
             .base_offset(KafkaOffset(77));
@@ -270,9 +270,9 @@ proptest! {
         prop_assert_eq!(read, records);
     }
 
-    /// Damage behind the header, as compaction or a reader without CRC check would meet it.
+    /// Corruption after the header, as compaction or a reader that skips the CRC check would encounter it.
     #[test]
-    fn damaged_payloads_never_panic(
+    fn corrupt_payloads_never_panic(
         at in 0..1000usize, byte: u8, name in 0..5usize, cut in 0..40usize,
     ) {
         let mut batch = golden(["none", "gzip", "snappy", "lz4", "zstd"][name]);
@@ -285,7 +285,7 @@ proptest! {
             let _ = records.iter().count();
         }
         let _ = find_timestamp(&batch, GOLDEN_MS + 1, KafkaOffset(0));
-        // Both ways of reading agree on what is sound, and on what is in it.
+        // Both readers agree on whether the batch is valid, and on its contents.
         let whole = Records::open(&batch, &caps()).and_then(|records| {
             let seen = |record: Result<Record<'_>, _>| {
                 record.map(|record| (record.offset, record.timestamp, record.key.is_some()))

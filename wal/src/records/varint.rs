@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 pub(super) const VARINT_BYTES_MAX: u32 = 5;
 pub(super) const VARLONG_BYTES_MAX: u32 = 10;
 
-/// Reads from the front of a slice; every method gives `None` when too little is left.
+/// Reads from the front of a slice. Every method returns `None` if too few bytes remain.
 #[derive(Clone, Debug)]
 pub(super) struct Reader<'a> {
     bytes: &'a [u8],
@@ -17,7 +17,7 @@ impl<'a> Reader<'a> {
         Self { bytes }
     }
 
-    /// What has not been read.
+    /// Returns the unread bytes.
     pub(super) fn rest(&self) -> &'a [u8] {
         self.bytes
     }
@@ -28,19 +28,19 @@ impl<'a> Reader<'a> {
         Some(taken)
     }
 
-    /// A 32-bit zigzag varint. None also when it is longer than five bytes or does not fit.
+    /// Reads a 32-bit zigzag varint. Also returns `None` if it is longer than five bytes or overflows.
     pub(super) fn varint(&mut self) -> Option<i32> {
         let raw = u32::try_from(self.unsigned(VARINT_BYTES_MAX)?).ok()?;
         Some(((raw >> 1) as i32) ^ -((raw & 1) as i32))
     }
 
-    /// A 64-bit zigzag varint. None also when it is longer than ten bytes.
+    /// Reads a 64-bit zigzag varint. Also returns `None` if it is longer than ten bytes.
     pub(super) fn varlong(&mut self) -> Option<i64> {
         let raw = self.unsigned(VARLONG_BYTES_MAX)?;
         Some(((raw >> 1) as i64) ^ -((raw & 1) as i64))
     }
 
-    /// A length and as many bytes; any negative length is null, as in Kafka.
+    /// Reads a length-prefixed byte string. As in Kafka, any negative length means null.
     pub(super) fn nullable_bytes(&mut self) -> Option<Option<&'a [u8]>> {
         match usize::try_from(self.varint()?) {
             Ok(length) => self.take(length).map(Some),
@@ -73,7 +73,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends a 64-bit zigzag varint; of a 32-bit number it makes the same bytes as a 32-bit one would.
+/// Appends a 64-bit zigzag varint. For a value that fits in 32 bits, the bytes equal those of a 32-bit
+/// varint.
 pub(super) fn put_varlong(output: &mut BytesMut, value: i64) {
     let mut raw = ((value << 1) ^ (value >> 63)) as u64;
     while raw >= 0x80 {
@@ -83,7 +84,7 @@ pub(super) fn put_varlong(output: &mut BytesMut, value: i64) {
     output.put_u8(raw as u8);
 }
 
-/// How many bytes [`put_varlong`] writes.
+/// Returns the number of bytes that [`put_varlong`] writes.
 pub(super) fn varlong_bytes(value: i64) -> usize {
     let raw = ((value << 1) ^ (value >> 63)) as u64;
     let bits = 64 - (raw | 1).leading_zeros() as usize;

@@ -1,4 +1,5 @@
-//! Which segments count and in what order; then replays them. Decides torn tail or corruption.
+//! Determines which segments are live and in what order, and replays them. Distinguishes a torn tail from
+//! corruption.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +15,7 @@ use crate::frame::{
 use crate::planted::{Bug, is_planted};
 use crate::types::{RaftGroupId, RaftIndex, TurnNumber, WalSeq};
 
-/// A slot whose header is sound.
+/// A slot with a valid header.
 #[derive(Clone, Copy)]
 struct Sound<'a> {
     slot: &'a Slot,
@@ -23,7 +24,7 @@ struct Sound<'a> {
 }
 
 impl Sound<'_> {
-    /// The segment as one that counts up to `end`.
+    /// Returns this slot as a live segment that is valid up to `end`.
     fn live(&self, sequence: WalSeq, end: u64) -> LiveSegment {
         LiveSegment { sequence, slot: self.slot.number, len: self.len, end, has_places: self.has_places }
     }
@@ -31,21 +32,22 @@ impl Sound<'_> {
 
 struct Replay<'a> {
     identity: WalIdentity,
-    /// Where placed batches are.
+    /// The disk and directory of the partition files, for reading directly written batches.
     partitions: (&'a dyn Disk, &'a Path),
     sound: BTreeMap<WalSeq, Sound<'a>>,
     builder: GroupBuilder,
     damage: DamagedGroups,
     live: Vec<LiveSegment>,
-    /// Losses that the segments in `live` do not show: how many of these precede each, and its number if it has one.
+    /// Losses that the segments in `live` do not reveal. Each has the number of live segments before it and,
+    /// if known, the sequence number of the missing segment.
     gaps: Vec<(usize, Option<WalSeq>)>,
     last: TurnNumber,
-    /// The newest turn number in any sound turn header, torn turns too.
+    /// The highest WAL write number in any valid turn header, including those of torn writes.
     newest_seen: TurnNumber,
     torn_tail: bool,
 }
 
-/// Replays all segments that count.
+/// Replays all live segments.
 pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn Disk, &Path)) -> Recovered {
     let mut replay = Replay {
         identity: *identity,
@@ -68,14 +70,14 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
             .insert(info.sequence, Sound { slot, len: info.len, has_places: info.has_places })
             .is_some()
         {
-            replay.damage.damage_all(format!("two segments have the sequence {}", info.sequence));
+            replay.damage.damage_all(format!("two segments have the sequence number {}", info.sequence));
         }
     }
     let newest_claimed = slots.iter().filter_map(|slot| slot.claimed).max();
     replay.run(oldest_live, newest_claimed);
     let newest = replay.sound.keys().next_back().copied().max(newest_claimed).unwrap_or_default();
     let (groups, ledger) = replay.builder.finish(&mut replay.damage);
-    // No segment gets the number of a gap, so every later start finds it missing.
+    // No segment ever gets the sequence number of a gap, so every later startup finds that segment missing.
     let unused = WalSeq(newest.max(oldest_live).0.saturating_add(1));
     let is_taken = replay.gaps.iter().any(|(_, sequence)| sequence.is_none());
     Recovered {
@@ -111,19 +113,19 @@ impl Replay<'_> {
             newest = sequence;
             next = self.segment_and_successor(sequence);
         }
-        // A segment whose header is gone, newer than all that count: what it held is lost.
+        // A segment newer than all live segments has lost its header, so its contents are lost.
         if let Some(claimed) = newest_claimed.filter(|&claimed| claimed > newest) {
-            self.gap(format!("the header of segment {claimed} is damaged"));
+            self.gap(format!("the header of segment {claimed} is corrupt"));
         }
     }
 
-    /// Something is lost after the segments replayed so far.
+    /// Records a loss after the segments replayed so far.
     fn gap(&mut self, reason: String) {
         self.damage.damage_all(reason);
         self.gaps.push((self.live.len(), None));
     }
 
-    /// The newest segment that a recovery opened and that counts, with its list of those before.
+    /// Returns the newest live segment that a recovery opened, with its list of earlier segments.
     fn newest_opened(&mut self, oldest_live: WalSeq) -> Option<(WalSeq, Vec<OpenedSegment>)> {
         for (&sequence, sound) in self.sound.range(oldest_live..).rev() {
             let mut scan = SegmentScan::new(sound.slot.file.as_ref(), &self.identity, sequence, sound.len);
@@ -139,17 +141,18 @@ impl Replay<'_> {
             return Some(oldest_live);
         }
         let (&first, _) = self.sound.range(oldest_live..).next()?;
-        self.gap(format!("segment {oldest_live}, the oldest that counts, is missing"));
+        self.gap(format!("segment {oldest_live}, the oldest live segment, is missing"));
         Some(first)
     }
 
-    /// A segment that an earlier recovery had accepted up to `end`: whatever is bad before that is
-    /// corruption.
+    /// Replays a segment that an earlier recovery accepted up to `end`. Any invalid data before that position
+    /// is corruption.
     fn accepted_segment(&mut self, accepted: &OpenedSegment) {
         let sequence = accepted.sequence;
         let Some(&sound) = self.sound.get(&sequence) else {
             self.damage
-                .damage_all(format!("segment {sequence} is missing, or stands for a loss found earlier"));
+                .damage_all(format!("segment {sequence} is missing, or is a placeholder for a loss that an earlier startup \
+                     found"));
             self.gaps.push((self.live.len(), Some(sequence)));
             return;
         };
@@ -158,7 +161,7 @@ impl Replay<'_> {
         self.live.push(live);
     }
 
-    /// Replays a segment written since the last recovery; gives the one that follows it.
+    /// Replays a segment written since the last recovery, and returns its successor.
     fn segment_and_successor(&mut self, sequence: WalSeq) -> Option<WalSeq> {
         let sound = self.sound[&sequence];
         let marks: Vec<(WalSeq, TurnNumber)> = self
@@ -179,17 +182,18 @@ impl Replay<'_> {
             if self.sound.contains_key(&next) {
                 return Some(next);
             }
-            self.gap(format!("segment {sequence} has an end, but segment {next} is missing"));
+            self.gap(format!("segment {sequence} has an end frame, but segment {next} is missing"));
         }
         marks.into_iter().find(|(_, mark)| *mark > self.last).map(|(later, mark)| {
-            let reason = format!("segment {sequence} lacks turns up to {mark}, which had been durable");
+            let reason = format!("segment {sequence} lacks WAL writes up to {mark}, which were durable");
             self.gap(reason);
             later
         })
     }
 
-    /// Replays the turns of a segment up to `live.end`. `durable` is the newest turn that other segments say
-    /// was durable. Returns where the log ends in it, and whether by an end frame.
+    /// Replays the WAL writes of a segment up to `live.end`. `durable` is the newest write that other
+    /// segments show to have been durable. Returns the position where the valid data ends, and whether it
+    /// ends with an end frame.
     fn replay_segment(&mut self, live: LiveSegment, sound: Sound<'_>, durable: TurnNumber) -> (u64, bool) {
         let mut scan = SegmentScan::new(sound.slot.file.as_ref(), &self.identity, live.sequence, live.end);
         let accepted = durable == TurnNumber(u64::MAX);
@@ -241,8 +245,8 @@ impl Replay<'_> {
         }
     }
 
-    /// A turn that is whole in the WAL, and what it placed into partitions' files. Where the turn after it is
-    /// there, all of it was durable.
+    /// Verifies the directly written batches of a WAL write that is itself complete. If the next WAL write
+    /// exists, they were durable and need no check.
     fn with_placed(&self, scan: &SegmentScan<'_>, position: u64, turn: TurnInfo) -> Found {
         let is_placed = |frame: &ScannedFrame<'_>| frame.info.kind == FrameKind::Placed;
         if !scan.frames(position, turn).any(|frame| is_placed(&frame))
@@ -251,7 +255,7 @@ impl Replay<'_> {
             return Found::Whole(turn);
         }
         let (disk, partitions) = self.partitions;
-        // What the same turn replaced may have been written over since.
+        // Skip batches that this same WAL write replaced, because they may have been overwritten since.
         let mut counts: BTreeMap<(RaftGroupId, RaftIndex), ScannedFrame<'_>> = BTreeMap::new();
         for frame in scan.frames(position, turn) {
             let (group, index) = (frame.info.group, frame.info.index);
@@ -269,8 +273,9 @@ impl Replay<'_> {
             let read =
                 PlacedBatch::decode(frame.payload).map(|batch| read_placed(disk, partitions, &batch, true));
             match read {
-                // The partition was deleted: the mark of that may be in the turn after this one. And what cannot
-                // be read is damage of that partition alone, which is found when it is opened.
+                // A missing file means that the partition was deleted; its removal frame may be in the next
+                // WAL write. An unreadable file is corruption of that partition only, and is detected when
+                // the partition is opened.
                 Ok(Ok(Whole::Sound(_) | Whole::NoFile) | Err(_)) => {}
                 Ok(Ok(Whole::Missing)) if is_planted(Bug::PlacedUnchecked) => {}
                 Ok(Ok(Whole::Missing)) | Err(_) => missing.push(frame.info.group),
@@ -279,8 +284,8 @@ impl Replay<'_> {
         if missing.is_empty() { Found::Whole(turn) } else { Found::BadFrames(turn, Some(missing)) }
     }
 
-    /// The place of a turn holds no turn: the log ends here, or it is corruption if a later turn proves that
-    /// there was one.
+    /// Handles a position without a valid WAL write. The WAL ends here, unless a later write proves that one
+    /// existed, which means corruption.
     fn skip_to_later(
         &mut self,
         scan: &SegmentScan<'_>,
@@ -292,13 +297,14 @@ impl Replay<'_> {
         if later.is_some() || durable > self.last {
             let after = self.last;
             let reason =
-                format!("segment {}: the turn after {after}, at {position}, is damaged", live.sequence);
+                format!("segment {}: the WAL write after write {after}, at position {position}, is corrupt", live.sequence);
             self.damage.damage_all(reason);
         }
         later
     }
 
-    /// Position of a turn at or after `from` whose mark says that `turn` had been durable.
+    /// Returns the position of a WAL write at or after `from` whose durable mark shows that write `turn` was
+    /// durable.
     fn later(&mut self, scan: &SegmentScan<'_>, from: u64, turn: TurnNumber) -> Option<u64> {
         match scan.later_turn(from, TurnNumber(turn.0.saturating_sub(1))) {
             Ok(position) => position,
@@ -311,14 +317,14 @@ impl Replay<'_> {
     }
 
     fn damage_turn(&mut self, live: LiveSegment, turn: TurnInfo, groups: Option<Vec<RaftGroupId>>) {
-        let reason = format!("turn {} in segment {} is damaged", turn.turn, live.sequence);
+        let reason = format!("WAL write {} in segment {} is corrupt", turn.turn, live.sequence);
         match groups {
             Some(groups) => groups.into_iter().for_each(|group| self.damage.damage(group, reason.clone())),
             None => self.damage.damage_all(reason),
         }
     }
 
-    /// Replays the sound frames of a turn; true when it ends the segment.
+    /// Replays the valid frames of a WAL write. Returns true if the write ends the segment.
     fn apply(&mut self, scan: &SegmentScan<'_>, live: LiveSegment, position: u64, turn: TurnInfo) -> bool {
         let mut ends = false;
         for frame in scan.frames(position, turn) {

@@ -1,4 +1,5 @@
-//! `chronik-server log dump FILE` of a WAL segment: its turns and frames in lines, for people.
+//! `chronik-server log dump FILE` for a WAL segment: prints its WAL writes (turns) and frames as
+//! human-readable lines.
 
 use std::io::Write;
 use std::path::Path;
@@ -15,17 +16,18 @@ use crate::types::TurnNumber;
 /// Why a dump ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum DumpError {
-    /// The file cannot be read, or the output not written.
+    /// The file cannot be read, or the output cannot be written.
     #[error("{0}: {1}")]
     Io(String, std::io::Error),
-    /// It begins like a segment and is none.
+    /// The file starts like a segment, but its header is invalid.
     #[error(
-        "{0}: its header is not sound ({1:?}); start the node: what it lost is restored from the other replicas"
+        "{0}: the segment header is invalid ({1:?}); start the node to restore the lost data from the other \
+         replicas"
     )]
     Header(String, HeaderFault),
 }
 
-/// Whether the file begins as a WAL segment does. One that cannot be read does not.
+/// Whether the file starts like a WAL segment. Returns false if it cannot be read.
 #[must_use]
 pub fn is_segment(disk: &dyn Disk, path: &Path) -> bool {
     let mut block = [0; BLOCK];
@@ -33,9 +35,10 @@ pub fn is_segment(disk: &dyn Disk, path: &Path) -> bool {
     read.is_ok() && SegmentHeader::is_claimed(&block)
 }
 
-/// Writes a line for the segment, each turn and each frame: entries with group, index, term and offset, group
-/// states with term, vote, commit and log start; the records of batches, if they are asked for. Memory stays
-/// bounded by one turn. It ends where no later turn follows; frames of an unsound turn are told with it.
+/// Writes one line for the segment, for each WAL write and for each frame. Entries show group, index, term
+/// and offset. Group states show term, vote, commit index and log start. If requested, the records of each
+/// batch follow. Memory use is bounded by one WAL write. The dump ends where no later write follows. Corrupt
+/// frames are reported with their write.
 ///
 /// # Errors
 /// [`DumpError`].
@@ -64,7 +67,7 @@ pub fn dump_segment(
         let turn = match scan.look(position, last) {
             Found::Whole(turn) => turn,
             Found::BadFrames(turn, groups) => {
-                writeln!(out, "turn {} at {position}: frames of {groups:?} are damaged", turn.turn)
+                writeln!(out, "turn {} at {position}: frames of {groups:?} are corrupt", turn.turn)
                     .map_err(failed)?;
                 turn
             }
@@ -85,7 +88,7 @@ pub fn dump_segment(
     }
 }
 
-/// One frame in words.
+/// Formats one frame as a line.
 fn line(frame: &ScannedFrame<'_>) -> String {
     let info = &frame.info;
     let kind = format!("{:?}", info.kind).to_lowercase();
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_told_turn_by_turn() {
+    fn dump_lists_each_wal_write() {
         let mut rig = Rig::fresh(1);
         rig.script(5).unwrap();
         let path = slot_path(&small_config().directory, 0);
@@ -166,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_is_told_and_what_is_none_is_no_segment() {
+    fn dump_reports_corruption_and_rejects_other_files() {
         let mut rig = Rig::fresh(1);
         rig.script(5).unwrap();
         let path = slot_path(&small_config().directory, 0);
@@ -180,12 +183,12 @@ mod tests {
             disk.plant(&path, damaged);
             disk
         };
-        // In the payload of the second turn's first frame: it is told to be damaged, and the dump goes on.
+        // Corrupt the payload of the second write's first frame. The dump reports it and continues.
         let text = dump(&planted(2 * BLOCK + crate::frame::TURN_HEADER + crate::frame::FRAME_HEADER), &path)
             .unwrap();
-        assert!(text.contains("are damaged") && text.contains("\nturn 3 at "), "{text}");
+        assert!(text.contains("are corrupt") && text.contains("\nturn 3 at "), "{text}");
         assert!(matches!(dump(&planted(20), &path), Err(DumpError::Header(_, HeaderFault::Damaged))));
         assert!(!is_segment(&planted(0), &path));
-        assert!(!is_segment(&crate::disk::SimDisk::new(0), &path), "there is none");
+        assert!(!is_segment(&crate::disk::SimDisk::new(0), &path), "the file does not exist");
     }
 }

@@ -1,4 +1,4 @@
-//! Replays frames into what each group had. Pure.
+//! Replays frames to reconstruct the state of each Raft group. Pure.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ struct Building {
 }
 
 impl Building {
-    /// Applies a log start: by retention it cuts the front; after a snapshot, which the log does not reach or
-    /// contradicts, it replaces the log.
+    /// Applies a log start. After retention, this removes the oldest entries. After a snapshot that is beyond
+    /// the Raft log or conflicts with it, this removes all entries.
     fn start_log_at(&mut self, start: &LogStart) {
         let contradicts = self.entries.get(&start.index).is_some_and(|entry| entry.term != start.term);
         if contradicts {
@@ -30,7 +30,7 @@ impl Building {
     }
 }
 
-/// All groups while the log is replayed.
+/// The state of all Raft groups during replay.
 #[derive(Debug, Default)]
 pub(super) struct GroupBuilder {
     groups: BTreeMap<RaftGroupId, Building>,
@@ -52,7 +52,7 @@ impl GroupBuilder {
             FrameKind::Entry | FrameKind::Rewritten => self.entry(segment, turn, frame, None),
             FrameKind::Placed | FrameKind::PlacedAgain => match PlacedBatch::decode(frame.payload) {
                 Ok(batch) => self.entry(segment, turn, frame, Some(batch.place)),
-                Err(error) => damage.damage(group, format!("a placed batch in turn {turn}: {error}")),
+                Err(error) => damage.damage(group, format!("invalid frame of a directly written batch in WAL write {turn}: {error}")),
             },
             FrameKind::State => match decode_state(frame.payload) {
                 Ok(state) => {
@@ -62,7 +62,7 @@ impl GroupBuilder {
                     building.start_log_at(&state.log_start);
                     building.state = Some(state);
                 }
-                Err(error) => damage.damage(group, format!("its state in turn {turn}: {error}")),
+                Err(error) => damage.damage(group, format!("invalid Raft group state in WAL write {turn}: {error}")),
             },
             FrameKind::Removed => {
                 self.ledger.removed(turn, group);
@@ -72,7 +72,7 @@ impl GroupBuilder {
             }
             FrameKind::Checkpoint => match decode_checkpoint(frame.payload) {
                 Ok(points) => self.checkpoint(points),
-                Err(error) => damage.damage_all(format!("the checkpoint in turn {turn}: {error}")),
+                Err(error) => damage.damage_all(format!("invalid checkpoint in WAL write {turn}: {error}")),
             },
             FrameKind::End | FrameKind::Close | FrameKind::Opened => {}
         }
@@ -109,7 +109,8 @@ impl GroupBuilder {
         building.entries.insert(info.index, location);
     }
 
-    /// A checkpoint holds all groups, so it replaces the one before; what it covers need not be kept.
+    /// Applies a checkpoint. It covers all groups, so it replaces the previous one. Entries up to its flush
+    /// points are dropped.
     fn checkpoint(&mut self, points: Vec<(RaftGroupId, FlushPoint)>) {
         self.flushed = points.into_iter().collect();
         for (group, point) in &self.flushed {
@@ -119,7 +120,7 @@ impl GroupBuilder {
         }
     }
 
-    /// The groups as they are at the end of the log. A gap in a group's entries is damage.
+    /// Returns the groups as of the end of the WAL. A gap in a group's entries is corruption.
     pub(super) fn finish(
         mut self,
         damage: &mut DamagedGroups,

@@ -1,26 +1,28 @@
-//! Start-up: from the slots of a shard's WAL to what each group had made durable.
+//! WAL recovery: reads the slots of a shard's WAL at startup and reconstructs the durable state of each Raft
+//! group.
 //!
-//! Reads only; runs before anything is served, over the blocking [`Disk`]. Record bytes are verified but not
-//! kept: entries are yielded as [`EntryLocation`]s, read on demand with [`EntryReader`]. So memory is bounded
-//! by the number of entries since the newest checkpoint's flush points, at some 100 bytes each, whatever
-//! they hold.
+//! Read-only; runs through the blocking [`Disk`] before the node serves requests. Record bytes are verified
+//! but not kept: entries are returned as [`EntryLocation`]s and read on demand with [`EntryReader`]. Memory
+//! use is therefore about 100 bytes per entry after the newest checkpoint's flush points, regardless of the
+//! entries' size.
 //!
-//! How it decides (core/docs/safety.md, rules 1 to 4):
-//! - A slot counts by its header block: sequence, and the oldest segment that mattered when it was written.
-//!   Segments are taken in order of sequence, from the newest one that a recovery opened (its first frame
-//!   lists what counts of those before), else from the oldest live one; a segment with an end frame must have
-//!   a successor.
-//! - A turn counts whole or not at all. One that does not verify is a torn tail when no turn after it exists;
-//!   then the log ends before it. It is corruption when a later turn exists, with its mark that the turns
-//!   before it were durable, when the segment has a successor, or when an earlier recovery had accepted the
-//!   turn.
-//! - A turn is whole only with the batches that it placed into partitions' files. They are looked at where no
-//!   later turn proves that this one was durable.
-//! - Corruption of a turn whose frame headers verify is damage to the groups of the bad frames; any other
-//!   damages all groups of the shard, as does a missing segment, a damaged header of a segment that counts,
-//!   and an unreadable sector. A damaged header in a slot that holds no live segment is harmless.
-//! - Nothing is ever appended to a recovered segment: `ShardWal::open` starts a new one. Its first frame also
-//!   lists a missing segment for each loss that the remaining ones do not show, so that later starts find it too.
+//! The decisions of recovery (core/docs/safety.md, rules 1 to 4):
+//! - A slot's header block gives its sequence number and the oldest segment that was live when it was
+//!   written. Segments are replayed in sequence order. Replay starts at the newest segment that a recovery
+//!   opened, whose first frame lists the valid parts of the earlier segments, or else at the oldest live
+//!   segment. A segment with an end frame must have a successor.
+//! - A WAL write (turn) is applied completely or not at all. A write that fails verification is a torn tail
+//!   if no later write exists, and the WAL then ends before it. It is corruption if a later write exists,
+//!   whose durable mark shows that the earlier writes were durable. It is also corruption if the segment has
+//!   a successor, or if an earlier recovery accepted the write.
+//! - A WAL write is complete only if its directly written batches are in their partition files. Recovery
+//!   checks these batches unless a later write proves that this one was durable.
+//! - If the frame headers of a corrupt write verify, only the groups of the bad frames are marked corrupt.
+//!   Any other corrupt write marks all groups of the shard, as does a missing segment, a corrupt header of a
+//!   live segment, or an unreadable sector. A corrupt header in a slot without a live segment is harmless.
+//! - Nothing is ever appended to a recovered segment: `ShardWal::open` starts a new one. For each loss that
+//!   the remaining segments would not reveal, the new segment's first frame lists a nonexistent segment, so
+//!   that later startups detect the loss too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -43,13 +45,13 @@ mod scan;
 pub use dump::{DumpError, dump_segment, is_segment};
 pub use reader::{EntryFrame, EntryReader};
 
-/// The most slots that are looked at: far more than any bound of a WAL makes.
+/// Maximum number of slots to read: far more than any WAL size limit allows.
 const SLOTS_MAX: usize = 65_536;
 
-/// Where an entry lies in the WAL.
+/// The location of an entry in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryLocation {
-    /// Its place in the Raft log.
+    /// Its index in the Raft log.
     pub index: RaftIndex,
     /// Its term.
     pub term: Term,
@@ -61,33 +63,34 @@ pub struct EntryLocation {
     pub position: u32,
     /// Bytes of its payload.
     pub len: u32,
-    /// The slot that the segment lies in.
+    /// The slot that holds the segment.
     pub slot: u32,
-    /// What it is.
+    /// The kind of entry.
     pub kind: EntryKind,
-    /// Where the batch lies of which the frame has only the ends.
+    /// For a directly written batch, its location in the partition file. The frame then holds only its two
+    /// ends.
     pub place: Option<Place>,
 }
 
-/// What the WAL knows of one group.
+/// The recovered state of one Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredGroup {
     /// Its newest state; none when the WAL holds none.
     pub state: Option<GroupState>,
-    /// Up to where its files count, by the newest checkpoint. They are to be cut there.
+    /// The flush point in the newest checkpoint. The group's partition files must be truncated there.
     pub flushed: Option<FlushPoint>,
     /// Entries after the flush point and the log start, consecutive.
     pub entries: Vec<EntryLocation>,
-    /// Entries beyond a gap, which is damage. Of use only to a repair that finds the missing entries in the
-    /// partition's files.
+    /// Entries after a gap, which indicates corruption. Useful only to a repair that finds the missing
+    /// entries in the partition's files.
     pub stranded: Vec<EntryLocation>,
-    /// The highest index that was known to be committed. May lie beyond the last entry: a leader's group
-    /// commits on the disks of its followers before its own has the entry.
+    /// The highest index known to be committed. May be beyond the last entry, because an entry can commit on
+    /// the followers' disks before it reaches the leader's.
     pub commit: RaftIndex,
 }
 
 impl RecoveredGroup {
-    /// The entries that lie in the partition's files, and where.
+    /// Returns the directly written entries and their locations in the partition's files.
     #[must_use]
     pub fn placed(&self) -> Vec<Placed> {
         let placed = |entry: &EntryLocation| Some(Placed { index: entry.index, place: entry.place? });
@@ -95,20 +98,21 @@ impl RecoveredGroup {
     }
 }
 
-/// What was lost or changed that had been durable. A replica of a damaged group must neither vote nor
+/// The Raft groups whose durable data was lost or corrupted. A replica of such a group must neither vote nor
 /// acknowledge under its old id (core/docs/safety.md, rule 8).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DamagedGroups {
-    /// All groups of the shard are suspect, for this reason.
+    /// The reason why all groups of the shard are suspect, if they are.
     pub all: Option<String>,
-    /// These groups are, for these reasons.
+    /// Individual suspect groups, each with its reason.
     pub groups: BTreeMap<RaftGroupId, String>,
-    /// Groups that were removed or begun anew after all groups had been damaged, and are therefore sound.
+    /// Groups that were removed or reset after the corruption that affects all groups, and are therefore
+    /// valid.
     pub sound: BTreeSet<RaftGroupId>,
 }
 
 impl DamagedGroups {
-    /// Why a group is suspect; none when it is sound.
+    /// Returns why a group is suspect, or `None` if it is valid.
     #[must_use]
     pub fn reason(&self, group: RaftGroupId) -> Option<&str> {
         if let Some(reason) = self.groups.get(&group) {
@@ -117,20 +121,20 @@ impl DamagedGroups {
         self.all.as_deref().filter(|_| !self.sound.contains(&group))
     }
 
-    /// Whether nothing is damaged.
+    /// Whether no corruption was found.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.all.is_none() && self.groups.is_empty()
     }
 
     fn damage_all(&mut self, reason: String) {
-        tracing::error!(reason, "WAL corruption: all groups of the shard are suspect");
+        tracing::error!(reason, "WAL corruption: all Raft groups of the shard may have lost data");
         self.sound.clear();
         self.all.get_or_insert(reason);
     }
 
     fn damage(&mut self, group: RaftGroupId, reason: String) {
-        tracing::error!(group = group.0, reason, "WAL corruption: the group is suspect");
+        tracing::error!(group = group.0, reason, "WAL corruption: the Raft group may have lost data");
         self.groups.entry(group).or_insert(reason);
     }
 
@@ -142,21 +146,21 @@ impl DamagedGroups {
     }
 }
 
-/// What recovery found.
+/// The result of recovery.
 #[derive(Debug)]
 pub struct Recovered {
     /// Every group that the WAL knows and that was not removed.
     pub groups: BTreeMap<RaftGroupId, RecoveredGroup>,
-    /// What was lost.
+    /// The groups affected by corruption.
     pub damage: DamagedGroups,
-    /// The newest whole turn.
+    /// The newest complete WAL write.
     pub last_turn: TurnNumber,
-    /// Bytes after it in the last segment that look like a torn turn; for the log.
+    /// Whether the last segment ends with what looks like a torn write. Used for the server log.
     pub torn_tail: bool,
     /// The machine stopped while the write cache was in use, so batches that were only there may be gone.
     pub has_lost_cache: bool,
     pub(crate) live: Vec<LiveSegment>,
-    /// Numbers of missing segments, each with the count of live segments before it.
+    /// Sequence numbers of missing segments, each with the number of live segments before it.
     pub(crate) gaps: Vec<(usize, WalSeq)>,
     pub(crate) slots: Vec<Slot>,
     pub(crate) ledger: Ledger,
@@ -184,23 +188,23 @@ impl Recovered {
     }
 }
 
-/// A segment that counts, up to `end`.
+/// A live segment, valid up to `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LiveSegment {
     pub(crate) sequence: WalSeq,
     pub(crate) slot: u32,
     pub(crate) len: u64,
     pub(crate) end: u64,
-    /// It may hold placed batches.
+    /// Whether the segment may refer to directly written batches.
     pub(crate) has_places: bool,
 }
 
-/// A slot's file and what its header block says.
+/// A slot's file and the contents of its header block.
 pub(crate) struct Slot {
     pub(crate) number: u32,
     pub(crate) file_len: u64,
     pub(crate) header: Result<SegmentInfo, HeaderFault>,
-    /// For a damaged header: the sequence of the turn that follows it, if one verifies.
+    /// If the header is corrupt: the sequence number in the first turn header, if that header verifies.
     pub(crate) claimed: Option<WalSeq>,
     file: std::sync::Arc<dyn DiskFile>,
 }
@@ -211,11 +215,11 @@ impl std::fmt::Debug for Slot {
     }
 }
 
-/// Recovers a shard's WAL. A directory that is missing or empty is an empty WAL.
+/// Recovers a shard's WAL. A missing or empty directory is an empty WAL.
 ///
 /// # Errors
-/// When the directory cannot be read, or holds segments of another owner or a newer format. Damage is not an
-/// error: see [`Recovered::damage`].
+/// If the directory cannot be read, or holds segments of another owner or a newer format. Corruption is not
+/// an error: see [`Recovered::damage`].
 pub fn recover(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalError> {
     let slots = read_slots(disk, config)?;
     let mut recovered = chain::replay(&slots, &config.identity, (disk, &config.partitions));
@@ -228,8 +232,8 @@ fn read_slots(disk: &dyn Disk, config: &WalConfig) -> Result<Vec<Slot>, WalError
     if !disk.exists(directory).map_err(WalError::io("look-up", directory))? {
         return Ok(Vec::new());
     }
-    // ORDER: a slot whose name a killed process has left is used again as it is; its name must be durable by
-    // then.
+    // ORDER: a slot file created by a killed process is reused as is, so its directory entry must be made
+    // durable first.
     settle_names(disk, directory).map_err(WalError::io("fsync", directory))?;
     let names = disk.list_dir(directory).map_err(WalError::io("listing", directory))?;
     let numbers: Vec<_> =
@@ -248,21 +252,21 @@ fn read_slots(disk: &dyn Disk, config: &WalConfig) -> Result<Vec<Slot>, WalError
 
 fn read_slot(disk: &dyn Disk, identity: &WalIdentity, number: u32, path: PathBuf) -> Result<Slot, WalError> {
     let file = disk.open(&path, OpenMode::ReadWrite).map_err(WalError::io("opening", &path))?;
-    // ORDER: what is read is made durable before anything is built on it. A turn that a killed process left
-    // in the drive's cache would be accepted now and gone after a power cut.
+    // ORDER: sync before reading. A write that a killed process left in the drive's cache would otherwise be
+    // accepted now and lost in a later power failure.
     file.fdatasync().map_err(WalError::io("sync", &path))?;
     let file_len = file.len().map_err(WalError::io("look-up", &path))?;
     let mut block = vec![0; BLOCK];
     let header = match file.read_exact_at(&mut block, 0) {
         Ok(()) => SegmentHeader::read(&block, identity),
-        // Shorter than a header block: it was never finished.
+        // Shorter than a header block, so the segment's preparation never finished.
         Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(HeaderFault::Blank),
         Err(_) => Err(HeaderFault::Damaged),
     };
     let header = match header {
         Err(HeaderFault::Version(version)) => return Err(WalError::NewerFormat { path, version }),
         Err(HeaderFault::Foreign) => return Err(WalError::Foreign { path }),
-        // A file cut short has lost turns; positions must fit the locations' u32.
+        // A truncated file has lost WAL writes. Positions must also fit the u32 of `EntryLocation`.
         Ok(info) if info.len > file_len || info.len > u64::from(u32::MAX) => Err(HeaderFault::Damaged),
         header => header,
     };
@@ -273,11 +277,11 @@ fn read_slot(disk: &dyn Disk, identity: &WalIdentity, number: u32, path: PathBuf
     Ok(Slot { number, file_len, header, claimed, file })
 }
 
-/// Recovers from a WAL that is one segment's bytes: the entrance for fuzzers. Never panics, allocates no more
-/// than a small multiple of the image.
+/// Recovers a WAL that consists of one segment image. This is the entry point for fuzzers. Never panics, and
+/// allocates at most a small multiple of the image size.
 ///
 /// # Errors
-/// As [`recover`].
+/// Same as [`recover`].
 pub fn recover_image(image: &[u8], identity: WalIdentity) -> Result<Recovered, WalError> {
     let disk = crate::disk::SimDisk::new(0);
     let config = WalConfig::new(std::path::Path::new("/"), identity);

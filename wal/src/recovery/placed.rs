@@ -1,5 +1,5 @@
-//! Reads placed batches back (core/docs/large-batches.md): their middle from the partition's file, the ends
-//! from the frame.
+//! Reads back directly written batches (core/docs/large-batches.md): the middle from the partition file, and
+//! the two ends from the WAL frame.
 
 use std::io;
 use std::path::Path;
@@ -8,21 +8,21 @@ use crate::disk::{Disk, OpenMode, Patient};
 use crate::frame::{PlacedBatch, batch_is_sound};
 use crate::partition::log_path;
 
-/// A placed batch as it was found.
+/// The result of reading a directly written batch.
 pub(super) enum Whole {
-    /// All of it, as it was put.
+    /// The complete, valid batch.
     Sound(Vec<u8>),
-    /// Its file does not hold it.
+    /// The partition file does not hold the batch.
     Missing,
-    /// There is no such file.
+    /// The partition file does not exist.
     NoFile,
 }
 
-/// Puts a placed batch together. One of a turn that may not have been durable `is_doubtful`: its file is synced
-/// first.
+/// Reassembles a directly written batch. `is_doubtful` means that its WAL write may not have been durable;
+/// the file is then synced first.
 ///
 /// # Errors
-/// Of the disk.
+/// If a disk operation fails.
 pub(super) fn read_placed(
     disk: &dyn Disk,
     partitions: &Path,
@@ -36,11 +36,12 @@ pub(super) fn read_placed(
         file => file?,
     };
     if is_doubtful {
-        // ORDER: what is read is built upon. A process that was killed may have left it in the drive's cache.
+        // ORDER: sync before reading, because recovery relies on this data and a killed process may have left
+        // it in the drive's cache.
         file.fdatasync()?;
     }
     let middle = batch.place.middle();
-    // Before anything is allocated: the length comes from the disk.
+    // Check before allocating, because the length was read from the disk.
     if file.len()? < middle.end {
         return Ok(Whole::Missing);
     }

@@ -1,5 +1,5 @@
-//! Reads recovered entries back, one at a time: what a start-up flush to the partition files and the refill
-//! of the tail go through.
+//! Reads recovered entries from the WAL, one at a time. Used at startup to flush entries to the partition
+//! files and to refill the tail.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use crate::frame::{FRAME_HEADER, FrameHeader, FrameInfo, PlacedBatch, WalIdentit
 use crate::shard_wal::{WalConfig, WalError, slot_path};
 use crate::types::{RaftGroupId, RaftIndex};
 
-/// An entry as the log has it.
+/// An entry's frame as stored in the WAL.
 #[derive(Clone, Debug)]
 pub struct EntryFrame {
     pub(crate) info: FrameInfo,
@@ -23,14 +23,14 @@ pub struct EntryFrame {
 }
 
 impl EntryFrame {
-    /// Its place in the Raft log.
+    /// Returns the entry's Raft index.
     #[must_use]
     pub fn index(&self) -> RaftIndex {
         self.info.index
     }
 }
 
-/// Reads entries where recovery found them. Good until the segment they lie in is released.
+/// Reads entries at the locations that recovery found. A location is valid until its segment is released.
 pub struct EntryReader<'a> {
     disk: &'a dyn Disk,
     directory: PathBuf,
@@ -40,7 +40,7 @@ pub struct EntryReader<'a> {
 }
 
 impl<'a> EntryReader<'a> {
-    /// A reader of a shard's WAL. Keeps one open file for each slot that it meets.
+    /// Creates a reader of a shard's WAL. It keeps one open file for each slot that it reads.
     #[must_use]
     pub fn new(disk: &'a dyn Disk, config: &WalConfig) -> Self {
         Self {
@@ -52,11 +52,11 @@ impl<'a> EntryReader<'a> {
         }
     }
 
-    /// The entry at `location`, verified once more.
+    /// Reads the entry at `location` and verifies it again.
     ///
     /// # Errors
-    /// When the disk fails, or another frame stands there than recovery saw, or its file does not hold a
-    /// placed batch.
+    /// If the disk fails, if the frame differs from the one that recovery found, or if a directly written
+    /// batch is missing from its file.
     pub fn read(&mut self, group: RaftGroupId, location: &EntryLocation) -> Result<LogEntry, WalError> {
         let EntryFrame { info, payload } = self.frame(group, location)?;
         let data = match location.place {
@@ -77,10 +77,11 @@ impl<'a> EntryReader<'a> {
         WalError::Entry { group: group.0, index: location.index.0, path, why }
     }
 
-    /// The frame of the entry at `location` and its payload: of a placed batch the place and the ends.
+    /// Reads the frame of the entry at `location`. For a directly written batch, the payload is the batch's
+    /// location and its two ends.
     ///
     /// # Errors
-    /// When the disk fails, or another frame stands there than recovery saw.
+    /// If the disk fails, or if the frame differs from the one that recovery found.
     pub fn frame(&mut self, group: RaftGroupId, location: &EntryLocation) -> Result<EntryFrame, WalError> {
         let file = match self.files.get(&location.slot) {
             Some(file) => Arc::clone(file),
@@ -97,7 +98,7 @@ impl<'a> EntryReader<'a> {
         file.read_exact_at(&mut frame, u64::from(location.position))
             .map_err(|error| fail(error.to_string()))?;
         let (header, info) =
-            FrameHeader::read(&frame).ok_or_else(|| fail("no frame stands there".to_owned()))?;
+            FrameHeader::read(&frame).ok_or_else(|| fail("there is no frame at the entry's position".to_owned()))?;
         let seed = self.identity.seed(location.sequence);
         let same = info.group == group && info.index == location.index && info.term == location.term;
         if !same || !header.verifies(seed, &info, &frame[FRAME_HEADER..]) {
@@ -111,7 +112,7 @@ impl<'a> EntryReader<'a> {
         let file = || format!("the file of segment {} in {}", batch.place.segment_base, batch.directory);
         match read_placed(self.disk, &self.partitions, &batch, false) {
             Ok(Whole::Sound(data)) => Ok(data.into()),
-            Ok(Whole::Missing) => Err(format!("{} does not hold it", file())),
+            Ok(Whole::Missing) => Err(format!("{} does not contain the batch", file())),
             Ok(Whole::NoFile) => Err(format!("{} is missing", file())),
             Err(error) => Err(format!("{}: {error}", file())),
         }

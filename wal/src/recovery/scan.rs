@@ -1,8 +1,7 @@
-//! Reads the turns of one segment and decides which are whole. No memory beyond a window of the file and one
-//! turn.
+//! Reads the WAL writes (turns) of one segment and determines which are complete. Memory use is one window of
+//! the file plus one WAL write.
 //!
-//! A start reads the whole WAL once. It reads past the page cache, as turns are written past it too, a window
-//! at a time.
+//! Startup reads the whole WAL once, one window at a time. The reads bypass the page cache, as WAL writes do.
 
 use std::io;
 use std::ops::Range;
@@ -16,17 +15,18 @@ use crate::frame::{
 };
 use crate::types::{RaftGroupId, TurnNumber, WalSeq};
 
-/// How much is read at once when looking for a later turn.
+/// Number of bytes read at a time when searching for a later WAL write.
 const SEARCH_STEP: usize = 1 << 20;
 
-/// Length of the later windows: several of the longest turns, except turns of one huge batch.
+/// Size of every window after the first. It holds several of the largest WAL writes, except those with one
+/// huge batch.
 const WINDOW_BYTES: usize = 8 << 20;
-/// Length of a segment's first window: in many segments only the first turn is looked at.
+/// Size of a segment's first window. It is small because in many segments only the first WAL write is read.
 const FIRST_WINDOW_BYTES: usize = 256 << 10;
 
-const _: () = assert!(BLOCK.is_multiple_of(BLOCK_BYTES), "turns begin where O_DIRECT can read");
+const _: () = assert!(BLOCK.is_multiple_of(BLOCK_BYTES), "WAL writes begin at positions aligned for O_DIRECT");
 
-/// One frame of a turn that verified.
+/// A verified frame of a WAL write.
 pub(super) struct ScannedFrame<'a> {
     pub(super) info: FrameInfo,
     pub(super) payload: &'a [u8],
@@ -34,39 +34,39 @@ pub(super) struct ScannedFrame<'a> {
     pub(super) position: u64,
 }
 
-/// What stands at a position where a turn is expected.
+/// The data found at a position where a WAL write is expected.
 pub(super) enum Found {
-    /// A turn, all of it sound. Its frames are in the buffer.
+    /// A complete, valid WAL write. Its frames are in the buffer.
     Whole(TurnInfo),
-    /// A sound turn header; some frames are bad, and their groups are known when the frame headers are sound.
+    /// A valid turn header with some corrupt frames. Their groups are known if the frame headers are valid.
     BadFrames(TurnInfo, Option<Vec<RaftGroupId>>),
-    /// No turn header of this segment, or one of an older turn.
+    /// No turn header of this segment, or the header of an older WAL write.
     Nothing,
-    /// The disk cannot read it.
+    /// The disk returned a read error.
     Unreadable(io::Error),
 }
 
-/// One segment, read turn by turn.
+/// Reads one segment, one WAL write at a time.
 pub(super) struct SegmentScan<'a> {
     pub(super) file: &'a dyn DiskFile,
     pub(super) seed: u32,
     pub(super) sequence: WalSeq,
     /// Bytes that may be read.
     pub(super) limit: u64,
-    /// Bytes of the file, and where they lie in it.
+    /// The buffered part of the file, and its range in the file.
     window: Option<AlignedBuffer>,
     in_window: Range<u64>,
-    /// How much the next window takes in; none once one could not be read: then every turn is read by itself.
+    /// Size of the next window. 0 after a window could not be read; each WAL write is then read separately.
     window_bytes: usize,
-    /// The body of the turn that was looked at last.
+    /// The body of the most recently read WAL write.
     body: Body,
 }
 
-/// Where the body of a turn is.
+/// The location of a WAL write's body in memory.
 enum Body {
     /// In the window, at this range of the file.
     Window(Range<u64>),
-    /// In memory of its own: it is longer than the window, or the window could not be read.
+    /// In a separate buffer, because it is larger than the window or the window could not be read.
     Own(Vec<u8>),
 }
 
@@ -82,8 +82,8 @@ impl<'a> SegmentScan<'a> {
         SegmentScan { file, seed, sequence, limit, window, in_window, window_bytes, body }
     }
 
-    /// Brings a range into the window; tells whether it is there. An error is left to the caller, which then
-    /// reads the range by itself: a sector that cannot be read says nothing of the turns before it.
+    /// Loads a range into the window, and returns whether that succeeded. On a read error the caller reads
+    /// the range separately, because an unreadable sector must not affect the WAL writes before it.
     fn bring_in(&mut self, range: &Range<u64>) -> bool {
         if self.in_window.start <= range.start && range.end <= self.in_window.end {
             return true;
@@ -95,13 +95,13 @@ impl<'a> SegmentScan<'a> {
             self.window = AlignedBuffer::new(WINDOW_BYTES).ok();
         }
         let Some(window) = &mut self.window else { return false };
-        // Turns begin and end with blocks.
+        // WAL writes begin and end on block boundaries.
         let wanted = (range.end - range.start).max(self.window_bytes as u64);
         let whole = (self.limit - range.start).min(wanted) / BLOCK as u64 * BLOCK as u64;
         let bytes = &mut window.as_mut_bytes()[..usize::try_from(whole).unwrap_or(WINDOW_BYTES)];
         let read = self.file.read_past_cache_at(bytes, range.start);
-        // A sector that cannot be read is asked for once by each turn that it is in, and not by those before
-        // it.
+        // After a read error, stop using windows. An unreadable sector is then read only for the WAL write
+        // that contains it, not for earlier ones.
         self.window_bytes = if read.is_ok() { WINDOW_BYTES } else { 0 };
         self.in_window = range.start..range.start + read.unwrap_or(0) as u64;
         range.end <= self.in_window.end
@@ -120,7 +120,7 @@ impl<'a> SegmentScan<'a> {
         }
     }
 
-    /// What stands at `position`; only a turn after `last` counts.
+    /// Reads the WAL write at `position`. Only a write numbered above `last` is accepted.
     pub(super) fn look(&mut self, position: u64, last: TurnNumber) -> Found {
         let mut block = [0; TURN_HEADER];
         if position + BLOCK as u64 > self.limit {
@@ -133,8 +133,7 @@ impl<'a> SegmentScan<'a> {
             return Found::Unreadable(error);
         }
         let Some(turn) = TurnHeader::read(&block, self.seed, self.sequence) else { return Found::Nothing };
-        // The length was checked with the header, and is checked against the segment before anything is
-        // allocated.
+        // The header's checksum covers the length. Also check it against the segment size before allocating.
         if turn.turn <= last || position + turn.padded_len() > self.limit {
             return Found::Nothing;
         }
@@ -178,7 +177,7 @@ impl<'a> SegmentScan<'a> {
         Some((header, info, payload))
     }
 
-    /// The sound frames of the turn that was just looked at, which stands at `position`.
+    /// Returns the valid frames of the most recently read WAL write, which is at `position`.
     pub(super) fn frames(&self, position: u64, turn: TurnInfo) -> impl Iterator<Item = ScannedFrame<'_>> {
         let mut at = 0;
         (0..turn.frames).filter_map(move |_| {
@@ -193,7 +192,7 @@ impl<'a> SegmentScan<'a> {
         })
     }
 
-    /// The first turn header at or after `from` that says that turns after `last` had been durable.
+    /// Returns the position of the first turn header at or after `from` whose durable mark is above `last`.
     pub(super) fn later_turn(&self, from: u64, last: TurnNumber) -> io::Result<Option<u64>> {
         let mut buffer = vec![0; SEARCH_STEP.min(usize::try_from(self.limit).unwrap_or(SEARCH_STEP))];
         let mut at = from;
@@ -212,17 +211,18 @@ impl<'a> SegmentScan<'a> {
         Ok(None)
     }
 
-    /// The payload of the first frame of the first turn, if that turn is whole and the frame is of this kind.
+    /// Returns the payload of the segment's first frame, if its WAL write is complete and the frame is of
+    /// this kind.
     pub(super) fn first_frame(&mut self, kind: FrameKind) -> Option<(TurnInfo, Vec<u8>)> {
         let Found::Whole(turn) = self.look(FIRST_TURN, TurnNumber(0)) else { return None };
         let frame = self.frames(FIRST_TURN, turn).next()?;
         (frame.info.kind == kind).then(|| (turn, frame.payload.to_vec()))
     }
 
-    /// The newest turn that this segment's first two turns say was durable before them.
+    /// Returns the highest durable mark in the headers of this segment's first two WAL writes.
     ///
-    /// Two, because the first one may be what a recovery wrote last before a crash, torn; then it has no
-    /// second. Or it was damaged later; then the second one tells.
+    /// Two are read because the first may be invalid. If it was torn by a crash during recovery, there is no
+    /// second write. If it was corrupted later, the second write provides the mark.
     pub(super) fn first_mark(&self) -> TurnNumber {
         let first = self.header_at(FIRST_TURN);
         let second = self.header_at(FIRST_TURN + first.map_or(BLOCK as u64, |turn| turn.padded_len()));
@@ -230,7 +230,8 @@ impl<'a> SegmentScan<'a> {
         mark(first).max(mark(second))
     }
 
-    /// Whether a turn after `turn` begins at `position`. It was begun once all before it were durable.
+    /// Whether a WAL write after `turn` begins at `position`. Such a write was started only after all earlier
+    /// ones were durable.
     pub(super) fn is_followed(&self, position: u64, turn: TurnNumber) -> bool {
         self.header_at(position).is_some_and(|next| next.turn > turn && next.durable >= turn)
     }
@@ -244,7 +245,8 @@ impl<'a> SegmentScan<'a> {
     }
 }
 
-/// The sequence of the turn after a header block that cannot be read, if that turn's header verifies.
+/// For a segment whose header block is unreadable, returns the sequence number in its first turn header, if
+/// that header verifies.
 pub(super) fn claimed_sequence(file: &dyn DiskFile, identity: &WalIdentity) -> Option<WalSeq> {
     let mut block = [0; TURN_HEADER];
     file.read_exact_at(&mut block, FIRST_TURN).ok()?;

@@ -1,4 +1,4 @@
-//! Crashes at every write boundary, torn tails against corruption, and hostile bytes.
+//! Tests of crashes at every write boundary, of torn tails versus corruption, and of malicious bytes.
 
 use std::path::Path;
 
@@ -15,8 +15,8 @@ use crate::shard_wal::{ShardWal, slot_path};
 const A: RaftGroupId = RaftGroupId(1);
 const B: RaftGroupId = RaftGroupId(2);
 
-/// Recovers, and asserts that the result is what the log held after `acked` or after the turn that followed
-/// it.
+/// Recovers, and asserts that the result is the WAL's content after write `acked` or after the following
+/// write.
 fn recover_whole_turns(disk: &SimDisk, rig: &Rig, acked: TurnNumber) -> Model {
     let recovered = recover(disk, &small_config()).unwrap();
     assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
@@ -24,7 +24,7 @@ fn recover_whole_turns(disk: &SimDisk, rig: &Rig, acked: TurnNumber) -> Model {
     let acceptable = [acked, TurnNumber(acked.0 + 1)].map(|turn| rig.model_at(turn));
     assert!(
         acceptable.contains(&model),
-        "turn {acked} was acknowledged, turn {} was found\n{}",
+        "WAL write {acked} was acknowledged, write {} was found\n{}",
         recovered.last_turn,
         differences(&acceptable[0], &model)
     );
@@ -53,9 +53,9 @@ fn script_steps(seed: u64, rounds: usize) -> u64 {
     rig.disk.steps() - before
 }
 
-/// Rules 1, 3 and 4: after a crash at any write, sync or rename, every acknowledged turn is found, turns are
-/// found whole, and nothing of a recycled segment comes back; and the same once more after a crash during the
-/// start-up that follows.
+/// Rules 1, 3 and 4: after a crash at any write, sync or rename, every acknowledged WAL write is recovered,
+/// writes are recovered atomically, and no data of a recycled segment reappears. The same holds after a
+/// second crash during the following startup.
 #[test]
 fn a_crash_at_any_write_loses_nothing_acknowledged() {
     const ROUNDS: usize = 50;
@@ -86,8 +86,8 @@ fn crash_in_the_next_start(disk: &SimDisk, rig: &Rig, acked: TurnNumber, step: u
     recover_whole_turns(&disk.crash(Survival::Random), rig, acked);
 }
 
-/// Reads are made durable before they are believed: a process that is killed leaves its last turn in the
-/// drive's cache; once a start has served from it, a power cut must not take it back.
+/// Recovery syncs what it reads. A killed process leaves its last WAL write in the drive's cache. Once a
+/// restarted node has served that data, a power failure must not lose it.
 #[test]
 fn what_recovery_saw_survives_a_power_cut() {
     let mut rig = Rig::fresh(9);
@@ -97,24 +97,24 @@ fn what_recovery_saw_survives_a_power_cut() {
     file.write_all_at(&turn.encode(), turn.position).unwrap();
     let killed = rig.disk.crash(Survival::SyncedOnly);
     assert!(recover(&killed, &small_config()).unwrap().groups.is_empty(), "it was not synced");
-    // The same disk goes on: the process alone died.
+    // Keep using the same disk, because only the process died.
     let seen = recover(&rig.disk, &small_config()).unwrap();
     assert_eq!(seen.groups[&A].entries.len(), 1);
     let after = recover(&rig.disk.crash(Survival::SyncedOnly), &small_config()).unwrap();
     assert_eq!(after.groups, seen.groups);
 }
 
-/// A process is killed at each writing step of its start, or of making a segment ready. The next process goes
-/// on with the files that are left, names included.
+/// Kills a process at each write step of its startup or of preparing a segment. The next process continues
+/// with the remaining files, including their unsynced directory entries.
 #[test]
-fn what_is_built_on_what_a_killed_process_left_survives_a_power_cut() {
+fn writes_after_a_killed_process_survive_a_power_cut() {
     let start = |disk: &SimDisk| Rig::open(disk, small_config(), Model::new(), 1);
     let segment = |disk: &SimDisk| start(disk).map(|mut rig| rig.wal.next_job(0).unwrap());
     let mut step = 0;
     loop {
         step += 1;
         let disk = SimDisk::new(step);
-        // The first segment holds the log, the second one is being made.
+        // The first segment holds the WAL, and the second is being prepared.
         let job = segment(&disk).unwrap();
         disk.crash_after(step);
         let killed = job.run(&disk).is_err() || start(&disk).is_err();
@@ -132,7 +132,7 @@ fn what_is_built_on_what_a_killed_process_left_survives_a_power_cut() {
     assert!(step > 10, "a segment and a start take {step} steps");
 }
 
-/// A log of three turns in one segment; gives the positions of the turns.
+/// Performs three WAL writes in one segment, and returns their positions.
 fn three_turns(rig: &mut Rig) -> Vec<u64> {
     let mut positions = Vec::new();
     for group in [A, B, A] {
@@ -150,28 +150,28 @@ fn slot(number: u32) -> PathBuf {
 }
 
 #[test]
-fn a_bad_last_turn_is_a_torn_tail() {
+fn invalid_last_write_is_a_torn_tail() {
     for byte in [0, 8, 60, 110, 180, 800] {
         let mut rig = Rig::fresh(10);
         let positions = three_turns(&mut rig);
         rig.disk.flip_bit(&slot(0), positions[2] + byte, 3);
         let recovered = recover(&rig.disk, &small_config()).unwrap();
         assert!(recovered.damage.is_empty(), "byte {byte}: {:?}", recovered.damage);
-        assert_eq!(recovered.groups[&A].entries.len(), 1, "the turn counts not at all");
+        assert_eq!(recovered.groups[&A].entries.len(), 1, "the whole WAL write is discarded");
         assert_eq!(recovered.groups[&B].entries.len(), 1);
     }
 }
 
-/// Rule 3: the closing turn of an idle shard tells that the turn before it had been durable.
+/// Rule 3: the close frame of an idle shard proves that the preceding WAL write was durable.
 #[test]
-fn a_bad_turn_below_a_mark_is_corruption() {
+fn invalid_write_below_a_durable_mark_is_corruption() {
     for byte in [0, 8, 60, 110, 180, 800] {
         let mut rig = Rig::fresh(11);
         let positions = three_turns(&mut rig);
         assert!(!rig.wal.idle_tick(0));
         assert!(rig.wal.idle_tick(100));
         rig.drain().unwrap();
-        assert!(!rig.wal.idle_tick(300), "one closing turn is enough");
+        assert!(!rig.wal.idle_tick(300), "one close frame is enough");
         rig.disk.flip_bit(&slot(0), positions[2] + byte, 3);
         let recovered = recover(&rig.disk, &small_config()).unwrap();
         assert!(recovered.damage.reason(A).is_some(), "byte {byte}");
@@ -179,7 +179,7 @@ fn a_bad_turn_below_a_mark_is_corruption() {
 }
 
 #[test]
-fn a_bad_batch_in_the_middle_damages_its_group_alone() {
+fn corrupt_batch_in_the_middle_affects_only_its_group() {
     let mut rig = Rig::fresh(12);
     let positions = three_turns(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 300, 0);
@@ -189,19 +189,19 @@ fn a_bad_batch_in_the_middle_damages_its_group_alone() {
 }
 
 #[test]
-fn a_bad_turn_header_in_the_middle_damages_all_groups() {
+fn corrupt_turn_header_in_the_middle_affects_all_groups() {
     let mut rig = Rig::fresh(13);
     let positions = three_turns(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 20, 0);
     let recovered = recover(&rig.disk, &small_config()).unwrap();
     assert!(recovered.damage.all.is_some());
     assert!(recovered.damage.reason(A).is_some() && recovered.damage.reason(RaftGroupId(77)).is_some());
-    assert_eq!(recovered.groups[&A].entries.len(), 2, "turns after it are still read");
+    assert_eq!(recovered.groups[&A].entries.len(), 2, "later WAL writes are still read");
 }
 
-/// Damage is not forgotten by the next start, until the group is begun anew.
+/// Every later startup reports the corruption, until the group is removed or reset.
 #[test]
-fn damage_lasts_until_the_group_is_removed() {
+fn corruption_is_reported_until_the_group_is_removed() {
     let mut rig = Rig::fresh(14);
     let positions = three_turns(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 20, 0);
@@ -215,25 +215,25 @@ fn damage_lasts_until_the_group_is_removed() {
     assert_eq!(recovered.groups[&A].entries.len(), 1);
 }
 
-/// A recovered torn tail lies in the middle of the log from then on; the next recovery must not take it for
-/// corruption, nor its remains for turns.
+/// After recovery, a torn tail lies in the middle of the WAL. The next recovery must not mistake it for
+/// corruption, nor its remains for valid writes.
 #[test]
-fn a_torn_tail_stays_one_after_the_log_went_on() {
+fn torn_tail_stays_discarded_after_further_writes() {
     let mut rig = Rig::fresh(15);
     let positions = three_turns(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[2] + 800, 3);
     let mut rig = Rig::open(&rig.disk, small_config(), Model::new(), 1).unwrap();
     rig.append(RaftGroupId(9), 50);
     rig.drain().unwrap();
-    // The torn turn heals, as it would had the bit been misread.
+    // The torn write becomes valid again, as it would if the bit had only been misread.
     rig.disk.flip_bit(&slot(0), positions[2] + 800, 3);
     let recovered = recover(&rig.disk, &small_config()).unwrap();
     assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
-    assert_eq!(recovered.groups[&A].entries.len(), 1, "what a recovery cut off never comes back");
+    assert_eq!(recovered.groups[&A].entries.len(), 1, "data that a recovery discarded never reappears");
     assert_eq!(recovered.groups[&RaftGroupId(9)].entries.len(), 1);
 }
 
-/// A log over several segments, with nothing recycled; gives the slots in order.
+/// Writes a WAL of several segments without recycling, and returns their slots in order.
 fn several_segments(rig: &mut Rig) -> Vec<u32> {
     for _ in 0..12 {
         rig.append(A, 9000);
@@ -245,7 +245,7 @@ fn several_segments(rig: &mut Rig) -> Vec<u32> {
 }
 
 #[test]
-fn the_damaged_header_of_a_segment_that_counts_damages_all_groups() {
+fn corrupt_header_of_a_live_segment_affects_all_groups() {
     let mut rig = Rig::fresh(16);
     let slots = several_segments(&mut rig);
     for slot_number in slots {
@@ -256,9 +256,10 @@ fn the_damaged_header_of_a_segment_that_counts_damages_all_groups() {
     }
 }
 
-/// The last turn of a full segment: nothing follows in its segment, but a successor's first turn is a mark.
+/// Corrupts the last WAL write of a full segment. Nothing follows it in that segment, but the successor's
+/// first write has a durable mark.
 #[test]
-fn a_bad_end_of_a_segment_with_a_successor_is_corruption() {
+fn invalid_end_of_a_segment_with_a_successor_is_corruption() {
     for byte in [20, 60, 100] {
         let mut rig = Rig::fresh(25);
         several_segments(&mut rig);
@@ -266,29 +267,29 @@ fn a_bad_end_of_a_segment_with_a_successor_is_corruption() {
         let first = &entries[0];
         let last = entries.iter().rfind(|entry| entry.slot == first.slot).unwrap();
         let block = u64::from(last.position) / BLOCK as u64 * BLOCK as u64;
-        // The turn of that entry, and the turn with the end frame after it.
+        // The WAL write of that entry, and the following write with the end frame.
         for position in [block, (u64::from(last.position) + 9200).next_multiple_of(BLOCK as u64)] {
             rig.disk.flip_bit(&slot(first.slot), position + byte, 1);
             let recovered = recover(&rig.disk, &small_config()).unwrap();
             assert!(recovered.damage.reason(A).is_some(), "position {position}, byte {byte}");
             let last_found = recovered.groups[&A].entries.last().map(|entry| entry.index);
             let reached_the_end = last_found == entries.last().map(|entry| entry.index);
-            assert!(reached_the_end || position == block, "later segments are read all the same");
+            assert!(reached_the_end || position == block, "later segments are still read");
             rig.disk.flip_bit(&slot(first.slot), position + byte, 1);
         }
     }
 }
 
-/// The first turn of a segment that recovery opened is damaged after the log went on in it.
+/// Corrupts the first WAL write of a segment that recovery opened, after further writes to that segment.
 #[test]
-fn a_bad_opening_turn_is_corruption_once_the_log_went_on() {
+fn invalid_opening_write_is_corruption_once_later_writes_exist() {
     for byte in [20, 60, 100] {
         let mut rig = Rig::fresh(26);
         rig.append(A, 10);
         rig.drain().unwrap();
         let mut rig = Rig::open(&rig.disk, small_config(), Model::new(), 1).unwrap();
         let opened = rig.wal.start_turn();
-        assert!(opened.is_none(), "the opening turn is written by open");
+        assert!(opened.is_none(), "open performs the opening write itself");
         rig.append(B, 10);
         let turn = rig.wal.start_turn().unwrap();
         crate::shard_wal::write_turn_blocking(&rig.disk, &turn).unwrap();
@@ -298,9 +299,9 @@ fn a_bad_opening_turn_is_corruption_once_the_log_went_on() {
     }
 }
 
-/// A start goes on from the segments that are left. Later starts must not take these for the whole log.
+/// Startup continues with the remaining segments. Later startups must not mistake them for the complete WAL.
 #[test]
-fn a_lost_segment_or_end_of_one_is_found_by_every_later_start() {
+fn lost_segment_or_segment_end_is_detected_by_every_later_startup() {
     let slots = several_segments(&mut Rig::fresh(18));
     let start = |disk: &SimDisk| Rig::open(disk, small_config(), Model::new(), 1).unwrap();
     for (number, is_header) in slots.iter().flat_map(|number| [(*number, true), (*number, false)]) {
@@ -326,7 +327,7 @@ fn a_lost_segment_or_end_of_one_is_found_by_every_later_start() {
 }
 
 #[test]
-fn a_missing_segment_damages_all_groups() {
+fn missing_segment_affects_all_groups() {
     let slots = several_segments(&mut Rig::fresh(17));
     for slot_number in slots.into_iter().rev().skip(1) {
         let mut rig = Rig::fresh(17);
@@ -337,7 +338,7 @@ fn a_missing_segment_damages_all_groups() {
 }
 
 #[test]
-fn the_damaged_header_of_an_unused_slot_is_harmless() {
+fn corrupt_header_of_an_unused_slot_is_harmless() {
     let mut rig = Rig::fresh(18);
     rig.append(A, 10);
     rig.drain().unwrap();
@@ -347,7 +348,7 @@ fn the_damaged_header_of_an_unused_slot_is_harmless() {
 }
 
 #[test]
-fn an_unreadable_sector_damages_all_groups() {
+fn unreadable_sector_affects_all_groups() {
     let mut rig = Rig::fresh(19);
     three_turns(&mut rig);
     let mut struck = 0;
@@ -357,7 +358,7 @@ fn an_unreadable_sector_damages_all_groups() {
         rig.disk.set_faults(SimFaults::default());
         let Ok(recovered) = result else { continue };
         let whole = recovered.groups.get(&A).is_some_and(|group| group.entries.len() == 2);
-        assert!(whole || recovered.damage.all.is_some(), "an entry is missing and nothing is said");
+        assert!(whole || recovered.damage.all.is_some(), "an entry is missing, but no corruption is reported");
         struck += u32::from(recovered.damage.all.is_some());
     }
     assert!(struck > 0);
@@ -378,7 +379,7 @@ fn another_owner_and_a_newer_format_are_refused() {
     assert!(matches!(recover(&disk, &small_config()), Err(WalError::NewerFormat { version: 9, .. })));
 }
 
-/// Entries are read where they lie, and not without being verified again.
+/// Entries are read from the WAL on demand and verified again.
 #[test]
 fn an_entry_that_changed_since_recovery_is_not_served() {
     let mut rig = Rig::fresh(21);
@@ -394,7 +395,7 @@ fn an_entry_that_changed_since_recovery_is_not_served() {
     assert!(reader.read(A, &location).is_err());
 }
 
-/// A follower that installs a snapshot: what it had is replaced, not joined.
+/// When a follower installs a snapshot, its existing entries are replaced, not merged with the snapshot.
 #[test]
 fn a_log_start_that_contradicts_the_log_replaces_it() {
     use crate::entry::LogStart;
@@ -413,7 +414,7 @@ fn a_log_start_that_contradicts_the_log_replaces_it() {
 }
 
 #[test]
-fn a_gap_in_a_groups_entries_is_damage() {
+fn gap_in_a_groups_entries_is_corruption() {
     let mut rig = Rig::fresh(23);
     rig.append(A, 10);
     rig.entry(A, RaftIndex(3), 1, 10);
@@ -441,10 +442,9 @@ fn one_segment_can_be_recovered_from_its_bytes() {
     assert_eq!(recovered.groups[&B].state.as_ref().unwrap().hard.term, Term(3));
 }
 
-/// Whatever bit is flipped: no panic, and either everything is found, or less with the reason said, or less
-/// at the tail.
+/// No flipped bit causes a panic. Recovery finds everything, reports corruption, or loses only the tail.
 #[test]
-fn no_flipped_bit_passes_for_data() {
+fn flipped_bit_is_never_accepted_as_data() {
     let image = sample_image();
     let whole = recover_image(&image, IDENTITY).unwrap();
     let end = FIRST_TURN as usize + 5 * BLOCK;
@@ -485,5 +485,5 @@ fn an_empty_or_missing_directory_is_an_empty_wal() {
     disk.create_dir_all(Path::new("/data/wal/0")).unwrap();
     let mut recovered = recover(&disk, &small_config()).unwrap();
     let wal = ShardWal::open(&disk, small_config(), &mut recovered).unwrap();
-    assert_eq!(wal.durable_turn(), TurnNumber(1), "the opening turn");
+    assert_eq!(wal.durable_turn(), TurnNumber(1), "the opening write");
 }

@@ -1,4 +1,4 @@
-//! The write cache as the shard uses it through its WAL (core/docs/safety.md, rule 33). Pure.
+//! The methods through which the shard uses the write cache of its WAL (core/docs/safety.md, rule 33). Pure.
 
 use super::ShardWal;
 use crate::types::{PeerId, RaftGroupId, RaftIndex, Term};
@@ -13,32 +13,35 @@ impl ShardWal {
         }
     }
 
-    /// The job that creates the cache file, while a group is to be cached and there is no file. `seed` is random.
+    /// Returns the job that creates the cache file, if a group has caching enabled and the file does not
+    /// exist yet. `seed` must be random.
     #[must_use]
     pub fn cache_job(&self, seed: u32) -> Option<CacheJob> {
         self.cache.needs_file().then(|| CacheJob::new(&self.config, seed))
     }
 
-    /// Takes the result of [`ShardWal::cache_job`].
+    /// Installs the result of [`ShardWal::cache_job`].
     ///
     /// # Panics
-    /// When there is a file already.
+    /// If there is already a cache file.
     pub fn set_cache_file(&mut self, file: CacheFile) {
         self.cache.set_file(file);
     }
 
-    /// Copies the batches that were put into the cache, as far as they may be, and names their groups.
+    /// Copies the eligible queued batches into the cache, and adds their groups to `advanced`.
     pub fn fill_cache(&mut self, advanced: &mut impl Extend<RaftGroupId>) {
         self.cache.copy(self.durable, advanced);
     }
 
-    /// The index up to which the group's log outlives the process, if the entry there is cached and of this term.
+    /// Returns the index up to which the group's Raft log survives a process crash, if that entry is cached
+    /// and belongs to `term`.
     #[must_use]
     pub fn cached_to(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
         self.cache.cached_to(group, term)
     }
 
-    /// Whether the next WAL write is small and has only cached batches, so that it may be delayed for more.
+    /// Whether the next WAL write is small and holds only cached batches, so that it may be delayed to
+    /// collect more.
     #[must_use]
     pub fn can_wait(&self) -> bool {
         !self.filling.frames.is_empty()

@@ -1,4 +1,4 @@
-//! Sizes and bounds of a shard's WAL, its errors, and the names of its files.
+//! The sizes and limits of a shard's WAL, its errors, and its file names.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,49 +9,53 @@ use crate::identity::Identity;
 use crate::types::ShardId;
 use crate::write_cache::machine_boot_id;
 
-/// The longest payload of one frame: a record batch as large as a request (core/docs/safety.md, rule 24) and
-/// room to spare. What fits no common segment gets one that is as long as it must be.
+/// Maximum payload of one frame: a record batch as large as a request (core/docs/safety.md, rule 24), plus a
+/// margin. A frame that does not fit a regular segment gets a segment of the required length.
 pub const PAYLOAD_MAX: usize = 104 << 20;
 
-/// Where partitions' files lie in the data directory.
+/// Name of the subdirectory of the data directory that holds the partition directories.
 pub const PARTITIONS: &str = "data";
 
-/// How a shard's WAL is laid out.
+/// The configuration of a shard's WAL.
 #[derive(Clone, Debug)]
 pub struct WalConfig {
     /// The directory of this shard's segments; see [`shard_directory`].
     pub directory: PathBuf,
-    /// The directory of the partitions' files, where recovery finds placed batches.
+    /// The directory of the partition files, where recovery finds directly written batches.
     pub partitions: PathBuf,
     /// The owner of the WAL.
     pub identity: WalIdentity,
     /// Length of a segment in bytes, a multiple of 4 KiB.
     pub segment_bytes: u64,
-    /// Length of a short segment, a multiple of 4 KiB. A start creates one unless it can recycle a segment,
-    /// and a quiet WAL continues with short ones.
+    /// Length of a short segment, a multiple of 4 KiB. Startup creates one unless it can recycle a segment,
+    /// and a quiet WAL continues with short segments.
     pub first_segment_bytes: u64,
-    /// Bytes per second from which the WAL uses full segments; with 0 it uses them from the start.
+    /// Write rate in bytes per second from which the WAL uses full-size segments. With 0 it uses them from
+    /// the start.
     pub busy_bytes: u64,
-    /// A new segment is made in pieces of so many bytes.
+    /// Number of bytes that one job writes while preparing a new segment.
     pub piece_bytes: u64,
-    /// All segments together take no more than this. Produce leaves the last segment of it to recycling.
+    /// Maximum total size of all segments. Produce requests cannot use the last segment within this limit,
+    /// which is reserved for recycling.
     pub wal_max_bytes: u64,
-    /// A turn takes frames up to so many bytes (one larger frame gets a turn of its own).
+    /// Maximum size of the frames in one WAL write. A larger frame gets a write of its own.
     pub turn_bytes_max: usize,
-    /// Room that produce leaves free for states, metadata, deletes and what recycling writes.
+    /// Space that Produce requests leave free for group states, metadata, deletions and the writes of
+    /// recycling.
     pub reserve_bytes: u64,
-    /// Recycling is asked for when more full segments than this are live. It bounds what a start has to read,
-    /// and the memory that recovery takes.
+    /// Number of live full segments above which recycling is requested. This limits how much startup must
+    /// read, and the memory that recovery uses.
     pub segments_kept: usize,
-    /// A batch of so many bytes may go straight to its place in its partition's file.
+    /// Minimum size of a batch that may be written directly to its partition file.
     pub placed_bytes_min: usize,
-    /// After so long without a turn, a closing turn is written.
+    /// Time without a WAL write after which a close frame is written.
     pub idle_ms: u64,
-    /// How long to wait before trying again to make a segment on a full disk.
+    /// Time to wait before retrying the preparation of a segment on a full disk.
     pub retry_ms: u64,
-    /// Length of the write cache in bytes; 0 for none, and then every acknowledgement waits for the sync.
+    /// Size of the write cache in bytes. With 0 there is no cache, and every acknowledgement waits for the
+    /// sync.
     pub cache_bytes: usize,
-    /// Names this boot of the machine. A write cache of another boot may have lost batches.
+    /// Identifies the current boot of the machine. A write cache from another boot may have lost batches.
     pub boot_id: [u8; 36],
 }
 
@@ -65,7 +69,8 @@ fn placed_bytes_min(page_bytes: usize) -> usize {
 }
 
 impl WalConfig {
-    /// The defaults, for a data directory that `wal` lies in, and an owner.
+    /// Returns the default configuration for a WAL with this owner. `wal_root` is the parent directory of
+    /// `wal`.
     #[must_use]
     pub fn new(wal_root: &Path, identity: WalIdentity) -> Self {
         Self {
@@ -88,7 +93,7 @@ impl WalConfig {
         }
     }
 
-    /// The same for a shard of this data directory.
+    /// Returns a copy of this configuration for a shard of the given data directory.
     #[must_use]
     pub fn of_shard(&self, data_directory: &Path, identity: &Identity, shard: ShardId) -> Self {
         let directory = shard_directory(identity.wal_root(data_directory), shard);
@@ -103,29 +108,30 @@ impl WalConfig {
             return wrong("segment sizes must be multiples of 4096 bytes");
         }
         if self.piece_bytes == 0 || !self.piece_bytes.is_multiple_of(block) {
-            return wrong("segments are made in pieces of whole blocks");
+            return wrong("piece_bytes must be a positive multiple of 4096 bytes");
         }
         if self.segment_bytes > 1 << 30 || self.first_segment_bytes > self.segment_bytes {
-            return wrong("a segment has at most 1 GiB, and the first one no more than the others");
+            return wrong("a segment must not exceed 1 GiB, and the first segment must not be larger than the others");
         }
         if self.first_segment_bytes < 4 * block {
-            return wrong("a segment has at least 16384 bytes");
+            return wrong("a segment must have at least 16384 bytes");
         }
         if self.wal_max_bytes < 4 * self.segment_bytes {
             return wrong("wal_max_bytes must hold at least four segments");
         }
         if self.cache_bytes != 0 && (self.cache_bytes < 2 * BLOCK || !self.cache_bytes.is_multiple_of(BLOCK))
         {
-            return wrong("the write cache has two or more blocks of 4096 bytes");
+            return wrong("the write cache must consist of two or more blocks of 4096 bytes");
         }
         if self.reserve_bytes * 2 > self.segment_bytes {
-            return wrong("the reserve takes at most half a segment");
+            return wrong("the reserve must not exceed half a segment");
         }
         Ok(())
     }
 }
 
-/// Where a shard's segments lie: `wal/<shard>` in the data directory, or in [`Identity::wal_dir`].
+/// Returns the directory of a shard's segments: `wal/<shard>` in the data directory, or in
+/// [`Identity::wal_dir`].
 ///
 /// [`Identity::wal_dir`]: crate::identity::Identity::wal_dir
 #[must_use]
@@ -133,13 +139,14 @@ pub fn shard_directory(wal_root: &Path, shard: ShardId) -> PathBuf {
     wal_root.join("wal").join(shard.to_string())
 }
 
-/// The file of a slot. Slots are reused, never renamed; which segment one holds is in its header block.
+/// Returns the path of a slot's file. Slots are reused and never renamed; the header block says which segment
+/// a slot holds.
 #[must_use]
 pub fn slot_path(directory: &Path, slot: u32) -> PathBuf {
     directory.join(format!("{slot:04}.wal"))
 }
 
-/// The slot of a file name, if it is one.
+/// Parses the slot number from a file name.
 #[must_use]
 pub fn slot_of_name(name: &str) -> Option<u32> {
     let number = name.strip_suffix(".wal")?;
@@ -150,22 +157,22 @@ pub fn slot_of_name(name: &str) -> Option<u32> {
 /// Why a WAL cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// The configuration makes no sense.
+    /// The configuration is invalid.
     #[error("WAL configuration: {0}")]
     Config(String),
-    /// The disk failed. Of a write or a sync this is fatal: the process must stop (core/docs/design.md,
-    /// decision 7).
+    /// A disk operation failed. For a write or a sync this is fatal, and the process must stop
+    /// (core/docs/design.md, decision 7).
     #[error("WAL {what} of {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// Written by a newer program.
-    #[error("{} has WAL format {version}, this program knows up to {}; start a newer one", path.display(), crate::frame::FORMAT_VERSION)]
+    /// The segment was written by a newer release.
+    #[error("{} has WAL format {version}, but this program supports only formats up to {}; use a newer release", path.display(), crate::frame::FORMAT_VERSION)]
     NewerFormat {
         /// The segment.
         path: PathBuf,
@@ -187,23 +194,23 @@ pub enum WalError {
         index: u64,
         /// The segment's file.
         path: PathBuf,
-        /// What was wrong.
+        /// Description of the problem.
         why: String,
     },
 }
 
-/// What [`WalError::Io`] calls the step before a write.
+/// The operation name in [`WalError::Io`] for opening a file before a write.
 pub const OPENING: &str = "opening";
-/// What it calls the write itself.
+/// The operation name for the write itself.
 pub const WRITE: &str = "write";
 
 impl WalError {
-    /// Whether a turn that failed so may be written again, the same to the same place.
+    /// Whether the error is transient, so that the same WAL write may be retried at the same position.
     ///
-    /// There was no file descriptor to write it by; or the disk is full and the file system puts what is
-    /// written over old blocks elsewhere (btrfs, ZFS, files of XFS that share blocks with a copy): then none
-    /// of it is there, or a part, which the next try writes again. All else of a write is fatal, and so is
-    /// whatever a sync says: what it left behind is not known.
+    /// There are two such errors. Either no file descriptor was available, or the disk is full on a
+    /// copy-on-write file system (btrfs, ZFS, or XFS files that share blocks with a copy). In the second case
+    /// none or only part of the data was written, and the retry writes all of it again. Every other write
+    /// error is fatal. So is every sync error, because the state of the disk is then unknown.
     #[must_use]
     pub fn is_passing(&self) -> bool {
         match self {
@@ -220,7 +227,7 @@ impl WalError {
         matches!(self, Self::Io { source, .. } if is_full(source.kind()))
     }
 
-    /// An error of the disk as that of doing `what` with a file.
+    /// Returns a function that wraps an I/O error with the operation `what` and the file's path.
     pub fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
         move |source| WalError::Io { what, path: path.to_path_buf(), source }
     }

@@ -9,18 +9,18 @@ use super::{ShardWal, WalConfig};
 /// The write rate is measured over this time.
 const WINDOW_MS: u64 = 1_000;
 
-/// How much a WAL is asked to write, and whether its disk has space for that.
+/// The write load of a WAL, and whether its disk is low on space.
 #[derive(Debug, Default)]
 pub(super) struct Demand {
     pub(super) is_busy: bool,
     pub(super) is_disk_low: bool,
     window_start_ms: u64,
-    /// Bytes of the group commits since then.
+    /// Number of bytes written since `window_start_ms`.
     pub(super) window_bytes: u64,
 }
 
 impl Demand {
-    /// The demand at a start whose first segment has this length.
+    /// Creates the demand for a WAL whose first segment after startup has this length.
     pub(super) fn new(config: &WalConfig, segment_len: u64) -> Self {
         Self { is_busy: config.busy_bytes == 0 || segment_len == config.segment_bytes, ..Self::default() }
     }
@@ -34,38 +34,39 @@ impl Demand {
 }
 
 impl ShardWal {
-    /// Tells whether the disk is low on space. The WAL then recycles early. One that grows on demand adds short
-    /// segments, unless a write is waiting.
+    /// Sets whether the disk is low on space. If so, the WAL recycles early, and a WAL that grows on demand
+    /// adds only short segments unless a write is waiting.
     pub fn set_disk_low(&mut self, is_low: bool) {
         self.demand.is_disk_low = is_low;
     }
 
-    /// Whether it still uses short segments because little is written.
+    /// Whether the WAL still uses short segments because its write rate is low.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         !self.demand.is_busy
     }
 
-    /// Bytes that produce leaves free in the prepared segments.
+    /// Returns the number of bytes that Produce requests leave free in the prepared segments.
     pub(super) fn reserve_bytes(&self) -> u64 {
         let is_short = self.config.busy_bytes > 0 && self.filling.segment_len < self.config.segment_bytes;
         let most = if is_short { self.config.first_segment_bytes / 4 } else { u64::MAX };
         self.config.reserve_bytes.min(most)
     }
 
-    /// The length of a segment that no frame waits for yet, after one of `previous_len`.
+    /// Returns the length of a segment that is prepared in advance, following a segment of `previous_len`.
     pub(super) fn len_ahead(&self, previous_len: u64, is_new_slot: bool) -> u64 {
         let WalConfig { segment_bytes, first_segment_bytes, busy_bytes, .. } = self.config;
         let may_stay_short = !self.demand.is_busy || (self.demand.is_disk_low && !self.is_hurried.get());
         match (is_new_slot, busy_bytes) {
             (_, 0) | (false, _) => segment_bytes,
             _ if may_stay_short => first_segment_bytes,
-            // In steps: a first load shares the disk with at most twice as many zeros as it writes itself.
+            // Grow by doubling, so that the first load shares the disk with at most twice as many zeros as it
+            // writes itself.
             _ => segment_bytes.min(previous_len * 2),
         }
     }
 
-    /// Bytes that a busy WAL keeps prepared, beside the reserve.
+    /// Returns the number of bytes that a busy WAL keeps prepared, in addition to the reserve.
     pub(super) fn lookahead_bytes(&self) -> u64 {
         match self.config.busy_bytes {
             0 => self.config.segment_bytes,

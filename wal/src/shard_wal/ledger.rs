@@ -1,22 +1,22 @@
-//! What each live segment still holds that matters: the bookkeeping that decides when a segment may be
-//! recycled.
+//! Tracks the live data in each live WAL segment, which determines when a segment may be recycled.
 //!
-//! Pure; part of the shard's WAL, and filled by recovery in the order of the log. Its size is bounded by
-//! groups times live segments, never by entries.
+//! Pure; part of the shard's WAL. Recovery fills it in WAL order. Its size is bounded by the number of Raft
+//! groups times the number of live segments, regardless of the number of entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::entry::GroupState;
 use crate::types::{RaftGroupId, RaftIndex, TurnNumber, WalSeq};
 
-/// What one segment holds.
+/// The live data of one segment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Held {
-    /// Lowest and highest index of each group's entries in it that are part of the group's log.
+    /// Per group: the lowest and highest index of the segment's entries that are still in the Raft log.
     pub(crate) entries: BTreeMap<RaftGroupId, (RaftIndex, RaftIndex)>,
-    /// Groups whose newest state lies in it.
+    /// The groups whose newest state is in this segment.
     pub(crate) states: BTreeSet<RaftGroupId>,
-    /// The turn that last made something in it superfluous. The segment must outlive that turn's sync.
+    /// The last WAL write that made data in this segment obsolete. The segment must be kept until that write
+    /// is durable.
     pub(crate) superseded_by: TurnNumber,
 }
 
@@ -35,18 +35,18 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// What a segment holds; none when nothing was ever noted for it.
+    /// Returns the live data of a segment, or `None` if nothing was ever recorded for it.
     pub(crate) fn held(&self, segment: WalSeq) -> Option<&Held> {
         self.segments.get(&segment)
     }
 
-    /// The segment is no more.
+    /// Forgets a released segment.
     pub(crate) fn forget_segment(&mut self, segment: WalSeq) {
         self.segments.remove(&segment);
     }
 
-    /// An entry was put in `segment` with `turn`. It ends the group's log: what was at or above its index is
-    /// gone.
+    /// Records an entry added to `segment` in WAL write `turn`. It becomes the last entry of the group's Raft
+    /// log, and replaces any entries at or above its index.
     pub(crate) fn entry(&mut self, segment: WalSeq, turn: TurnNumber, group: RaftGroupId, index: RaftIndex) {
         let track = self.groups.entry(group).or_default();
         let truncates = index <= track.last;
@@ -74,7 +74,7 @@ impl Ledger {
         }
     }
 
-    /// An entry of the group's log was put again in `segment`; it truncates nothing.
+    /// Records an entry rewritten to `segment`. It truncates nothing.
     pub(crate) fn rewritten(&mut self, segment: WalSeq, group: RaftGroupId, index: RaftIndex) {
         let track = self.groups.entry(group).or_default();
         track.last = track.last.max(index);
@@ -83,8 +83,8 @@ impl Ledger {
         range.1 = range.1.max(index);
     }
 
-    /// Entries `first..=last` were put again by `turn`: `old` needs to keep only those below, if these are
-    /// the last that it holds of the group.
+    /// Records that WAL write `turn` rewrote the entries `first..=last`. If they include the group's last
+    /// entry in segment `old`, that segment then needs to keep only the entries below `first`.
     pub(crate) fn supersede(
         &mut self,
         old: WalSeq,
@@ -105,7 +105,7 @@ impl Ledger {
         }
     }
 
-    /// The group's state was put in `segment` with `turn`; the one before counts no more.
+    /// Records a group state added to `segment` in WAL write `turn`. The previous state becomes obsolete.
     pub(crate) fn state(
         &mut self,
         segment: WalSeq,
@@ -143,7 +143,7 @@ impl Ledger {
         }
     }
 
-    /// The group is gone, by a mark put with `turn`.
+    /// Records that WAL write `turn` removed the group.
     pub(crate) fn removed(&mut self, turn: TurnNumber, group: RaftGroupId) {
         self.groups.remove(&group);
         for held in self.segments.values_mut() {

@@ -1,13 +1,14 @@
-//! Making a segment ready for its first turn.
+//! Prepares a segment for its first WAL write.
 //!
-//! A new one is filled with zeros, piece by piece: the sync of a turn waits for all other writes that the
-//! disk was given, and would wait for all 64 MiB of a segment at once (100 to 190 ms, measured, against 2 to
-//! 4 for a piece). The segment is ready long before it is needed. Which piece is due is decided in pure code
-//! on the shard ([`Making`]); [`WalJob::run`] is for a helper thread.
+//! A new segment is filled with zeros in small pieces, because the sync of a WAL write waits for all other
+//! writes that the disk has received. Writing all 64 MiB at once delays that sync by a measured 100 to 190
+//! ms, compared with 2 to 4 ms for one piece. The segment is still ready long before it is needed. Pure code
+//! on the shard decides when each piece is due ([`Making`]), and a helper thread runs [`WalJob::run`].
 //!
-//! ORDER: a slot that held a segment is not written to before the new header is: until that is durable, the
-//! headers on the disk say that the old segment counts, and the old header says which others do not. A longer
-//! segment gets its zeros behind the old one, a shorter one is cut off afterwards.
+//! ORDER: the old contents of a reused slot are not modified before the new header is written. Until that
+//! header is durable, the headers on disk say that the old segment is live, and the old header says which
+//! other segments are obsolete. A longer segment gets its zeros after the end of the old one, and a shorter
+//! segment is truncated afterwards.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,33 +19,35 @@ use crate::disk::{AlignedBuffer, Disk, OpenMode, Patient};
 use crate::frame::{BLOCK, SegmentHeader, SegmentInfo};
 use crate::types::WalSeq;
 
-/// How long the disk is left to others between two pieces.
+/// Pause between two pieces, which leaves the disk to other writes.
 const PAUSE_MS: u64 = 20;
 
-/// The pause of a WAL that grows on demand. All shards of a node then grow at once, under load.
+/// Pause between two pieces for a WAL that grows on demand. All shards of a node then grow at the same time,
+/// under load.
 const GROWING_PAUSE_MS: u64 = 200;
 
-/// Zeros are written from whole huge pages: the disk then gets a piece as one range instead of hundreds.
+/// Zeros are written from whole huge pages, so that the disk receives a piece as one memory range instead of
+/// hundreds.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// A segment that is being made.
+/// A segment that is being prepared.
 #[derive(Debug)]
 pub(super) struct Making {
     pub(super) segment: Segment,
     pub(super) free: FreeSlot,
     /// Segments that are removed once it is ready.
     pub(super) retired: Vec<Segment>,
-    /// Something cannot be put before it is ready.
+    /// Whether an entry is waiting for this segment.
     pub(super) is_waited_for: bool,
-    /// Where the zeros, or the blocks of the segment before, end that are there already.
+    /// End of the part that is already written, with zeros or by the slot's previous segment.
     filled: u64,
-    /// The same when it was begun.
+    /// The value of `filled` when preparation began.
     filled_at_first: u64,
-    /// Where they end after the job that runs.
+    /// The value that `filled` will have after the running job.
     running_to: Option<u64>,
-    /// When the next piece is due if nothing hurries.
+    /// When the next piece is due, unless it becomes urgent.
     next_at_ms: u64,
-    /// Bytes that the segments before it still took when it was begun.
+    /// Free space in the preceding segments when preparation began, in bytes.
     room_at_first: u64,
 }
 
@@ -64,8 +67,8 @@ impl Making {
         }
     }
 
-    /// Whether a piece is to be made now. The pieces keep a quarter ahead of what takes the `room` that is
-    /// left.
+    /// Whether the next piece is due. `room` is the remaining free space in the preceding segments.
+    /// Preparation stays 25% ahead of the rate at which that space is used.
     pub(super) fn is_due(&self, now_ms: u64, is_urgent: bool, room: u64) -> bool {
         let taken = u128::from(self.room_at_first.saturating_sub(room));
         let (filled, len) = (u128::from(self.filled), u128::from(self.segment.len));
@@ -74,7 +77,7 @@ impl Making {
         self.running_to.is_none() && (is_urgent || self.is_waited_for || is_behind || is_time)
     }
 
-    /// When the next piece is due at the latest; none while one is being made.
+    /// Returns when the next piece is due at the latest, or `None` while a piece is being written.
     pub(super) fn rests_until_ms(&self) -> Option<u64> {
         self.running_to.is_none().then_some(self.next_at_ms)
     }
@@ -99,7 +102,7 @@ impl Making {
         }
     }
 
-    /// A piece is there. Gives whether the segment is ready.
+    /// Records that a piece was written. Returns whether the segment is ready.
     pub(super) fn piece_done(&mut self, config: &WalConfig, now_ms: u64) -> bool {
         self.filled = self.running_to.take().expect("a piece was being made");
         self.next_at_ms = now_ms + if config.busy_bytes == 0 { PAUSE_MS } else { GROWING_PAUSE_MS };
@@ -107,27 +110,27 @@ impl Making {
     }
 }
 
-/// Work for a helper thread: a piece of a segment, the last of which makes it ready.
+/// A job for a helper thread that writes one piece of a segment. The last piece makes the segment ready.
 #[derive(Clone, Debug)]
 pub struct WalJob {
     path: PathBuf,
     directory: PathBuf,
     len: u64,
-    /// From where to where zeros are written.
+    /// The range to fill with zeros.
     zeros: (u64, u64),
-    /// Of the pieces of its segment.
+    /// Whether this is the first piece of the segment.
     is_first: bool,
-    /// Its blocks had not been written over this length before.
+    /// Whether the slot was not previously written with exactly this length.
     is_new: bool,
-    /// The slot's file has more blocks than the segment.
+    /// Whether the slot's file is longer than the segment.
     is_longer: bool,
-    /// With the last piece.
+    /// The segment's header block; `Some` only for the last piece.
     header: Option<Vec<u8>>,
     remove: Vec<PathBuf>,
 }
 
 impl WalJob {
-    /// The job that makes a whole segment.
+    /// Returns a job that prepares a whole segment at once.
     pub(crate) fn whole(
         config: &WalConfig,
         segment: Segment,
@@ -139,20 +142,21 @@ impl WalJob {
         Making::new(segment, free, Vec::new(), 0).next_job(&config, oldest_live, has_places)
     }
 
-    /// Does it. Blocks.
+    /// Runs the job, blocking.
     ///
     /// # Errors
-    /// Of the disk. `StorageFull` is no harm; the result goes to [`super::ShardWal::job_done`] either way.
+    /// If a disk operation fails. `StorageFull` is harmless. Pass the result to [`super::ShardWal::job_done`]
+    /// in every case.
     pub fn run(&self, disk: &dyn Disk) -> io::Result<()> {
         let disk = &Patient(disk);
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let (from, to) = self.zeros;
         if from < to {
             if self.is_first {
-                // Space is taken before anything is written, so that a full disk shows here and, where blocks
-                // are written in place, nowhere later.
+                // Allocate the space before writing, so that a full disk is detected here. On a file system
+                // that overwrites in place, no later write can then run out of space.
                 match file.allocate(0, self.len) {
-                    // ZFS before 2.1 cannot, and would write elsewhere anyhow.
+                    // ZFS before 2.1 does not support fallocate, and is copy-on-write anyway.
                     Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
                     result => result?,
                 }
@@ -161,7 +165,8 @@ impl WalJob {
             let len = usize::try_from(to - from).expect("a piece fits memory");
             let zeros = AlignedBuffer::new(len.next_multiple_of(HUGE_PAGE_BYTES))?;
             file.write_past_cache_at(&[&zeros.as_bytes()[..len]], from)?;
-            // ORDER: zeros first. A header before them could vouch for blocks that were never written.
+            // ORDER: sync the zeros first. A header written before them could cover blocks that were never
+            // written.
             file.fdatasync()?;
         }
         let Some(header) = &self.header else { return Ok(()) };
@@ -174,7 +179,8 @@ impl WalJob {
         if self.is_new {
             disk.sync_dir(&self.directory)?;
         }
-        // ORDER: the header just synced names the oldest live segment, so that recovery will not miss these.
+        // ORDER: the header just synced records the oldest live segment, so recovery will not report these
+        // files as missing.
         for path in &self.remove {
             match disk.remove_file(path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -191,9 +197,9 @@ mod tests {
     use crate::disk::SimDisk;
     use crate::shard_wal::rig::{IDENTITY, small_config};
 
-    /// The header of a free slot may be the only one that says which segments are gone.
+    /// The header of a free slot may be the only record of which segments are obsolete.
     #[test]
-    fn what_a_slot_held_stays_until_the_new_header_is_there() {
+    fn old_slot_header_survives_until_the_new_one_is_durable() {
         let (config, slot, oldest) = (small_config(), 3, WalSeq(5));
         let header = |sequence, len| {
             let info = SegmentInfo { sequence, oldest_live: oldest, len, has_places: false };

@@ -1,22 +1,24 @@
-//! The WAL of one shard: what all its groups must make durable goes into one file, with one write and one
-//! fdatasync a turn (core/docs/design.md, decisions 1 and 2).
+//! The WAL of one shard. Everything that the shard's Raft groups must make durable goes into one file, with
+//! one write and one fdatasync per group commit (core/docs/design.md, decisions 1 and 2). Identifiers call
+//! one such WAL write a *turn*.
 //!
-//! Pure: it plans; the edge executes. Owned by the shard, lives on the shard's thread.
+//! Pure: this module plans the I/O, and the runtime performs it. Owned by the shard and used on the shard's
+//! thread.
 //!
 //! ```text
-//! put_* ──▶ filling turn ──(full, or segment full)──▶ sealed turns ──start_turn──▶ one in flight ──turn_done──▶ durable
-//! next_job ──▶ helper thread prepares a segment ahead of need ──job_done──▶ prepared
+//! put_* ──▶ filling write ──(full, or segment full)──▶ sealed writes ──start_turn──▶ one in flight ──turn_done──▶ durable
+//! next_job ──▶ helper thread prepares a segment in advance ──job_done──▶ prepared
 //! oldest_needs ──▶ flush, rewrite ──▶ put_checkpoint ──durable──▶ release_oldest ──▶ free slot ──▶ next_job
 //! ```
 //!
-//! What always holds (core/docs/safety.md, rules 1 to 5):
-//! - Turn n+1 is handed out only after turn n is durable; a block once written is never written again while
-//!   its segment lives; a turn lies within one segment.
-//! - The place of every frame is planned when it is put, with one block of each segment kept for its end
-//!   frame.
-//! - A segment is released only when everything in it that matters is durable elsewhere:
-//!   [`ShardWal::release_oldest`] checks it, whatever the caller believes.
-//! - Any error of a WAL write is fatal to the process. That the disk is full shows only in
+//! Invariants (core/docs/safety.md, rules 1 to 5):
+//! - WAL write n+1 is issued only after write n is durable. A block is never overwritten while its segment is
+//!   live. A WAL write lies within one segment.
+//! - The position of every frame is fixed when the frame is added. One block of each segment is reserved for
+//!   its end frame.
+//! - A segment is released only when all its live data is durable elsewhere. [`ShardWal::release_oldest`]
+//!   checks this itself instead of trusting the caller.
+//! - Any error of a WAL write is fatal to the process. A full disk is reported only through
 //!   [`ShardWal::has_room`].
 
 use std::cell::Cell;
@@ -57,7 +59,7 @@ use recycle::CheckpointMark;
 use segments::{Segment, Segments, segment_len_for};
 use turn::Frame;
 
-/// A turn whose place is decided.
+/// A WAL write whose contents and position are final.
 #[derive(Debug)]
 struct SealedTurn {
     turn: TurnNumber,
@@ -69,7 +71,7 @@ struct SealedTurn {
     placed_len: usize,
 }
 
-/// The turn that fills, and where it will go.
+/// The WAL write that is being filled, and its position.
 #[derive(Debug)]
 struct Filling {
     turn: TurnNumber,
@@ -79,7 +81,7 @@ struct Filling {
     position: u64,
     frames: Vec<Frame>,
     body_len: usize,
-    /// What it writes into partitions' files, and how many bytes that are.
+    /// The direct writes to partition files, and their total size in bytes.
     placed: Vec<PlacedWrite>,
     placed_len: usize,
 }
@@ -97,22 +99,22 @@ pub struct ShardWal {
     sealed: VecDeque<SealedTurn>,
     sealed_bytes: usize,
     in_flight: Option<TurnNumber>,
-    /// The disk does not take the turn in flight for now.
+    /// Whether the in-flight WAL write failed with a transient error and is being retried.
     refused: bool,
-    /// Something has waited for room since the last segment was made.
+    /// Whether a request has waited for WAL space since the last segment was prepared.
     is_hurried: Cell<bool>,
     durable: TurnNumber,
-    /// The newest turn ends with a close frame and nothing was put since.
+    /// Whether the newest WAL write ends with a close frame and nothing was added since.
     closed: bool,
-    /// When the shard was first seen idle after the last turn.
+    /// When the shard was first seen idle after the last WAL write.
     idle_since_ms: Option<u64>,
     checkpoint: Option<CheckpointMark>,
 }
 
 impl ShardWal {
-    /// The next turn to write, if one may be written now: nothing is in flight, something waits, and a
-    /// segment has been made for it. The caller writes all of it, syncs, and says [`ShardWal::turn_done`]; an
-    /// error must stop the process.
+    /// Returns the next WAL write if one can start: none is in flight, frames are pending, and their segment
+    /// is prepared. The caller writes all of it, syncs, and calls [`ShardWal::turn_done`]. An error must stop
+    /// the process.
     pub fn start_turn(&mut self) -> Option<TurnWrite> {
         if self.in_flight.is_some() {
             return None;
@@ -127,13 +129,14 @@ impl ShardWal {
         }
         let sealed = self.sealed.pop_front().expect("just sealed");
         self.sealed_bytes -= sealed.body_len + sealed.placed_len;
-        // ORDER: one turn at a time. That turn n exists is the proof that n − 1 was durable (rule 1).
+        // ORDER: one WAL write at a time. The existence of write n proves that write n − 1 was durable (rule
+        // 1).
         self.in_flight = Some(sealed.turn);
         let segment = self.segments.current();
         assert!(
             segment.sequence == sealed.sequence
                 && sealed.position + padded_turn_len(sealed.body_len) as u64 <= segment.len,
-            "a turn lies within the segment it was planned for"
+            "a WAL write lies within the segment it was planned for"
         );
         Some(self.turn_write(segment, sealed))
     }
@@ -154,69 +157,71 @@ impl ShardWal {
         }
     }
 
-    /// The turn in flight is on disk.
+    /// Records that the in-flight WAL write is durable.
     ///
     /// # Panics
-    /// When it is not the one in flight.
+    /// If `turn` is not the write in flight.
     pub fn turn_done(&mut self, turn: TurnNumber) {
-        assert_eq!(self.in_flight, Some(turn), "the turn that was started");
+        assert_eq!(self.in_flight, Some(turn), "the completed WAL write is the one in flight");
         self.in_flight = None;
         self.refused = false;
         self.durable = turn;
         self.idle_since_ms = None;
     }
 
-    /// The disk does not take the turn in flight for now, for want of space or of a file descriptor. It is
-    /// tried until it does; meanwhile there is no room for more.
+    /// Records that the in-flight WAL write failed for lack of disk space or a file descriptor. It is retried
+    /// until it succeeds, and until then the WAL reports no free space.
     pub fn turn_refused(&mut self) {
         self.refused = self.in_flight.is_some();
     }
 
-    /// The newest turn on disk; all before it are too.
+    /// Returns the newest durable WAL write. All earlier writes are durable too.
     #[must_use]
     pub fn durable_turn(&self) -> TurnNumber {
         self.durable
     }
 
-    /// The turn being written, if any.
+    /// Returns the WAL write in flight, if any.
     #[must_use]
     pub fn in_flight(&self) -> Option<TurnNumber> {
         self.in_flight
     }
 
-    /// Whether something was put that no turn has taken yet.
+    /// Whether there are frames whose WAL write has not started yet.
     #[must_use]
     pub fn has_pending(&self) -> bool {
         !self.sealed.is_empty() || !self.filling.frames.is_empty()
     }
 
-    /// Bytes that no turn has taken yet.
+    /// Returns the number of bytes whose WAL write has not started yet.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
         self.sealed_bytes + self.filling.body_len + self.filling.placed_len
     }
 
-    /// Bytes of the live segments up to the place of the next turn: what a restart would read.
+    /// Returns the size of the live segments up to the position of the next WAL write, which is how much a
+    /// restart would read.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         let filling = self.filling.sequence;
         self.segments.full_bytes(filling) + self.filling.position
     }
 
-    /// Where its segments lie.
+    /// Returns the directory of the WAL's segments.
     #[must_use]
     pub fn directory(&self) -> &std::path::Path {
         &self.config.directory
     }
 
-    /// Bytes that a turn takes.
+    /// Returns the size limit of one WAL write, in bytes.
     #[must_use]
     pub fn turn_bytes_max(&self) -> usize {
         self.config.turn_bytes_max
     }
 
-    /// Whether produce may propose so many bytes: they fit what is prepared and leave the reserve alone (rule
-    /// 5). To be asked before propose. States, deletes and metadata need not ask.
+    /// Whether a Produce request may propose `bytes` bytes: they fit in the prepared segments without using
+    /// the reserve (rule 5). Call this before proposing. Group states, deletions and metadata are exempt from
+    /// this check.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
         if self.refused || self.is_overdrawn() {
@@ -230,13 +235,13 @@ impl ShardWal {
         beyond.is_some_and(|beyond| rest >= need || beyond >= need)
     }
 
-    /// Something waits for room: the next segment is made without pauses.
+    /// Records that a request is waiting for WAL space, so that the next segment is prepared without pauses.
     pub fn hurry(&self) {
         self.is_hurried.set(true);
     }
 
-    /// Puts the closing mark of an idle shard when nothing was written for `idle_ms`. True when a turn is now
-    /// to be started. To be called at each tick.
+    /// Adds a close frame if nothing was written for `idle_ms`. Returns true if a WAL write should be
+    /// started. Call this on every tick.
     pub fn idle_tick(&mut self, now_ms: u64) -> bool {
         if self.closed || self.has_pending() || self.in_flight.is_some() {
             self.idle_since_ms = None;
@@ -246,14 +251,14 @@ impl ShardWal {
         now_ms.saturating_sub(since) >= self.config.idle_ms && self.close()
     }
 
-    /// Whether the newest turn put is a closing mark, so that nothing waits for one.
+    /// Whether the WAL ends with a durable close frame and nothing is pending.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closed && !self.has_pending() && self.in_flight.is_none()
     }
 
-    /// Puts the closing mark of a clean stop, unless the newest turn is one already. True when turns are to
-    /// be written before the process ends.
+    /// Adds the close frame of a clean shutdown, unless the WAL already ends with one. Returns true if WAL
+    /// writes must complete before the process exits.
     pub fn close(&mut self) -> bool {
         if !self.closed {
             self.put_frame(FrameInfo::bare(FrameKind::Close, 0), Bytes::new());
@@ -262,8 +267,8 @@ impl ShardWal {
         self.has_pending() || self.in_flight.is_some()
     }
 
-    /// Puts the flush points of all groups of the shard. Their files must have been synced up to there;
-    /// groups that have no files need not appear. See [`ShardWal::release_oldest`].
+    /// Adds a checkpoint with the flush points of all Raft groups of the shard. Their files must be synced up
+    /// to those points. Groups without files may be omitted. See [`ShardWal::release_oldest`].
     pub fn put_checkpoint(&mut self, points: &[(RaftGroupId, FlushPoint)]) {
         let payload = encode_checkpoint(points);
         let len = frame_len(&payload);
@@ -273,8 +278,8 @@ impl ShardWal {
         self.checkpoint = Some(CheckpointMark { turn, sequence, flushed });
     }
 
-    /// Puts entries of a group again, because they are not committed and lie in the oldest segment. They must
-    /// be consecutive and reach at least the last one that [`ShardWal::oldest_needs`] named.
+    /// Rewrites uncommitted entries of a group that are in the oldest segment. They must be consecutive and
+    /// extend at least to the last index that [`ShardWal::oldest_needs`] returned.
     pub fn rewrite_entries(&mut self, group: RaftGroupId, commit: RaftIndex, entries: &[LogEntry]) {
         let frames = entries.iter().map(|entry| {
             let info = entry_info(FrameKind::Rewritten, group, commit, entry);
@@ -297,37 +302,38 @@ impl ShardWal {
         }
     }
 
-    /// Puts a committed entry again for the commit index that its frame carries: a state would carry it too,
-    /// but is large where it holds an image.
+    /// Rewrites a committed entry in order to persist the commit index in its frame. A state frame would also
+    /// carry the commit index, but is large if it holds a metadata image.
     pub fn put_commit(&mut self, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry) {
         self.put_frame(entry_info(FrameKind::Rewritten, group, commit, entry), entry.data.clone());
         self.ledger.rewritten(self.filling.sequence, group, entry.index);
     }
 
-    /// Adds a frame to the filling turn, or to a later one if it does not fit, and thereby decides its place.
+    /// Adds a frame to the filling WAL write, or to a new one if it does not fit. This fixes the frame's
+    /// position.
     fn put_frame(&mut self, info: FrameInfo, payload: Bytes) {
-        assert!(payload.len() <= PAYLOAD_MAX, "the limits see to it");
+        assert!(payload.len() <= PAYLOAD_MAX, "the size limits keep payloads within PAYLOAD_MAX");
         let frame = Frame { info, payload };
         self.make_room(frame.len(), 0);
         self.push_frame(frame);
     }
 
-    /// Adds a frame for which there is room.
+    /// Adds a frame that is known to fit.
     fn push_frame(&mut self, frame: Frame) {
         self.filling.body_len += frame.len();
         self.filling.frames.push(frame);
         self.closed = false;
     }
 
-    /// Frames of this length, and so many bytes for partitions' files, fit the filling turn after this, which
-    /// is a new one if they did not.
+    /// Ensures that the filling WAL write has space for `frames_len` bytes of frames and `placed_len` bytes
+    /// of direct writes, starting a new one if necessary.
     fn make_room(&mut self, frames_len: usize, placed_len: usize) {
         let grown = self.filling.body_len + self.filling.placed_len + frames_len + placed_len;
         if !self.filling.frames.is_empty() && grown > self.config.turn_bytes_max {
             self.seal();
         }
-        // The next segments may be made already, and too short: they stay empty. The first one that is not is
-        // as long as it must be.
+        // The next segments may already be prepared and too short; they stay empty. The first segment that is
+        // not prepared yet gets the required length.
         while !self.fits(frames_len) {
             self.end_segment(segment_len_for(frames_len));
         }
@@ -340,17 +346,19 @@ impl ShardWal {
         end + BLOCK as u64 <= filling.segment_len
     }
 
-    /// ORDER: an end frame says that there is a successor, and recovery takes a missing one for corruption.
-    /// So it is written only when the successor's header is durable; what comes after it goes there and has
-    /// to wait anyhow.
+    /// Whether the next WAL write holds an end frame that must wait for the next segment.
+    ///
+    /// ORDER: an end frame promises a successor, and recovery treats a missing successor as corruption. The
+    /// frame is therefore written only after the successor's header is durable. Later frames go into the
+    /// successor and must wait anyway.
     fn end_must_wait(&self) -> bool {
         let Some(next) = self.sealed.front() else { return false };
         let is_end = next.frames.iter().any(|frame| frame.info.kind == FrameKind::End);
         is_end && self.segments.prepared_from(WalSeq(next.sequence.0 + 1)).is_none()
     }
 
-    /// The end frame has a turn of its own, in the block that is kept for it, so that what was put before
-    /// does not wait for the next segment.
+    /// Ends the current segment. The end frame gets its own WAL write, in the block reserved for it, so that
+    /// earlier frames do not wait for the next segment.
     fn end_segment(&mut self, needed: u64) {
         if !self.filling.frames.is_empty() {
             self.seal();
@@ -386,7 +394,8 @@ impl ShardWal {
 
 impl LogSink for ShardWal {
     fn put_entry(&mut self, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry) {
-        // The entries after this one may not reach the disk, and a start may put cached ones in their place.
+        // Cap the commit index, because later entries may not reach the disk, and startup may replace them
+        // with cached entries.
         let commit = commit.min(entry.index);
         match self.place(group, entry) {
             Some(placing) => self.put_placed(group, commit, entry, placing),
@@ -414,8 +423,8 @@ impl LogSink for ShardWal {
         self.cache.remove(group);
     }
 
-    /// ORDER: recovery must not find one without the other. So room is made for both at once: by itself, a state
-    /// that is longer than a turn is to be would begin another one.
+    /// ORDER: recovery must find both frames or neither, so space is reserved for both at once. Otherwise a
+    /// state larger than the size limit of a WAL write would start a new write.
     fn put_replaced(&mut self, group: RaftGroupId, state: &GroupState) {
         let (removed, new) = (removed_frame(group), state_frame(group, state));
         self.make_room(removed.len() + new.len(), 0);
@@ -427,7 +436,8 @@ impl LogSink for ShardWal {
         self.ledger.state(self.filling.sequence, self.filling.turn, group, state);
     }
 
-    /// To be asked after putting: a frame that did not fit the turn that was filling went to the next one.
+    /// Call this after adding a frame, because a frame that does not fit the filling WAL write goes into the
+    /// next one.
     fn filling_turn(&self) -> TurnNumber {
         self.filling.turn
     }
@@ -435,7 +445,7 @@ impl LogSink for ShardWal {
 
 fn state_frame(group: RaftGroupId, state: &GroupState) -> Frame {
     let payload = encode_state(state);
-    assert!(payload.len() <= PAYLOAD_MAX, "the limits see to it");
+    assert!(payload.len() <= PAYLOAD_MAX, "the size limits keep payloads within PAYLOAD_MAX");
     let info = FrameInfo::bare(FrameKind::State, frame_len(&payload));
     Frame { info: FrameInfo { group, commit: state.hard.commit, ..info }, payload }
 }

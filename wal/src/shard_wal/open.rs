@@ -1,4 +1,4 @@
-//! From what recovery found to a WAL that runs. Blocks; at start-up only.
+//! Opens a WAL from the result of recovery. Blocks; used only at startup.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -22,14 +22,14 @@ use crate::types::{TurnNumber, WalSeq};
 use crate::write_cache::WriteCache;
 
 impl ShardWal {
-    /// Starts a WAL after recovery, or a new one. Nothing is appended to recovered segments: a new one is
-    /// opened, and its first turn, durable when this returns, lists which of the others count and up to
-    /// where.
+    /// Opens a WAL after recovery, or creates a new one. Nothing is appended to recovered segments. Instead a
+    /// new segment is started, whose first WAL write lists the live earlier segments and their valid lengths.
+    /// That write is durable when this function returns.
     ///
-    /// Takes from `recovered` what it needs; groups and damage stay for the caller.
+    /// Takes the fields that it needs out of `recovered`, and leaves `groups` and `damage` for the caller.
     ///
     /// # Errors
-    /// Of the disk, and when the configuration makes no sense.
+    /// If a disk operation fails or the configuration is invalid.
     pub fn open(disk: &dyn Disk, config: WalConfig, recovered: &mut Recovered) -> Result<ShardWal, WalError> {
         config.check()?;
         let live = std::mem::take(&mut recovered.live);
@@ -47,7 +47,8 @@ impl ShardWal {
         let oldest_live = live.first().map_or(segment.sequence, |oldest| oldest.sequence);
         create_dirs_durably(disk, &config.directory).map_err(WalError::io("making", &config.directory))?;
         let path = slot_path(&config.directory, segment.slot);
-        // An earlier program cannot read this log any more, so the new segment need not be for it.
+        // If the WAL already has the newer format, earlier releases cannot read it, so the new segment may
+        // use that format too.
         let has_places = live.iter().any(|live| live.has_places);
         WalJob::whole(&config, segment, slot, oldest_live, has_places)
             .run(disk)
@@ -84,7 +85,8 @@ impl ShardWal {
             refused: false,
             is_hurried: Cell::new(false),
             durable: first.turn,
-            // The opened turn marks all turns before it as durable, and holds nothing that could be lost.
+            // The write with the opened frame marks all earlier writes as durable, and holds nothing that
+            // could be lost.
             closed: true,
             idle_since_ms: None,
             checkpoint: None,
@@ -92,8 +94,8 @@ impl ShardWal {
         })
     }
 
-    /// Writes all waiting turns. The clock stands still: a full disk is an error here, since a start does not
-    /// wait for space.
+    /// Performs all pending WAL writes. Time does not advance, and a full disk is an error here, because
+    /// startup does not wait for space.
     pub(crate) fn write_pending(&mut self, disk: &dyn Disk) -> Result<(), WalError> {
         while self.has_pending() {
             while let Some(turn) = self.start_turn() {
@@ -109,8 +111,8 @@ impl ShardWal {
     }
 }
 
-/// The slots that may be written over, and the bytes of the slots that are kept out of use because a repair
-/// may need their content.
+/// Returns the slots that may be overwritten, and the total size of the slots that are quarantined because a
+/// repair may need their content.
 fn sort_slots(slots: &[Slot], live: &[LiveSegment], all_damaged: bool) -> (Vec<FreeSlot>, u64) {
     let mut free = Vec::new();
     let mut quarantined = 0;
@@ -127,7 +129,7 @@ fn sort_slots(slots: &[Slot], live: &[LiveSegment], all_damaged: bool) -> (Vec<F
     (free, quarantined)
 }
 
-/// A free slot whose blocks have been written, the longest first.
+/// Takes a free slot, preferring the longest one whose blocks have already been written.
 fn take_best(free: &mut Vec<FreeSlot>, config: &WalConfig) -> Option<FreeSlot> {
     let filled = |len: u64| move |slot: &FreeSlot| slot.filled == Some(len);
     let best = free
@@ -187,11 +189,11 @@ fn write_turn(disk: &dyn Disk, path: &Path, turn: &TurnWrite) -> Result<(), WalE
     file.fdatasync().map_err(WalError::io("sync", path))
 }
 
-/// Writes a turn through the blocking trait: what the edge does with O_DIRECT, for tools, tests and the
-/// simulator.
+/// Performs a WAL write through the blocking `Disk` trait, for tools, tests and the simulator. The server's
+/// runtime does the same with O_DIRECT.
 ///
 /// # Errors
-/// Of the disk; fatal to the process.
+/// If a disk operation fails, which is fatal to the process.
 pub fn write_turn_blocking(disk: &dyn Disk, turn: &TurnWrite) -> Result<(), WalError> {
     write_turn(disk, &turn.path, turn)
 }

@@ -1,4 +1,5 @@
-//! Placed batches in the shard's WAL: their frames, and who may place (core/docs/large-batches.md). Pure.
+//! Direct writes in the shard's WAL: the frames of directly written batches, and which Raft groups may use
+//! direct writes (core/docs/large-batches.md). Pure.
 
 use super::turn::Frame;
 use super::{ShardWal, entry_info, frame_len};
@@ -9,9 +10,10 @@ use crate::recovery::EntryFrame;
 use crate::types::{RaftGroupId, RaftIndex, WalSeq};
 
 impl ShardWal {
-    /// Where the blocks of an entry go that is put now; none when all of it goes through the WAL.
+    /// Returns the location of the direct write for an entry being added, or `None` if the whole entry goes
+    /// through the WAL.
     pub(super) fn place(&mut self, group: RaftGroupId, entry: &LogEntry) -> Option<Placing> {
-        // An earlier program would take the frame for damage in a segment that it reads.
+        // In a segment of the older format, an earlier release would mistake this frame for corruption.
         let may_place = self.segments.places_from.is_some_and(|from| self.filling.sequence >= from);
         let bytes_min = if may_place { self.config.placed_bytes_min } else { usize::MAX };
         self.places.put(group, entry, bytes_min)
@@ -42,8 +44,8 @@ impl ShardWal {
         self.filling.placed.extend(mark);
     }
 
-    /// Puts the frame of a placed batch as another WAL has it. To be called on a new WAL, whose first segment
-    /// cannot hold it.
+    /// Copies the frame of a directly written batch from another WAL. Call this on a new WAL; its first
+    /// segment cannot hold such a frame and is skipped.
     pub(crate) fn copy_placed(&mut self, EntryFrame { info, payload }: EntryFrame) {
         let newest = self.segments.newest();
         let from = *self.segments.places_from.get_or_insert(WalSeq(newest.0 + 1));
@@ -55,8 +57,8 @@ impl ShardWal {
         self.ledger.entry(self.filling.sequence, self.filling.turn, group, index);
     }
 
-    /// Puts entries of a group again as they lie in the log: as [`ShardWal::rewrite_entries`] does, but of
-    /// placed batches their place alone.
+    /// Rewrites entries of a group from their stored frames. Like [`ShardWal::rewrite_entries`], but for a
+    /// directly written batch only the frame is copied.
     pub fn rewrite_frames(&mut self, group: RaftGroupId, frames: &[EntryFrame]) {
         let frames = frames.iter().map(|EntryFrame { info, payload }| {
             let is_placed = matches!(info.kind, FrameKind::Placed | FrameKind::PlacedAgain);
@@ -66,11 +68,11 @@ impl ShardWal {
         self.put_again(group, frames);
     }
 
-    /// Gives a group ground: from now on large batches go straight to its file. `pending` are its entries
-    /// that were put and are not in the files.
+    /// Gives a Raft group a direct-write region, so that its large batches are written directly to its file.
+    /// `pending` yields its entries that were added to the WAL but are not in the files yet.
     ///
-    /// ORDER: the file's name is durable, and the durable checkpoint names its segment. A start looks for
-    /// placed batches nowhere else.
+    /// ORDER: the file's directory entry must be durable, and the durable checkpoint must refer to its
+    /// segment. Startup looks for directly written batches only there.
     pub fn give_ground<'a>(
         &mut self,
         group: RaftGroupId,
@@ -82,45 +84,46 @@ impl ShardWal {
         self.places.give(group, ground, pending);
     }
 
-    /// More blocks of the group's ground are allocated.
+    /// Records that the group's direct-write region is preallocated up to `allocated_to`.
     pub fn extend_ground(&mut self, group: RaftGroupId, allocated_to: u64) {
         self.places.extend(group, allocated_to);
     }
 
-    /// The ground that a group has now.
+    /// Returns the group's direct-write region, if it has one.
     #[must_use]
     pub fn ground(&self, group: RaftGroupId) -> Option<&Ground> {
         self.places.ground(group)
     }
 
-    /// The group's batches go through the WAL again.
+    /// Withdraws the group's direct-write region, so that its batches go through the WAL again.
     pub fn take_ground(&mut self, group: RaftGroupId) {
         self.places.take_back(group);
     }
 
-    /// The batches of the group that are placed and not in its files as a whole.
+    /// Returns the group's directly written batches that write-behind has not completed yet.
     #[must_use]
     pub fn placed(&self, group: RaftGroupId) -> PlacedBehind {
         self.places.placed(group, self.durable)
     }
 
-    /// What a start has found placed.
+    /// Restores the directly written batches that recovery found for a group.
     pub fn restore_placed(&mut self, group: RaftGroupId, placed: Vec<Placed>) {
         self.places.restore(group, placed);
     }
 
-    /// The group's files hold its log up to this entry. Gives the bytes that turns had written there.
+    /// Records that the group's files are complete up to `index`. Returns how many of the newly completed
+    /// bytes were written directly.
     pub fn written_to_files(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
         self.places.written(group, index)
     }
 
-    /// Bytes of full segments that are kept: what a start has to read at most, about.
+    /// Returns the size of the full segments that are kept, which is roughly the most that startup must read.
     #[must_use]
     pub fn kept_bytes(&self) -> u64 {
         self.config.segments_kept as u64 * self.config.segment_bytes
     }
 
-    /// A batch of so many bytes may be placed.
+    /// Returns the minimum size of a batch that may be written directly.
     #[must_use]
     pub fn placed_bytes_min(&self) -> u64 {
         self.config.placed_bytes_min as u64

@@ -1,12 +1,14 @@
-//! Recycling: when the oldest segment may be written over (core/docs/safety.md, rule 4). Pure.
+//! Recycling: decides when the oldest WAL segment may be overwritten (core/docs/safety.md, rule 4). Pure.
 //!
-//! The shard, in small steps, whenever [`ShardWal::recycle_wanted`] says so:
-//! 1. asks [`ShardWal::oldest_needs`], flushes and syncs the partition files it names, puts the states and
-//!    the uncommitted entries it names again; until nothing is named any more;
-//! 2. puts a checkpoint with the flush points of all groups;
-//! 3. calls [`ShardWal::release_oldest`] until it succeeds: after the checkpoint's turn is durable.
+//! Whenever [`ShardWal::recycle_wanted`] returns true, the shard does the following, in small steps:
+//! 1. It calls [`ShardWal::oldest_needs`], flushes and syncs the listed partition files, and rewrites the
+//!    listed states and uncommitted entries. It repeats this until nothing is listed.
+//! 2. It adds a checkpoint with the flush points of all Raft groups.
+//! 3. It calls [`ShardWal::release_oldest`] until that succeeds, which happens once the checkpoint's WAL
+//!    write is durable.
 //!
-//! Segments go strictly oldest first. So a removed mark needs no copy: whatever it covers goes before it.
+//! Segments are released strictly oldest first. A removal frame therefore never needs to be copied, because
+//! all frames that it makes obsolete are released no later than it is.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -15,7 +17,7 @@ use super::ShardWal;
 use crate::planted::{Bug, is_planted};
 use crate::types::{RaftGroupId, RaftIndex, TurnNumber, WalSeq};
 
-/// A checkpoint that was put.
+/// A checkpoint that was added to the WAL.
 #[derive(Debug)]
 pub(crate) struct CheckpointMark {
     pub(crate) turn: TurnNumber,
@@ -23,23 +25,23 @@ pub(crate) struct CheckpointMark {
     pub(crate) flushed: BTreeMap<RaftGroupId, RaftIndex>,
 }
 
-/// How far a group is, as the shard knows it.
+/// The progress of a Raft group, as reported by the shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupProgress {
     /// The last index that is in synced partition files.
     pub flushed: RaftIndex,
-    /// The last index that is committed and can be written to them.
+    /// The last index that is committed and can be written to the partition files.
     pub committed: RaftIndex,
 }
 
-/// What keeps the oldest segment alive.
+/// The work required before the oldest segment can be released.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
-    /// Partition files that must hold their group's log up to here, synced.
+    /// Groups whose partition files must be written and synced up to the given index.
     pub flush: Vec<(RaftGroupId, RaftIndex)>,
-    /// States to be put again.
+    /// Groups whose state must be rewritten.
     pub rewrite_states: Vec<RaftGroupId>,
-    /// Uncommitted entries to be put again with [`ShardWal::rewrite_entries`], each range in one call.
+    /// Uncommitted entries to rewrite with [`ShardWal::rewrite_entries`], one call per range.
     pub rewrite_entries: Vec<(RaftGroupId, RangeInclusive<u64>)>,
 }
 
@@ -58,14 +60,14 @@ impl Needs {
 /// Why the oldest segment cannot be released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StillNeeded {
-    /// It is the one being written.
+    /// It is the segment currently being written.
     #[error("it is the current segment")]
     Current,
     /// No checkpoint lies in a later segment.
     #[error("there is no checkpoint in a later segment")]
     NoCheckpoint,
     /// The checkpoint, or a frame that replaces one of the segment's, is not durable.
-    #[error("turn {0} is not durable yet")]
+    #[error("WAL write {0} is not durable yet")]
     NotDurable(TurnNumber),
     /// It holds the newest state of this group.
     #[error("it holds the newest state of group {0}")]
@@ -76,8 +78,8 @@ pub enum StillNeeded {
 }
 
 impl ShardWal {
-    /// Whether the oldest segment should be freed: more full ones are live than the configuration keeps, or
-    /// the WAL is quiet, at its bound or on a disk that is low on space.
+    /// Whether the oldest segment should be freed. That is the case if more full segments are live than
+    /// configured, if the WAL is quiet or at its size limit, or if the disk is low on space.
     #[must_use]
     pub fn recycle_wanted(&self) -> bool {
         let full = self.segments.live_count() - 1;
@@ -85,8 +87,8 @@ impl ShardWal {
         full > 0 && (full > self.config.segments_kept || is_sparing || self.is_at_bound())
     }
 
-    /// What keeps the oldest segment alive: at most about `limit` things, so that a call does bounded work.
-    /// Nothing when the oldest segment is the current one.
+    /// Returns the work required to release the oldest segment, limited to about `limit` items so that each
+    /// call does bounded work. The result is empty if the oldest segment is the current one.
     #[must_use]
     pub fn oldest_needs(&self, progress: &dyn Fn(RaftGroupId) -> GroupProgress, limit: usize) -> Needs {
         let mut needs = Needs::default();
@@ -115,11 +117,11 @@ impl ShardWal {
         needs
     }
 
-    /// Frees the oldest segment, if all that matters in it is durable elsewhere; to be called after each turn
-    /// once a checkpoint was put.
+    /// Frees the oldest segment if all its live data is durable elsewhere. Once a checkpoint has been added,
+    /// call this after each WAL write.
     ///
     /// # Errors
-    /// What still needs it. Nothing has changed then.
+    /// The reason why the segment is still needed. Nothing is changed in that case.
     pub fn release_oldest(&mut self) -> Result<WalSeq, StillNeeded> {
         let oldest = self.segments.oldest().sequence;
         if self.segments.live_count() == 1 || oldest >= self.filling.sequence {

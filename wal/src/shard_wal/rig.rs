@@ -1,4 +1,4 @@
-//! For tests: a WAL on a simulated disk beside a model of what it must hold after each turn.
+//! Test harness: a WAL on a simulated disk, and a model of what it must hold after each WAL write.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId,
 pub(crate) const IDENTITY: WalIdentity =
     WalIdentity { node: NodeId(1), directory: *b"directory-for-te", shard: ShardId(0) };
 
-/// Small segments, so that tests cross many of their ends.
+/// Returns a configuration with small segments, so that tests cross many segment boundaries.
 pub(crate) fn small_config() -> WalConfig {
     WalConfig {
         segment_bytes: 64 << 10,
@@ -34,7 +34,7 @@ pub(crate) fn small_config() -> WalConfig {
     }
 }
 
-/// What a group holds; also what recovery must find.
+/// The expected contents of a Raft group, which recovery must find.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ModelGroup {
     pub(crate) state: Option<GroupState>,
@@ -74,12 +74,12 @@ fn apply(model: &mut Model, op: &Op) {
     }
 }
 
-/// A WAL, its disk, and what was put into it.
+/// A WAL, its disk, and a record of the operations on it.
 pub(crate) struct Rig {
     pub(crate) disk: SimDisk,
     pub(crate) wal: ShardWal,
     pub(crate) now_ms: u64,
-    /// Segments that the script has recycled.
+    /// Number of segments that the script has recycled.
     pub(crate) released: usize,
     base: Model,
     ops: Vec<(TurnNumber, Op)>,
@@ -87,7 +87,7 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    /// Recovers what is on the disk and opens a WAL on it. `base` is what recovery is known to find there.
+    /// Recovers the disk and opens a WAL on it. `base` is the state that recovery is known to find.
     pub(crate) fn open(disk: &SimDisk, config: WalConfig, base: Model, seed: u64) -> Result<Rig, WalError> {
         let mut recovered = recover(disk, &config)?;
         let wal = ShardWal::open(disk, config, &mut recovered)?;
@@ -99,7 +99,7 @@ impl Rig {
         Self::open(&SimDisk::new(seed), small_config(), Model::new(), seed).unwrap()
     }
 
-    /// What the log holds after `turn`, as recovery must find it.
+    /// Returns the contents that recovery must find after WAL write `turn`.
     pub(crate) fn model_at(&self, turn: TurnNumber) -> Model {
         let mut model = self.base.clone();
         for (_, op) in self.ops.iter().filter(|(at, _)| *at <= turn) {
@@ -164,7 +164,7 @@ impl Rig {
         self.note(Op::Removed(group));
     }
 
-    /// Writes and syncs one turn, if there is one.
+    /// Performs and syncs one WAL write, if one can start.
     pub(crate) fn turn(&mut self) -> Result<Option<TurnNumber>, WalError> {
         let Some(turn) = self.wal.start_turn() else { return Ok(None) };
         write_turn_blocking(&self.disk, &turn)?;
@@ -172,7 +172,7 @@ impl Rig {
         Ok(Some(turn.turn))
     }
 
-    /// Writes all that waits, preparing segments as asked.
+    /// Performs all pending WAL writes, preparing segments as needed.
     pub(crate) fn drain(&mut self) -> Result<(), WalError> {
         loop {
             self.job()?;
@@ -181,12 +181,12 @@ impl Rig {
                 return Ok(());
             }
             if !turned {
-                assert!(self.job()?, "the log waits for a segment and none is made");
+                assert!(self.job()?, "the WAL waits for a segment, but none is being prepared");
             }
         }
     }
 
-    /// Makes a segment, if one should be made.
+    /// Prepares a segment, if one is needed.
     pub(crate) fn job(&mut self) -> Result<bool, WalError> {
         let mut is_made = false;
         while let Some(job) = self.wal.next_job(self.now_ms) {
@@ -247,7 +247,8 @@ impl Rig {
         Ok(released)
     }
 
-    /// A workload of so many rounds: appends, truncations, states, log starts, removals, recycling.
+    /// Runs `rounds` rounds of a workload of appends, truncations, states, log starts, removals and
+    /// recycling.
     pub(crate) fn script(&mut self, rounds: usize) -> Result<(), WalError> {
         for _ in 0..rounds {
             for _ in 0..self.rng.random_range(1..4) {
@@ -293,7 +294,7 @@ impl Rig {
     }
 }
 
-/// What recovery found, with every entry read back.
+/// Returns the result of recovery as a model, with every entry read back.
 pub(crate) fn found(disk: &SimDisk, config: &WalConfig, recovered: &Recovered) -> Model {
     let mut reader = EntryReader::new(disk, config);
     let mut model = Model::new();

@@ -1,5 +1,5 @@
-//! The slots of a shard's WAL: which hold live segments, which are prepared, which are free, and when the
-//! next one is made. Pure; the work itself is in [`super::making`].
+//! Tracks which slots of a shard's WAL are live, prepared or free, and decides when to prepare the next
+//! segment. Pure; the I/O is in [`super::making`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -9,7 +9,7 @@ use super::{ShardWal, WalConfig, WalError, slot_path};
 use crate::frame::{BLOCK, FIRST_TURN, FRAME_HEADER, padded_turn_len};
 use crate::types::WalSeq;
 
-/// One use of a slot.
+/// A segment: one use of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
     pub(crate) sequence: WalSeq,
@@ -17,23 +17,25 @@ pub(crate) struct Segment {
     pub(crate) len: u64,
 }
 
-/// A slot that holds nothing that matters.
+/// A slot that holds no live data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FreeSlot {
     pub(crate) slot: u32,
-    /// Its blocks have been written once, over this length; none when that is not known.
+    /// The length up to which the slot's blocks have been written before; `None` if unknown.
     pub(crate) filled: Option<u64>,
 }
 
-/// What a segment is wanted for.
+/// The reason why a segment is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Urgency {
-    /// For what will be put.
+    /// The segment is prepared in advance for future frames.
     Ahead,
-    /// Frames that need not ask for room wait for it. They alone get the last segment within the bound.
+    /// Frames that are exempt from the space check are waiting for it. Only they may use the last segment
+    /// within the size limit.
     FramesWait,
-    /// The checkpoint that will release a segment waits for it. Recycling must not wait for itself, so this
-    /// one may exceed the bound; there is one such checkpoint at a time, and each gives a segment back.
+    /// The checkpoint that will release a segment is waiting for it. This segment may exceed the size limit,
+    /// because recycling would otherwise deadlock. There is only one such checkpoint at a time, and each
+    /// frees a segment.
     CheckpointWaits,
 }
 
@@ -44,23 +46,24 @@ pub(crate) struct Segments {
     live: VecDeque<Segment>,
     prepared: VecDeque<Segment>,
     pub(super) free: VecDeque<FreeSlot>,
-    /// Segments of another length than the configured one that are not needed; their files go once a newer
-    /// header says so.
+    /// Released segments of a non-standard length. Their files are removed once a newer header records that
+    /// they are obsolete.
     retired: Vec<Segment>,
     next_slot: u32,
-    /// The segment that is being made.
+    /// The segment that is being prepared.
     making: Option<Making>,
-    /// The disk was full; not before this time again.
+    /// When to retry after the disk was full.
     retry_at_ms: Option<u64>,
-    /// Bytes of slots that are kept though nothing can be read from them.
+    /// Total size of the unreadable slots that are kept for a repair.
     quarantined: u64,
-    /// Nothing is released for now.
+    /// Whether releasing segments is suspended.
     pinned: bool,
-    /// Lengths of segments that are still to be made and hold a frame that fits no common one.
+    /// Lengths of the unprepared segments that must hold a frame too large for a regular segment.
     longer: BTreeMap<WalSeq, u64>,
-    /// A segment of this length is wanted for a frame that is to be put.
+    /// The segment length requested for a frame that is about to be added.
     wanted: Option<u64>,
-    /// Segments from this one on may hold placed batches, and say so.
+    /// The first segment that may refer to directly written batches. The headers from this segment on record
+    /// that.
     pub(super) places_from: Option<WalSeq>,
 }
 
@@ -118,7 +121,8 @@ impl Segments {
         true
     }
 
-    /// How many segments are prepared beyond `sequence`; none when that one is not prepared itself.
+    /// Returns the number of segments prepared after `sequence`, or `None` if that segment is not prepared
+    /// itself.
     pub(crate) fn prepared_from(&self, sequence: WalSeq) -> Option<usize> {
         if self.current().sequence == sequence {
             return Some(self.prepared.len());
@@ -127,7 +131,7 @@ impl Segments {
         Some(self.prepared.len() - place - 1)
     }
 
-    /// Bytes for turns in the segments that are prepared beyond `sequence`; none when that one is not
+    /// Returns the usable bytes in the segments prepared after `sequence`, or `None` if that segment is not
     /// prepared itself.
     pub(crate) fn room_beyond(&self, sequence: WalSeq) -> Option<u64> {
         self.prepared_from(sequence)?;
@@ -135,8 +139,8 @@ impl Segments {
         Some(beyond.map(|segment| segment.len - 2 * BLOCK as u64).sum())
     }
 
-    /// The length of a segment that is to follow, for a frame that needs `needed`. A segment that is made, or
-    /// being made, keeps its length.
+    /// Returns the length of the upcoming segment `sequence`, for a frame that requires a length of `needed`.
+    /// A segment that is prepared or being prepared keeps its length.
     pub(crate) fn plan_len(&mut self, sequence: WalSeq, needed: u64, config: &WalConfig) -> u64 {
         let being_made = self.making.iter().map(|making| &making.segment);
         let made = self.prepared.iter().chain(being_made).find(|segment| segment.sequence == sequence);
@@ -149,8 +153,8 @@ impl Segments {
         needed.max(config.segment_bytes)
     }
 
-    /// Whether a segment of at least this length is prepared beyond `sequence`. If not, the next one that is
-    /// made is so long.
+    /// Returns whether a segment of at least this length is prepared after `sequence`. If not, requests that
+    /// length for the next segment.
     fn want(&mut self, needed: u64, sequence: WalSeq) -> bool {
         let is_long = |segment: &&Segment| segment.sequence > sequence && segment.len >= needed;
         if self.prepared.iter().any(|segment| is_long(&segment)) {
@@ -164,18 +168,18 @@ impl Segments {
         false
     }
 
-    /// The length of the next segment that is made: `usual`, unless a frame needs a longer one.
+    /// Returns the length of the next segment to prepare: `usual`, unless a frame needs a longer one.
     fn next_len(&self, sequence: WalSeq, usual: u64) -> u64 {
         self.longer.get(&sequence).copied().or(self.wanted).unwrap_or(0).max(usual)
     }
 
-    /// The newest segment that is made or being made.
+    /// Returns the newest segment that is prepared or being prepared.
     pub(super) fn newest(&self) -> WalSeq {
         let being_made = self.making.as_ref().map(|making| &making.segment);
         being_made.or(self.prepared.back()).unwrap_or(self.current()).sequence
     }
 
-    /// Gives the oldest segment's slot back.
+    /// Releases the oldest segment's slot.
     pub(crate) fn release_oldest(&mut self, config: &WalConfig) -> WalSeq {
         assert!(self.live.len() > 1, "the current segment is never released");
         let segment = self.live.pop_front().expect("checked");
@@ -194,20 +198,21 @@ impl Segments {
         self.staying_bytes(config) + going
     }
 
-    /// Bytes of all slots but the retired ones, which are removed when the next segment is made. If retired
-    /// slots counted, no segment could be made once they alone fill the bound.
+    /// Returns the total size of all slots except the retired ones, which are removed when the next segment
+    /// is prepared. If they were included, no segment could be prepared once they alone reached the size
+    /// limit.
     fn staying_bytes(&self, config: &WalConfig) -> u64 {
         let made = self.live.iter().chain(&self.prepared).map(|segment| segment.len).sum::<u64>();
         let being_made = self.making.iter().map(|making| making.segment.len).sum::<u64>();
         made + being_made + self.free.len() as u64 * config.segment_bytes + self.quarantined
     }
 
-    /// What they may take: twice the usual while none can be released.
+    /// Returns the size limit of all slots, which is doubled while releasing is suspended.
     fn bound(&self, config: &WalConfig) -> u64 {
         config.wal_max_bytes << u32::from(self.pinned)
     }
 
-    /// Whether no further segment can be made before one is released.
+    /// Whether no further segment can be prepared until one is released.
     fn at_bound(&self, config: &WalConfig, urgency: Urgency) -> bool {
         let kept_back = match urgency {
             Urgency::Ahead => config.segment_bytes,
@@ -220,7 +225,7 @@ impl Segments {
         self.free.is_empty() && self.staying_bytes(config) > room
     }
 
-    /// A slot for a segment that is to be made now; none at the bound of the WAL.
+    /// Takes a slot for a new segment. Returns `None` if the WAL is at its size limit.
     fn take_slot(&mut self, config: &WalConfig, urgency: Urgency) -> Option<FreeSlot> {
         if self.at_bound(config, urgency) {
             return None;
@@ -234,36 +239,37 @@ impl Segments {
     }
 }
 
-/// The length of a segment that takes frames of so many bytes: with the header block, the turn, and one block
-/// for the end frame.
+/// Returns the length of a segment that holds `frames_len` bytes of frames: the header block, the WAL write,
+/// and one block for the end frame.
 pub(super) fn segment_len_for(frames_len: usize) -> u64 {
     FIRST_TURN + padded_turn_len(frames_len) as u64 + BLOCK as u64
 }
 
 impl ShardWal {
-    /// Whether nothing is released for now, because the oldest segments prove that something is damaged.
-    /// Meanwhile the WAL may grow to twice its bound, and beyond that by frames that need not ask for room: a
-    /// fresh replica ends this state, and it is announced through this very log.
+    /// Suspends or resumes the release of segments. They are retained while the oldest segments are the
+    /// evidence of corruption. During that time the WAL may grow to twice its size limit. Frames that are
+    /// exempt from the space check may grow it further, because only a new replica ends this state, and that
+    /// replica is announced through this same WAL.
     pub fn pin(&mut self, pinned: bool) {
         self.segments.pinned = pinned;
     }
 
-    /// What [`ShardWal::pin`] was told last.
+    /// Returns the value last passed to [`ShardWal::pin`].
     #[must_use]
     pub fn is_pinned(&self) -> bool {
         self.segments.pinned
     }
 
-    /// Whether it is pinned and beyond twice its bound. Then it has room for no record, whatever is left of
-    /// its segments.
+    /// Whether the WAL is retained after corruption and exceeds twice its size limit. It then accepts no
+    /// records, even if its segments have free space.
     #[must_use]
     pub fn is_overdrawn(&self) -> bool {
         self.segments.pinned && self.segments.staying_bytes(&self.config) > self.segments.bound(&self.config)
     }
 
-    /// Work for a helper thread, if a segment should be prepared: less than one is ready beyond the current
-    /// one. One job at a time, of which a new segment takes several; its result goes to
-    /// [`ShardWal::job_done`].
+    /// Returns a job for a helper thread if a segment should be prepared, which is when less than one segment
+    /// is ready beyond the current one. Only one job runs at a time, and a new segment takes several jobs.
+    /// Pass each result to [`ShardWal::job_done`].
     pub fn next_job(&mut self, now_ms: u64) -> Option<WalJob> {
         self.demand.update(&self.config, now_ms, self.is_hurried.get() || self.segments.wanted.is_some());
         if self.segments.making.is_some() {
@@ -275,13 +281,13 @@ impl ShardWal {
         let free = self.segments.take_slot(&self.config, self.urgency())?;
         let newest = *self.segments.prepared.back().unwrap_or(self.segments.current());
         let sequence = WalSeq(newest.sequence.0 + 1);
-        // Frames that were put already count on a full segment.
+        // Frames that were already added assume a full-size segment.
         let usual = match sequence > self.filling.sequence {
             true => self.len_ahead(newest.len, free.filled != Some(self.config.segment_bytes)),
             false => self.config.segment_bytes,
         };
         let len = self.segments.next_len(sequence, usual);
-        // The caller that wants this segment asks again if the disk has no room for it.
+        // If the disk has no space for this segment, the caller that requested it asks again.
         let is_waited_for = self.segments.wanted.take().is_some();
         let segment = Segment { sequence, slot: free.slot, len };
         let retired = std::mem::take(&mut self.segments.retired);
@@ -291,7 +297,7 @@ impl ShardWal {
         self.next_piece(now_ms)
     }
 
-    /// The next piece of the segment that is being made, if its time has come.
+    /// Returns the job for the next piece of the segment being prepared, if that piece is due.
     fn next_piece(&mut self, now_ms: u64) -> Option<WalJob> {
         let is_urgent = self.is_hurried.get() || !matches!(self.urgency(), Urgency::Ahead);
         let room_ahead = self.room_ahead();
@@ -304,7 +310,7 @@ impl ShardWal {
         Some(making.next_job(&self.config, oldest_live, has_places))
     }
 
-    /// Bytes for produce in the segments that are ready.
+    /// Returns the number of bytes available to Produce requests in the prepared segments.
     fn room_ahead(&self) -> u64 {
         let filling = &self.filling;
         let rest = filling.segment_len.saturating_sub(filling.position + filling.body_len as u64);
@@ -312,14 +318,15 @@ impl ShardWal {
         (rest + beyond).saturating_sub(self.reserve_bytes())
     }
 
-    /// When the next piece of a segment that is being made is due.
+    /// Returns when the next piece of the segment being prepared is due.
     #[must_use]
     pub fn next_piece_ms(&self) -> Option<u64> {
         self.segments.making.as_ref()?.rests_until_ms()
     }
 
-    /// Whether an entry of so many bytes can be put without waiting for a segment that takes it. If not, such
-    /// a segment is made: to be asked before propose, of entries that may be longer than a common segment.
+    /// Whether an entry of `bytes` bytes can be added without waiting for a large enough segment. If not,
+    /// such a segment is requested. Call this before proposing an entry that may be larger than a regular
+    /// segment.
     pub fn is_ready_for(&mut self, bytes: usize) -> bool {
         let needed = segment_len_for(bytes + FRAME_HEADER) + self.config.reserve_bytes;
         let filling = &self.filling;
@@ -341,7 +348,7 @@ impl ShardWal {
         let beyond = self.segments.prepared.iter().filter(|segment| segment.sequence > filling.sequence);
         let ahead = beyond.map(|segment| segment.len.min(segment_bytes)).sum::<u64>();
         if !self.demand.is_busy {
-            // Only the header of a new segment lets the files of released ones be removed.
+            // The files of released segments can be removed only after a new segment's header is written.
             return ahead == 0 && (rest < first_segment_bytes / 2 || self.segments.retired.len() > 1);
         }
         // A waiting batch may be too long for the short segments that are prepared.
@@ -349,14 +356,14 @@ impl ShardWal {
         is_too_short || rest + ahead < reserve_bytes + self.lookahead_bytes()
     }
 
-    /// Whether a segment is wanted and none can be made before one is released.
+    /// Whether a segment is needed but none can be prepared until one is released.
     pub(super) fn is_at_bound(&self) -> bool {
         let idle = self.segments.making.is_none();
         idle && self.wants_segment() && self.segments.at_bound(&self.config, self.urgency())
     }
 
-    /// Whether frames wait for a segment that cannot be made before one is released: without recycling
-    /// nothing gets on.
+    /// Whether frames are waiting for a segment that cannot be prepared until one is released, so that only
+    /// recycling can make progress.
     #[must_use]
     pub fn waits_for_release(&self) -> bool {
         matches!(self.urgency(), Urgency::FramesWait) && self.has_pending() && self.is_at_bound()
@@ -371,13 +378,13 @@ impl ShardWal {
         }
     }
 
-    /// The job of [`ShardWal::next_job`] has ended.
+    /// Processes the result of the job from [`ShardWal::next_job`].
     ///
     /// # Errors
-    /// When it failed for another reason than a full disk. That is fatal: the process must stop.
+    /// If the job failed for a reason other than a full disk. That is fatal, and the process must stop.
     ///
     /// # Panics
-    /// When there was no job.
+    /// If no job was running.
     pub fn job_done(&mut self, result: io::Result<()>, now_ms: u64) -> Result<(), WalError> {
         let mut making = self.segments.making.take().expect("a job was handed out");
         match result {
@@ -389,8 +396,8 @@ impl ShardWal {
                 self.is_hurried.set(false);
             }
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                // The same slot gets the same sequence at the next try, so that no sequence is left out. What
-                // was filled meanwhile is filled anew: where that stopped is not known.
+                // The retry uses the same slot and sequence number, so that no sequence number is skipped. It
+                // fills the slot again, because it is unknown how far the failed attempt got.
                 self.segments.free.push_front(making.free);
                 self.segments.retired.extend(making.retired);
                 self.segments.retry_at_ms = Some(now_ms + self.config.retry_ms);
@@ -403,13 +410,15 @@ impl ShardWal {
         Ok(())
     }
 
-    /// Whether the disk was full when a segment was last to be made, or does not take the turn in flight.
+    /// Whether the disk was full during the last attempt to prepare a segment, or the in-flight WAL write is
+    /// being retried.
     #[must_use]
     pub fn disk_is_full(&self) -> bool {
         self.refused || self.segments.retry_at_ms.is_some()
     }
 
-    /// Live segments, the current one included, and bytes of all slots.
+    /// Returns the number of live segments, including the current one, and the total size of all slots in
+    /// bytes.
     #[must_use]
     pub fn usage(&self) -> (usize, u64) {
         (self.segments.live_count(), self.segments.bytes(&self.config))

@@ -1,4 +1,4 @@
-//! The plan: turns, segments, room, recycling. What a crash leaves is tested with recovery.
+//! Tests of the WAL's planning: writes, segments, free space and recycling. Crashes are tested with recovery.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ const A: RaftGroupId = RaftGroupId(1);
 const B: RaftGroupId = RaftGroupId(2);
 
 #[test]
-fn the_next_turn_starts_only_after_the_one_before_is_durable() {
+fn next_write_starts_only_after_the_previous_one_is_durable() {
     let mut rig = Rig::fresh(1);
     let durable = rig.wal.durable_turn();
     assert!(rig.wal.start_turn().is_none(), "nothing waits");
@@ -21,17 +21,17 @@ fn the_next_turn_starts_only_after_the_one_before_is_durable() {
     let first = rig.wal.start_turn().unwrap();
     assert_eq!(first.turn, TurnNumber(durable.0 + 1));
     rig.append(A, 10);
-    assert_eq!(rig.wal.filling_turn(), TurnNumber(first.turn.0 + 1), "it fills meanwhile");
+    assert_eq!(rig.wal.filling_turn(), TurnNumber(first.turn.0 + 1), "the next write fills in the meantime");
     assert!(rig.wal.start_turn().is_none());
     assert_eq!((rig.wal.durable_turn(), rig.wal.in_flight()), (durable, Some(first.turn)));
     rig.wal.turn_done(first.turn);
     let second = rig.wal.start_turn().unwrap();
     assert_eq!(second.position, first.position + first.padded_len as u64, "no block is written twice");
-    assert_eq!(second.durable, first.turn, "it carries the mark");
+    assert_eq!(second.durable, first.turn, "the write carries the durable mark");
 }
 
 #[test]
-fn turns_are_whole_blocks_and_stay_within_a_segment() {
+fn writes_are_whole_blocks_and_stay_within_a_segment() {
     let mut rig = Rig::fresh(2);
     let mut position = BTreeMap::new();
     for size in 0..40 {
@@ -53,7 +53,7 @@ fn turns_are_whole_blocks_and_stay_within_a_segment() {
 }
 
 #[test]
-fn a_large_turn_is_split_and_asked_for_after_the_put() {
+fn frame_that_exceeds_the_write_size_goes_to_the_next_write() {
     let mut rig = Rig::fresh(3);
     let first = rig.wal.filling_turn();
     rig.append(A, 9000);
@@ -65,10 +65,10 @@ fn a_large_turn_is_split_and_asked_for_after_the_put() {
     assert_eq!((rig.wal.durable_turn(), rig.wal.pending_bytes()), (TurnNumber(first.0 + 1), 0));
 }
 
-/// Recovery must not find the removal without the state that takes the place of the log.
+/// Recovery must not find the removal without the state that replaces the Raft log.
 #[test]
-fn a_removal_and_the_state_in_its_place_share_a_turn_however_full_it_is() {
-    // The other state alone is longer than a turn is to be.
+fn removal_and_replacement_state_always_share_one_write() {
+    // The second state alone exceeds the size limit of a WAL write.
     let lengths = [300, small_config().turn_bytes_max + 1];
     let cases = (0..12_000).step_by(37).flat_map(|filled| lengths.map(|length| (filled, length)));
     for (filled, length) in cases {
@@ -92,11 +92,12 @@ fn a_removal_and_the_state_in_its_place_share_a_turn_however_full_it_is() {
 fn a_batch_of_the_largest_size_fits() {
     let config = WalConfig { wal_max_bytes: 4 << 20, ..small_config() };
     let mut rig = Rig::open(&SimDisk::new(4), config.clone(), Model::new(), 4).unwrap();
-    // One entry is asked for ahead, as on a leader; the other is not, as on a follower.
+    // Space for the first entry is requested in advance, as on a leader. For the second it is not, as on a
+    // follower.
     let largest = 3 * config.segment_bytes as usize;
     assert!(!rig.wal.is_ready_for(largest) && !rig.wal.has_room(largest));
     while !rig.wal.is_ready_for(largest) {
-        assert!(rig.job().unwrap(), "a segment is made for it");
+        assert!(rig.job().unwrap(), "a segment is prepared for the entry");
     }
     assert!(rig.wal.has_room(largest));
     rig.append(A, largest);
@@ -112,9 +113,10 @@ fn a_batch_of_the_largest_size_fits() {
     const { assert!(PAYLOAD_MAX >= 100 << 20, "rule 24") };
 }
 
-/// Rule 5: a full disk shows before propose, what was proposed is not lost, and room comes back by itself.
+/// Rule 5: a full disk is detected before proposing, proposed entries are not lost, and the WAL recovers
+/// automatically when space returns.
 #[test]
-fn a_full_disk_refuses_room_and_recovers_alone() {
+fn full_disk_rejects_appends_and_recovers_automatically() {
     let mut rig = Rig::fresh(5);
     rig.job().unwrap();
     rig.disk.set_faults(SimFaults { capacity: Some(90_000), ..SimFaults::default() });
@@ -124,8 +126,8 @@ fn a_full_disk_refuses_room_and_recovers_alone() {
         rig.turn().unwrap();
     }
     assert!(rig.wal.disk_is_full());
-    assert!(rig.wal.next_job(rig.now_ms).is_none(), "not again at once");
-    // The reserve still takes a state, and the turn is written.
+    assert!(rig.wal.next_job(rig.now_ms).is_none(), "no immediate retry");
+    // The reserve still has space for a state, and the WAL write succeeds.
     rig.state(A, 2, LogStart::default());
     rig.turn().unwrap().unwrap();
     rig.disk.set_faults(SimFaults::default());
@@ -137,10 +139,10 @@ fn a_full_disk_refuses_room_and_recovers_alone() {
     assert!(recover(&rig.disk, &small_config()).unwrap().damage.is_empty());
 }
 
-/// On a file system that never writes in place a turn may find the disk full, though its segment was filled
-/// before.
+/// On a copy-on-write file system, a WAL write may fail on a full disk although its segment was filled
+/// beforehand.
 #[test]
-fn a_turn_that_a_full_disk_refuses_is_written_when_there_is_space() {
+fn write_that_fails_on_a_full_disk_is_retried_when_there_is_space() {
     let mut rig = Rig::fresh(5);
     rig.job().unwrap();
     rig.append(A, 9000);
@@ -154,11 +156,11 @@ fn a_turn_that_a_full_disk_refuses_is_written_when_there_is_space() {
         let error = write_turn_blocking(&rig.disk, &turn).unwrap_err();
         assert!(error.is_passing() && error.is_full_disk(), "{error}");
         rig.wal.turn_refused();
-        assert!(!rig.wal.has_room(1) && rig.wal.disk_is_full(), "who produces is told");
+        assert!(!rig.wal.has_room(1) && rig.wal.disk_is_full(), "producers are rejected");
         let recovered = recover(&rig.disk.crash(Survival::All), &small_config()).unwrap();
-        assert!(recovered.damage.is_empty(), "a part of it is a torn tail");
+        assert!(recovered.damage.is_empty(), "a partial write is a torn tail");
         let entries = recovered.groups[&A].entries.len();
-        assert!(entries == 1 || entries == 2, "that part may hold all that matters");
+        assert!(entries == 1 || entries == 2, "the partial write may hold all its frames");
     }
     rig.disk.set_faults(SimFaults::default());
     write_turn_blocking(&rig.disk, &turn).unwrap();
@@ -168,10 +170,10 @@ fn a_turn_that_a_full_disk_refuses_is_written_when_there_is_space() {
     assert_eq!(recovered.groups[&A].entries.len(), 2);
 }
 
-/// What a freed segment held counts until a later one says on disk that it does not: the power may fail at
-/// any write of the segment that takes its slot, be that refused by a full disk before, or longer.
+/// A freed segment stays live on disk until a later header records that it is obsolete. The power may fail at
+/// any write of the segment that reuses its slot, including a longer segment or a retry after a full disk.
 #[test]
-fn a_slot_is_written_over_only_when_nothing_counts_on_it() {
+fn slot_is_overwritten_only_when_nothing_depends_on_it() {
     for seed in 0..60 {
         let mut rig = Rig::fresh(seed);
         rig.script(30).unwrap();
@@ -203,7 +205,7 @@ fn a_slot_is_written_over_only_when_nothing_counts_on_it() {
 }
 
 #[test]
-fn a_failed_sync_of_a_turn_is_fatal_whatever_it_says() {
+fn failed_wal_sync_is_fatal_for_any_error() {
     let error = |what, number| WalError::Io {
         what,
         path: "/data/wal/0/0000.wal".into(),
@@ -217,10 +219,10 @@ fn a_failed_sync_of_a_turn_is_fatal_whatever_it_says() {
     }
 }
 
-/// A sync waits for what else the disk was given: a new segment comes in pieces, with pauses, and yet before
-/// it is needed.
+/// A sync waits for all other writes to the disk, so a new segment is written in pieces with pauses. It must
+/// still be ready before it is needed.
 #[test]
-fn a_new_segment_is_made_piece_by_piece_and_in_time() {
+fn new_segment_is_prepared_in_pieces_and_in_time() {
     let mut rig = Rig::fresh(6);
     let piece = |rig: &mut Rig| {
         let job = rig.wal.next_job(rig.now_ms)?;
@@ -228,13 +230,13 @@ fn a_new_segment_is_made_piece_by_piece_and_in_time() {
         rig.wal.job_done(result, rig.now_ms).unwrap();
         Some(())
     };
-    assert!(piece(&mut rig).is_some() && piece(&mut rig).is_none(), "the disk is left to others");
+    assert!(piece(&mut rig).is_some() && piece(&mut rig).is_none(), "there is a pause between pieces");
     let next_ms = rig.wal.next_piece_ms().unwrap();
     rig.now_ms = next_ms - 1;
     assert!(piece(&mut rig).is_none());
     rig.now_ms = next_ms;
     assert!(piece(&mut rig).is_some() && piece(&mut rig).is_none());
-    // The segment before fills up.
+    // Fill up the preceding segment.
     let mut written = 0;
     while rig.wal.next_piece_ms().is_some() {
         rig.append(A, 3_000);
@@ -244,7 +246,7 @@ fn a_new_segment_is_made_piece_by_piece_and_in_time() {
     }
     assert!((4_096..48 << 10).contains(&written), "ready after {written} bytes");
 
-    // A segment that is needed for room is made without pauses.
+    // A segment that a request is waiting for is prepared without pauses.
     let mut rig = Rig::fresh(6);
     assert!(piece(&mut rig).is_some() && piece(&mut rig).is_none());
     while rig.wal.has_room(100) {
@@ -266,7 +268,8 @@ fn any_other_error_of_a_preparation_is_fatal() {
     assert!(matches!(rig.wal.job_done(result, 0), Err(WalError::Io { .. })));
 }
 
-/// Rule 4: at the bound produce waits; recycling makes room; the files never exceed the bound.
+/// Rule 4: at the size limit, Produce requests wait until recycling frees space. The files never exceed the
+/// limit.
 #[test]
 fn the_wal_is_bounded_and_recycled() {
     let mut rig = Rig::fresh(7);
@@ -274,7 +277,7 @@ fn the_wal_is_bounded_and_recycled() {
     for _ in 0..300 {
         if !rig.wal.has_room(9100) {
             waited += 1;
-            assert!(rig.wal.recycle_wanted(), "whoever waits has something to wait for");
+            assert!(rig.wal.recycle_wanted(), "a full WAL requests recycling");
             rig.recycle().unwrap();
             rig.job().unwrap();
         }
@@ -292,9 +295,10 @@ fn the_wal_is_bounded_and_recycled() {
     assert!(recover(&rig.disk, &small_config()).unwrap().damage.is_empty());
 }
 
-/// Oldest segments that are kept as proof of damage must neither stop the other groups nor fill the disk.
+/// Oldest segments that are retained as evidence of corruption must neither block the other groups nor fill
+/// the disk.
 #[test]
-fn while_nothing_may_be_released_the_bound_is_twice_as_far() {
+fn size_limit_is_doubled_while_segments_are_retained() {
     let mut rig = Rig::fresh(7);
     let fill = |rig: &mut Rig| {
         while rig.wal.has_room(9100) {
@@ -315,16 +319,16 @@ fn while_nothing_may_be_released_the_bound_is_twice_as_far() {
     assert!(rig.wal.has_room(9100), "what was freed is used again");
 }
 
-/// That the damaged replica goes is an entry of the metadata, which has to get into this log.
+/// Removing the corrupt replica takes a metadata entry, which must be written to this same WAL.
 #[test]
-fn while_nothing_may_be_released_what_needs_no_room_is_written_beyond_the_bound() {
+fn exempt_frames_exceed_the_limit_while_segments_are_retained() {
     let mut rig = Rig::fresh(7);
     rig.wal.pin(true);
     while rig.wal.usage().1 <= 3 * small_config().wal_max_bytes {
         assert!(rig.wal.usage().1 <= 2 * small_config().wal_max_bytes || !rig.wal.has_room(1));
         rig.append(A, 3000);
         rig.drain().unwrap();
-        assert!(!rig.wal.has_pending(), "it waits for a release that cannot come");
+        assert!(!rig.wal.has_pending(), "a frame is waiting for a release that cannot happen");
     }
     rig.wal.pin(false);
     while rig.wal.recycle_wanted() {
@@ -333,10 +337,10 @@ fn while_nothing_may_be_released_what_needs_no_room_is_written_beyond_the_bound(
     assert!(rig.wal.has_room(9100), "what was freed is used again");
 }
 
-/// Each start begins a short segment. When all of them are released at once, the retired segments must not
+/// Each startup begins a short segment. When all of them are released at once, the retired segments must not
 /// count against the new one.
 #[test]
-fn many_short_starts_do_not_use_up_the_bound() {
+fn many_restarts_do_not_exhaust_the_size_limit() {
     let disk = SimDisk::new(9);
     let mut base = BTreeMap::new();
     for seed in 0..6 {
@@ -361,15 +365,15 @@ fn many_short_starts_do_not_use_up_the_bound() {
     assert!(rig.wal.usage().1 <= small_config().wal_max_bytes);
 }
 
-/// Recycling writes states and a checkpoint; at the bound, with no room left at all, it must not wait for
-/// itself.
+/// Recycling writes states and a checkpoint. At the size limit, with no free space at all, it must not
+/// deadlock.
 #[test]
-fn recycling_at_the_bound_never_waits_for_itself() {
+fn recycling_at_the_size_limit_never_deadlocks() {
     let config = WalConfig { segments_kept: 100, ..small_config() };
     let mut rig = Rig::open(&SimDisk::new(12), config, BTreeMap::new(), 12).unwrap();
     let mut recycled = 0;
     for round in 0..200 {
-        // States do not ask for room: they use up the reserve and all other room.
+        // States are exempt from the space check, so they use up the reserve and all other space.
         rig.state(RaftGroupId(round % 20), 1, LogStart::default());
         for _ in 0..4 {
             if rig.wal.has_room(9100) {
@@ -383,7 +387,7 @@ fn recycling_at_the_bound_never_waits_for_itself() {
     assert!(recycled > 5);
 }
 
-/// A log of A's entries with B's state and one uncommitted entry of B in the oldest segment.
+/// Creates a WAL of A's entries, with B's state and one uncommitted entry of B in the oldest segment.
 fn with_an_old_segment() -> Rig {
     let mut rig = Rig::fresh(8);
     rig.state(B, 1, LogStart::default());
@@ -404,7 +408,7 @@ fn progress(committed: u64, flushed: u64) -> impl Fn(RaftGroupId) -> GroupProgre
 }
 
 #[test]
-fn the_oldest_segment_says_what_it_needs() {
+fn oldest_needs_lists_the_work_to_release_a_segment() {
     let mut rig = with_an_old_segment();
     let needs = rig.wal.oldest_needs(&progress(100, 0), 100);
     assert_eq!(needs.rewrite_states, [B]);
@@ -474,7 +478,7 @@ fn truncated_entries_do_not_keep_a_segment() {
 }
 
 #[test]
-fn a_stop_writes_one_closing_turn() {
+fn shutdown_writes_one_close_frame() {
     let mut rig = Rig::fresh(11);
     assert!(!rig.wal.close(), "nothing was written since the start");
     rig.append(A, 10);
@@ -516,8 +520,8 @@ fn slots_are_named_by_number() {
     }
 }
 
-/// The end of a segment is not written before there is a next one: on a full disk, or while one is being
-/// made, a crash would leave an end without a successor, which recovery takes for corruption.
+/// A segment's end frame is not written before the next segment exists. Otherwise a crash on a full disk, or
+/// during preparation, would leave an end frame without a successor, which recovery treats as corruption.
 #[test]
 fn a_segment_ends_only_when_the_next_one_is_prepared() {
     let mut rig = Rig::fresh(11);
@@ -528,7 +532,7 @@ fn a_segment_ends_only_when_the_next_one_is_prepared() {
     while rig.turn().unwrap().is_some() {}
     let durable = rig.wal.durable_turn();
     let whole = rig.model_at(durable);
-    assert!(whole[&A].entries.len() > 5, "what comes before the end does not wait for the next segment");
+    assert!(whole[&A].entries.len() > 5, "frames before the end frame do not wait for the next segment");
 
     let recovered =
         recover(&rig.disk.crash(crate::disk::sim::Survival::SyncedOnly), &small_config()).unwrap();
@@ -541,9 +545,9 @@ fn a_segment_ends_only_when_the_next_one_is_prepared() {
     assert_eq!(recovered.groups[&A].entries.len(), 12);
 }
 
-/// Writes that need not ask for room, small turns of group offsets for example, can fill the last segment
-/// within the bound while the files cannot be synced. The checkpoint that ends this must then not wait for
-/// the room that it alone can make.
+/// Writes that are exempt from the space check, such as small consumer group offset commits, can fill the
+/// last segment within the size limit while the partition files cannot be synced. The checkpoint that
+/// resolves this must not wait for the space that only it can free.
 #[test]
 fn a_checkpoint_is_written_even_when_the_wal_is_at_its_bound() {
     let mut rig = Rig::fresh(12);
@@ -555,9 +559,9 @@ fn a_checkpoint_is_written_even_when_the_wal_is_at_its_bound() {
             break;
         }
     }
-    assert!(rig.wal.has_pending() && rig.wal.recycle_wanted(), "the WAL is full and nothing moves");
+    assert!(rig.wal.has_pending() && rig.wal.recycle_wanted(), "the WAL is full and makes no progress");
 
-    // The files are synced at last.
+    // The partition files are finally synced.
     let last = rig.last_index(A);
     rig.wal.put_checkpoint(&[(A, crate::entry::FlushPoint { index: last, ..Default::default() })]);
     rig.drain().unwrap();

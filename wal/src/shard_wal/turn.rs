@@ -1,5 +1,6 @@
-//! One turn: what a single write and a single fdatasync make durable. Pure; made by the shard's WAL, encoded
-//! at the edge straight into the aligned buffer. That is the one copy of record bytes on the way in.
+//! One WAL write (a *turn*): the data that a single write and a single fdatasync make durable. Pure. The
+//! shard's WAL creates it, and the runtime encodes it directly into the aligned buffer. That is the only copy
+//! of record bytes on the way in.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -14,8 +15,8 @@ use crate::frame::{
 use crate::placing::PlacedWrite;
 use crate::types::{TurnNumber, WalSeq};
 
-/// Longer bytes are copied in steps of so many. For 100 MiB of fresh memory the system may take longer than an
-/// election timeout, and the shard has to send its heartbeats meanwhile.
+/// Number of bytes copied between pauses. Faulting in 100 MiB of fresh memory can take longer than an
+/// election timeout, and the shard must keep sending heartbeats during the copy.
 const COPY_STEP_BYTES: usize = 1 << 20;
 
 /// Encoding pauses between frames after this many bytes, so that responses do not wait for the whole copy.
@@ -47,34 +48,34 @@ impl Frame {
     }
 }
 
-/// The write of one turn. `position` and `padded_len` are multiples of 4 KiB.
+/// One WAL write (turn), ready to be issued. `position` and `padded_len` are multiples of 4 KiB.
 #[derive(Clone, Debug)]
 pub struct TurnWrite {
     /// The slot's file.
     pub path: PathBuf,
     /// The slot's number, for a writer that keeps files open.
     pub slot: u32,
-    /// Where in the file the turn goes.
+    /// Position of the write in the file.
     pub position: u64,
     /// Bytes to write.
     pub padded_len: usize,
-    /// Its number.
+    /// The number of this WAL write.
     pub turn: TurnNumber,
     pub(crate) sequence: WalSeq,
     pub(crate) durable: TurnNumber,
     pub(crate) identity: WalIdentity,
     pub(crate) frames: Vec<Frame>,
     pub(crate) body_len: usize,
-    /// What is written into partitions' files. The turn is durable when all of it is synced too.
+    /// The direct writes to partition files. The WAL write is durable only when these are synced too.
     pub placed: Vec<PlacedWrite>,
 }
 
 impl TurnWrite {
-    /// Writes the turn into the first `padded_len` bytes of `buf`; whatever was there is overwritten. Within a
-    /// long frame it takes a `pause` now and then.
+    /// Encodes the WAL write into the first `padded_len` bytes of `buf`, overwriting them. Calls `pause`
+    /// periodically while copying a large frame.
     ///
     /// # Panics
-    /// When `buf` is shorter than `padded_len`.
+    /// If `buf` is shorter than `padded_len`.
     pub async fn encode_into(&self, buf: &mut [u8], pause: &impl AsyncFn()) {
         assert_eq!(
             self.padded_len,
@@ -98,12 +99,12 @@ impl TurnWrite {
             copy_in_steps(&mut buf[at..], &frame.payload, pause).await;
             at += frame.payload.len();
         }
-        assert_eq!(at, TURN_HEADER + self.body_len, "all frames are in");
+        assert_eq!(at, TURN_HEADER + self.body_len, "all frames were encoded");
         buf[at..].fill(0);
         let info = TurnInfo {
             turn: self.turn,
             durable: self.durable,
-            body_len: u32::try_from(self.body_len).expect("a turn fits a segment, which fits u32"),
+            body_len: u32::try_from(self.body_len).expect("a WAL write fits a segment, which fits u32"),
             frames: u32::try_from(self.frames.len()).expect("fewer frames than bytes"),
             frames_crc,
         };
@@ -111,29 +112,29 @@ impl TurnWrite {
         buf[..TURN_HEADER].copy_from_slice(header.as_bytes());
     }
 
-    /// The turn as bytes, for callers that need no aligned buffer.
+    /// Returns the encoded WAL write, for callers that need no aligned buffer.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut buf = vec![0; self.padded_len];
         let encoded =
             pin!(self.encode_into(&mut buf, &async || {})).poll(&mut Context::from_waker(Waker::noop()));
-        assert!(encoded.is_ready(), "nothing is waited for but the pauses");
+        assert!(encoded.is_ready(), "encoding awaits only the pauses");
         buf
     }
 
-    /// Bytes that it writes, in whole blocks.
+    /// Returns the total number of bytes written, including direct writes, in whole blocks.
     #[must_use]
     pub fn written_len(&self) -> usize {
         self.padded_len + self.placed_len()
     }
 
-    /// Bytes that it writes into partitions' files.
+    /// Returns the number of bytes written directly to partition files.
     #[must_use]
     pub fn placed_len(&self) -> usize {
         self.placed.iter().map(|write| write.data.len()).sum()
     }
 
-    /// Bytes of frames in it, padding aside.
+    /// Returns the size of the frames in bytes, excluding padding.
     #[must_use]
     pub fn body_len(&self) -> usize {
         self.body_len

@@ -1,5 +1,5 @@
-//! The newest entries of one group, in memory: the store under raft's `Storage` and the cache that fetch
-//! reads.
+//! The tail: the newest entries of one Raft group, in memory. It backs raft's `Storage` and is the cache that
+//! fetches read.
 //!
 //! Owned by the group's Raft driver, on the group's shard. Pure data.
 //!
@@ -9,8 +9,9 @@
 //!     └ evicted: only in files             └ in files as well  └ only here and in the WAL
 //! ```
 //!
-//! Invariants: indexes are contiguous from `start().index + 1` to `last_index()`; offsets never go down;
-//! entries above `released` never leave but by truncation, entries at or below it are never truncated.
+//! Invariants:
+//! - Indexes are contiguous from `start().index + 1` to `last_index()`, and offsets never decrease.
+//! - Entries above `released` are removed only by truncation. Entries at or below it are never truncated.
 
 use std::collections::VecDeque;
 
@@ -19,15 +20,15 @@ use bytes::Bytes;
 use crate::entry::{EntryKind, LogEntry};
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
-/// What an entry costs beside its payload: the entry itself in the ring, the shared header of its `Bytes`
-/// and the slack of the ring's and the allocator's rounding.
+/// Memory overhead of an entry in addition to its payload: the entry itself in the ring buffer, the shared
+/// header of its `Bytes`, and the rounding of the ring buffer and the allocator.
 ///
-/// The payload counts by its own length. A payload that is a slice of a larger receive buffer pins all of
-/// that buffer; the code that slices therefore copies a small batch out of a large buffer, so that this
-/// figure stays within a factor of two.
+/// A payload is counted by its own length, although a slice of a larger receive buffer pins that whole
+/// buffer. The code that slices therefore copies small batches out of large buffers, which keeps the estimate
+/// within a factor of two.
 pub const ENTRY_OVERHEAD_BYTES: usize = size_of::<LogEntry>() + 64;
 
-/// A place between two entries of a log.
+/// A position between two entries of a Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogPosition {
     /// The entry just before.
@@ -38,12 +39,12 @@ pub struct LogPosition {
     pub next_offset: KafkaOffset,
 }
 
-/// What [`Tail::read`] found.
+/// The result of [`Tail::read`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TailRead {
-    /// Whole batches in order of offset, and the offset to go on from.
+    /// Whole batches in offset order, and the offset at which to continue.
     Batches(Vec<Bytes>, KafkaOffset),
-    /// The offset asked for is older than the tail: read the partition's files.
+    /// The requested offset is older than the tail and must be read from the partition's files.
     BelowTail,
     /// No batch between the two offsets, or the first one is larger than the caller allows.
     Empty,
@@ -59,17 +60,19 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// An empty tail that goes on after `start`, which is in the files (or is the log's very beginning).
+    /// Creates an empty tail that continues after `start`, which is in the files or is the beginning of the
+    /// Raft log.
     #[must_use]
     pub fn new(start: LogPosition) -> Self {
         Self { start, entries: VecDeque::new(), released: start.index, bytes: 0 }
     }
 
-    /// Adds an entry. When entries at or above its index are there, they go first: raft has replaced them.
+    /// Appends an entry. Existing entries at or above its index are removed first, because Raft has replaced
+    /// them.
     ///
     /// # Panics
-    /// When the entry would leave a gap, reach below what is released, or step back in offsets: each would
-    /// corrupt the log.
+    /// If the entry would leave a gap, replace a released entry, or decrease the offset. Each would corrupt
+    /// the Raft log.
     pub fn append(&mut self, entry: LogEntry) {
         if entry.index <= self.last_index() {
             self.truncate_from(entry.index);
@@ -91,12 +94,12 @@ impl Tail {
         self.entries.truncate(keep);
     }
 
-    /// Forgets everything and goes on after `start`: a snapshot was installed.
+    /// Removes all entries and continues after `start`. Called when a snapshot is installed.
     pub fn reset(&mut self, start: LogPosition) {
         *self = Self::new(start);
     }
 
-    /// The place before the first entry held.
+    /// Returns the position before the first entry held.
     #[must_use]
     pub fn start(&self) -> LogPosition {
         self.start
@@ -144,7 +147,8 @@ impl Tail {
         self.entries.back().map_or(self.start.next_offset, LogEntry::next_offset)
     }
 
-    /// The offset after the entry at `index`, which may be the one just before the tail; none outside.
+    /// Returns the offset after the entry at `index`, which may be the entry just before the tail. Returns
+    /// `None` for any other index outside the tail.
     #[must_use]
     pub fn next_offset_after(&self, index: RaftIndex) -> Option<KafkaOffset> {
         if index == self.start.index {
@@ -159,7 +163,8 @@ impl Tail {
         self.slot(index).and_then(|slot| self.entries.get(slot))
     }
 
-    /// The term of the entry at this index, which may be the one just before the tail; none outside.
+    /// Returns the term of the entry at `index`, which may be the entry just before the tail. Returns `None`
+    /// for any other index outside the tail.
     #[must_use]
     pub fn term(&self, index: RaftIndex) -> Option<Term> {
         if index == self.start.index {
@@ -168,10 +173,10 @@ impl Tail {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// The entries of `[low, high)` as far as `bytes_max` of payload allows, but at least one.
+    /// Returns the entries in `[low, high)`, limited to `bytes_max` of payload but at least one.
     ///
     /// # Panics
-    /// When the range reaches outside the tail.
+    /// If the range extends outside the tail.
     pub fn entries(
         &self,
         low: RaftIndex,
@@ -194,10 +199,11 @@ impl Tail {
             .map(|(_, entry)| entry)
     }
 
-    /// Batches for a consumer at `from`: whole ones that end at or before `below` (the high watermark or the
-    /// last stable offset), at most `bytes_max` of them but the first one anyway when `at_least_one` is set.
+    /// Returns batches for a consumer at offset `from`: whole batches that end at or before `below` (the high
+    /// watermark or the last stable offset), up to `bytes_max` in total. With `at_least_one`, the first batch
+    /// is returned even if it is larger.
     ///
-    /// The first batch returned may begin before `from`, as Kafka's do.
+    /// As in Kafka, the first batch may begin before `from`.
     #[must_use]
     pub fn read(
         &self,
@@ -231,8 +237,8 @@ impl Tail {
         if batches.is_empty() { TailRead::Empty } else { TailRead::Batches(batches, next) }
     }
 
-    /// Bytes of the batches for a consumer at `from` that end at or before `below`. Counts no further than to
-    /// `enough`.
+    /// Returns the total size of the batches for a consumer at `from` that end at or before `below`. Stops
+    /// counting once it reaches `enough`.
     #[must_use]
     pub fn bytes_between(&self, from: KafkaOffset, below: KafkaOffset, enough: u64) -> u64 {
         let first = self.entries.partition_point(|entry| entry.next_offset() <= from);
@@ -246,7 +252,8 @@ impl Tail {
         bytes
     }
 
-    /// The last entry that ends at or below `offset`; none when that is older than the tail can tell.
+    /// Returns the position after the last entry that ends at or below `offset`, or `None` if `offset` is
+    /// before the tail.
     #[must_use]
     pub fn position_before(&self, offset: KafkaOffset) -> Option<LogPosition> {
         if offset < self.first_offset() {
@@ -258,17 +265,17 @@ impl Tail {
         Some(LogPosition { index: entry.index, term: entry.term, next_offset: entry.next_offset() })
     }
 
-    /// Notes that the entries up to `index` are committed, applied and in the partition's files, so that they
-    /// may leave.
+    /// Records that the entries up to `index` are committed, applied and in the partition's files, so that
+    /// they may be evicted.
     ///
     /// # Panics
-    /// When the log does not reach that far.
+    /// If `index` is beyond the last entry.
     pub fn release(&mut self, index: RaftIndex) {
-        assert!(index <= self.last_index(), "only what is there can be released");
+        assert!(index <= self.last_index(), "only existing entries can be released");
         self.released = self.released.max(index);
     }
 
-    /// The last entry that may leave.
+    /// Returns the index of the last entry that may be evicted.
     #[must_use]
     pub fn released(&self) -> RaftIndex {
         self.released
@@ -287,12 +294,13 @@ impl Tail {
                 LogPosition { index: entry.index, term: entry.term, next_offset: entry.next_offset() };
         }
         if self.entries.is_empty() {
-            // An idle partition should not keep the ring of its busy days.
+            // An idle partition should not keep the capacity that it needed while busy.
             self.entries = VecDeque::new();
         }
     }
 
-    /// Memory held, for the shard's budget: payloads and [`ENTRY_OVERHEAD_BYTES`] an entry.
+    /// Returns the memory in use, for the shard's budget: the payloads plus [`ENTRY_OVERHEAD_BYTES`] per
+    /// entry.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -1,4 +1,4 @@
-//! Tests of the tail: a model in plain vectors, and the edges by hand.
+//! Tests of the tail: a comparison with a vector-based model, and individual edge cases.
 
 use proptest::prelude::*;
 
@@ -57,7 +57,7 @@ fn reads_whole_batches_below_the_limit() {
 }
 
 #[test]
-fn the_first_batch_comes_even_when_too_large_only_if_asked() {
+fn oversized_first_batch_is_returned_only_on_request() {
     let tail = sample();
     assert_eq!(bases(&tail.read(KafkaOffset(0), KafkaOffset(6), 1, true)), [0]);
     assert_eq!(tail.read(KafkaOffset(0), KafkaOffset(6), 1, false), TailRead::Empty);
@@ -92,7 +92,7 @@ fn eviction_keeps_the_position_before() {
 
 #[test]
 #[should_panic(expected = "may leave memory")]
-fn what_is_not_released_is_not_evicted() {
+fn unreleased_entries_cannot_be_evicted() {
     let mut tail = sample();
     tail.release(RaftIndex(2));
     tail.evict_to(RaftIndex(3));
@@ -100,7 +100,7 @@ fn what_is_not_released_is_not_evicted() {
 
 #[test]
 #[should_panic(expected = "never replaced")]
-fn what_is_released_is_not_truncated() {
+fn released_entries_cannot_be_truncated() {
     let mut tail = sample();
     tail.release(RaftIndex(3));
     tail.append(empty(3, 9, 3));

@@ -1,4 +1,4 @@
-//! `chronik-server log dump FILE` of a write cache: a line for each batch. Reads only; blocks.
+//! `chronik-server log dump FILE` for a write cache: prints one line per batch. Read-only; blocks.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -7,10 +7,10 @@ use super::file::{self, Record};
 use crate::disk::Disk;
 use crate::records::{Detail, write_records};
 
-/// Writes the batches of a write cache in the order of the file, those that the WAL has too included.
+/// Writes the batches of a write cache in file order, including those that are also in the WAL.
 ///
 /// # Errors
-/// When the file cannot be read, or the output not written.
+/// If the file cannot be read or the output cannot be written.
 pub fn dump_cache(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> io::Result<()> {
     let records = file::read(disk, path, &[0; 36])?.records;
     writeln!(out, "write cache with {} batches", records.len())?;

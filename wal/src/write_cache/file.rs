@@ -5,9 +5,9 @@
 //! header   | magic [8] | CRC-32C of the rest u32 | version u32 | seed u32 | boot id [36] |
 //! record   | WAL frame header, with the peer id in place of the commit index | record batch | padding to a multiple of 8 bytes |
 //! ```
-//! Invariants: the header and all blocks are durable before the first record, so a store never needs disk space.
-//! Records are never synced. Their checksums start from the file's random seed, so that the content of a batch
-//! cannot pass for a record.
+//! Invariants: the header and all blocks are durable before the first record is written, so a store never
+//! needs disk space. Records are never synced. Their checksums are seeded with the file's random seed, so
+//! that the content of a batch cannot be mistaken for a record.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,13 +24,13 @@ use crate::types::{PeerId, RaftGroupId, RaftIndex};
 
 const MAGIC: [u8; 8] = *b"chronWCA";
 
-/// The newest format that this program knows. A newer one is refused (core/docs/safety.md, rule 25).
+/// The newest supported format. Newer formats are rejected (core/docs/safety.md, rule 25).
 const VERSION: u32 = 1;
 
 /// Records begin at multiples of this.
 const ALIGNMENT: usize = 8;
 
-/// No write cache is longer.
+/// Maximum size of a write cache file.
 const FILE_BYTES_MAX: usize = 1 << 30;
 
 /// A new file is filled in writes of this length.
@@ -58,17 +58,17 @@ pub fn cache_path(directory: &Path) -> PathBuf {
     directory.join("write-cache")
 }
 
-/// The kernel's id of this boot of the machine; zeros where it cannot be read.
+/// Returns the kernel's id of the current boot, or zeros if it cannot be read.
 #[must_use]
 pub fn machine_boot_id() -> [u8; 36] {
     let text = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     text.first_chunk().copied().unwrap_or([0; 36])
 }
 
-/// Removes the write cache of a WAL directory, durably. The WAL must hold all of its batches durably.
+/// Durably removes the write cache of a WAL directory. All its batches must be durable in the WAL.
 ///
 /// # Errors
-/// Of the disk.
+/// If a disk operation fails.
 pub fn remove_cache(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     let path = cache_path(directory);
     match disk.remove_file(&path) {
@@ -94,7 +94,7 @@ impl CacheJob {
     /// Creates and maps the file.
     ///
     /// # Errors
-    /// Of the disk. Nothing depends on the file yet, so the job may be run again.
+    /// If a disk operation fails. Nothing depends on the file yet, so the job may be retried.
     pub fn run(self, disk: &dyn Disk) -> io::Result<CacheFile> {
         self.create(disk).inspect_err(|_| _ = disk.remove_file(&self.path))
     }
@@ -109,7 +109,8 @@ impl CacheJob {
         let mut header = Header { magic: MAGIC, crc: 0.into(), version, seed, boot_id: self.boot_id };
         header.crc = header.checksum().into();
         file.write_all_at(header.as_bytes(), 0)?;
-        // ORDER: a start after a power failure finds the header, and by it that cached batches may be lost.
+        // ORDER: sync the header, so that startup after a power failure finds it and knows that cached
+        // batches may be lost.
         file.fdatasync()?;
         sync_parent(disk, &self.path)?;
         let mapping = file.map_writable(self.len)?;
@@ -160,7 +161,7 @@ pub(super) fn record_len(entry: &LogEntry) -> u64 {
     (FRAME_HEADER + entry.data.len()).next_multiple_of(ALIGNMENT) as u64
 }
 
-/// The content of a write cache, as a start finds it.
+/// The content of a write cache at startup.
 #[derive(Debug, Default)]
 pub(super) struct Content {
     /// Every record that verifies, those of durable WAL writes included.
@@ -172,18 +173,19 @@ pub(super) struct Content {
 /// Reads a write cache.
 ///
 /// # Errors
-/// Of the disk, and when a newer program has written it.
+/// If a disk operation fails, or a newer release wrote the file.
 pub(super) fn read(disk: &dyn Disk, path: &Path, boot_id: &[u8; 36]) -> io::Result<Content> {
     let bytes = &Bytes::from(read_file(disk, path, FILE_BYTES_MAX)?);
     let header = Header::read_from_prefix(bytes).ok().map(|(header, _)| header);
     let Some(header) = header.filter(|header| header.magic == MAGIC && header.crc == header.checksum())
     else {
-        // A file whose creation was cut short has only zeros.
+        // A file whose creation was interrupted contains only zeros.
         return Ok(Content { records: Vec::new(), may_be_incomplete: bytes.iter().any(|byte| *byte != 0) });
     };
     if header.version.get() > VERSION {
         let text = format!(
-            "it has format {}, this program knows up to {VERSION}; start a newer one",
+            "the write cache has format {}, but this program supports only formats up to {VERSION}; use a \
+             newer release",
             header.version
         );
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));

@@ -1,12 +1,13 @@
-//! The write cache of a shard: copies of batches whose WAL write is not durable yet, in memory that outlives the
-//! process (core/docs/safety.md, rule 33). Part of the shard's WAL, on the shard's thread; makes no system call.
+//! The write cache of a shard: copies of batches whose WAL write is not durable yet, in memory that survives
+//! a process crash (core/docs/safety.md, rule 33). Part of the shard's WAL. Runs on the shard's thread and
+//! makes no system calls.
 //!
 //! ```text
 //! put_entry ─▶ queued ─(copy)─▶ in the ring ─(its WAL write is durable)─▶ its space is free
 //! ```
 //! Invariants:
-//! - A batch is copied only if it extends its log within one term and every earlier frame of its Raft group is
-//!   durable or copied. So a start only ever appends ([`replay`]).
+//! - A batch is copied only if it extends its Raft log within the same term, and every earlier frame of its
+//!   Raft group is durable or copied. Startup therefore only ever appends ([`replay`]).
 //! - A copy is not overwritten before its WAL write is durable. Batches wait in order for free space.
 
 mod dump;
@@ -29,11 +30,11 @@ use crate::types::{PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
 struct CachedGroup {
     /// The replica on this node.
     peer: PeerId,
-    /// The entry that was put last.
+    /// The last entry added to the WAL.
     last: Option<(RaftIndex, Term)>,
     /// The newest WAL write with a frame of the group that is not cached.
     uncached_in: TurnNumber,
-    /// The entry that was copied last.
+    /// The last entry copied to the cache.
     copied: Option<(RaftIndex, Term)>,
 }
 
@@ -41,9 +42,9 @@ struct CachedGroup {
 #[derive(Debug)]
 struct Queued {
     record: Record,
-    /// The WAL write that it is in.
+    /// The WAL write that contains the batch.
     turn: TurnNumber,
-    /// The WAL write that must be durable before the copy counts.
+    /// The WAL write that must be durable before the batch may be copied.
     after: TurnNumber,
 }
 
@@ -53,13 +54,13 @@ pub(crate) struct WriteCache {
     file: Option<CacheFile>,
     groups: BTreeMap<RaftGroupId, CachedGroup>,
     queue: VecDeque<Queued>,
-    /// Ring positions count on across wraps. This one is behind the newest copy.
+    /// The ring position after the newest copy. Ring positions keep increasing across wraps.
     head: u64,
     /// The position of the first copy of each WAL write that is not durable.
     in_use: VecDeque<(TurnNumber, u64)>,
-    /// The newest WAL write with queued or copied batches, and their number.
+    /// The newest WAL write with queued or copied batches, and the number of those batches.
     newest: (TurnNumber, usize),
-    /// The copy that [`Bug::AcknowledgedBeforeCached`] puts off.
+    /// The copy that [`Bug::AcknowledgedBeforeCached`] delays.
     late: Option<(u64, Record)>,
 }
 
@@ -74,7 +75,7 @@ impl WriteCache {
         }
     }
 
-    /// A snapshot has replaced the group's log.
+    /// Resets a group whose Raft log was replaced by a snapshot.
     pub(crate) fn restart(&mut self, group: RaftGroupId) {
         if let Some(peer) = self.groups.get(&group).map(|own| own.peer) {
             self.remove(group);
@@ -90,14 +91,15 @@ impl WriteCache {
         assert!(self.file.replace(file).is_none(), "a shard creates one cache file");
     }
 
-    /// A state of the group is in this WAL write.
+    /// Records that WAL write `turn` contains a state of the group.
     pub(crate) fn state_put(&mut self, group: RaftGroupId, turn: TurnNumber) {
         if let Some(own) = self.groups.get_mut(&group) {
             own.uncached_in = turn;
         }
     }
 
-    /// An entry of the group is in this WAL write.
+    /// Records that WAL write `turn` contains an entry of the group, and queues the entry if it can be
+    /// cached.
     pub(crate) fn entry_put(&mut self, group: RaftGroupId, entry: &LogEntry, turn: TurnNumber) {
         let Some(own) = self.groups.get_mut(&group) else { return };
         let last = own.last.replace((entry.index, entry.term));
@@ -113,7 +115,8 @@ impl WriteCache {
         self.newest = (turn, if self.newest.0 == turn { self.newest.1 + 1 } else { 1 });
     }
 
-    /// Copies the queued batches that can be copied, and names their groups. WAL writes up to `durable` are.
+    /// Copies the eligible queued batches and adds their groups to `advanced`. `durable` is the newest
+    /// durable WAL write.
     pub(crate) fn copy(&mut self, durable: TurnNumber, advanced: &mut impl Extend<RaftGroupId>) {
         let Some(file) = &mut self.file else { return };
         self.in_use.drain(..self.in_use.partition_point(|(turn, _)| *turn <= durable));
@@ -122,7 +125,7 @@ impl WriteCache {
         while let Some(queued) = self.queue.front().filter(|queued| queued.after <= durable) {
             let Record { group, entry, .. } = &queued.record;
             let len = file::record_len(entry);
-            // A copy is contiguous.
+            // A copy never wraps around the end of the ring.
             let wraps = self.head % ring_len + len > ring_len;
             let start = if wraps { self.head.next_multiple_of(ring_len) } else { self.head };
             let oldest = self.in_use.front().map_or(start, |(_, position)| *position);
@@ -147,7 +150,8 @@ impl WriteCache {
         }
     }
 
-    /// The index up to which the group's log outlives the process, if the entry there is of this term.
+    /// Returns the index up to which the group's Raft log survives a process crash, if that entry belongs to
+    /// `term`.
     pub(crate) fn cached_to(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
         let (index, own_term) = self.groups.get(&group)?.copied?;
         (own_term == term).then_some(index)

@@ -1,8 +1,10 @@
-//! Moves the batches that a killed process left in its write cache into the WAL. Blocks; at a start only.
+//! Moves the batches that a killed process left in its write cache into the WAL. Blocks; used only at
+//! startup.
 //!
-//! A batch is appended only if it follows the last entry of the same intact replica, and both are of the replica's
-//! current term. To Raft that is a delayed append of the current leader, however old the cache is. The cache is
-//! removed once these batches are durable, so a crash at any step loses nothing.
+//! A batch is appended only if it directly follows the last entry of the same uncorrupted replica, and both
+//! belong to the replica's current term. To Raft this is a delayed append from the current leader, however
+//! old the cache is. The cache is removed once these batches are durable, so a crash at any step loses
+//! nothing.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +18,12 @@ use crate::types::{PeerId, RaftGroupId, RaftIndex, Term};
 
 type Records = BTreeMap<(RaftGroupId, PeerId, Term, RaftIndex), LogEntry>;
 
-/// As [`recover`], after the batches of the write cache have been appended to the WAL. Writes, if there is a cache.
+/// Like [`recover`], but first appends the batches of the write cache to the WAL. Writes to the disk if there
+/// is a cache.
 ///
 /// # Errors
-/// As [`recover`], and when the cache cannot be read or the WAL cannot be written. The cache stays then.
+/// The errors of [`recover`], and failures to read the cache or write the WAL. The cache is kept in that
+/// case.
 pub fn recover_with_cache(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalError> {
     let mut recovered = recover(disk, config)?;
     let path = cache_path(&config.directory);
@@ -65,7 +69,8 @@ fn missing_entries(recovered: &Recovered, mut records: Records) -> Vec<(RaftGrou
             let own = records.keys().find(|key| key.0 == *group && key.3 <= index);
             (index, term) = own.map_or((index, term), |key| (RaftIndex(key.3.0 - 1), key.2));
         } else if term != state.hard.term {
-            // The batches before a newer term are durable, and no batch of an older term is reported after it.
+            // The batches from before a term change are durable, and no batch of an older term is reported as
+            // cached after it.
             continue;
         }
         while let Some(entry) = records.remove(&(*group, state.peer, term, index.next())) {
@@ -76,7 +81,8 @@ fn missing_entries(recovered: &Recovered, mut records: Records) -> Vec<(RaftGrou
     missing
 }
 
-/// The last entry of a log: in the WAL, in the partition's files, or just before the log start.
+/// Returns the index and term of the last entry of a Raft log: in the WAL, in the partition's files, or just
+/// before the log start.
 fn last_entry(group: &RecoveredGroup, start: LogStart) -> (RaftIndex, Term) {
     let flushed = group.flushed.filter(|point| point.index > start.index);
     let before = flushed.map_or((start.index, start.term), |point| (point.index, point.term));

@@ -1,4 +1,4 @@
-//! The write cache through kills, power cuts and crashes during its replay.
+//! Tests of the write cache with process kills, power failures and crashes during its replay.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -57,7 +57,7 @@ impl Rig {
         self.wal.put_state(GROUP, &GroupState { hard, peer, ..GroupState::default() });
     }
 
-    /// Puts an entry; returns how far the log is cached in its term.
+    /// Adds an entry. Returns the index up to which the Raft log is cached in the entry's term.
     fn put(&mut self, index: u64, term: u64, bytes: usize) -> u64 {
         self.wal.put_entry(GROUP, RaftIndex(0), &entry(index, term, bytes));
         self.cached(term)
@@ -72,13 +72,13 @@ impl Rig {
         self.wal.write_pending(&self.disk).unwrap();
     }
 
-    /// The cache as it is now.
+    /// Returns the current contents of the cache file.
     fn copy(&self) -> Vec<u8> {
         self.disk.contents(&cache_path(&config().directory)).unwrap()
     }
 }
 
-/// The log that a start finds.
+/// Returns the Raft log that startup recovers.
 fn log_after_start(disk: &SimDisk) -> Vec<LogEntry> {
     let (config, recovered) = (config(), recover_with_cache(disk, &config()).unwrap());
     assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
@@ -88,7 +88,7 @@ fn log_after_start(disk: &SimDisk) -> Vec<LogEntry> {
 }
 
 #[test]
-fn a_kill_keeps_what_is_cached_and_a_power_cut_keeps_a_prefix() {
+fn kill_keeps_cached_batches_and_power_cut_keeps_a_prefix() {
     for seed in 0..40 {
         let (mut rig, mut rng) = (Rig::new(seed), SmallRng::seed_from_u64(seed));
         let (mut put, mut cached) = (vec![entry(1, 1, 10)], 1);
@@ -123,7 +123,7 @@ fn a_full_ring_delays_batches_until_a_wal_write_frees_space() {
 
 #[test]
 fn a_batch_waits_for_the_frames_of_its_group_that_are_not_cached() {
-    /// Puts a frame that is not cached; returns the index and term of the next entry.
+    /// Adds a frame that is not cached. Returns the index and term of the next entry.
     type Barrier = fn(&mut Rig) -> (u64, u64);
     let barriers: [Barrier; 3] = [
         |rig| (rig.state(PEER, 1), (2, 1)).1,
@@ -174,7 +174,7 @@ fn batches_of_an_older_term_or_another_replica_are_not_replayed() {
 }
 
 #[test]
-fn no_flipped_bit_passes_for_a_batch_and_a_bad_header_is_reported() {
+fn corrupt_batch_is_ignored_and_corrupt_header_is_reported() {
     let mut rig = Rig::new(5);
     rig.put(2, 1, 10);
     let header_and_record =
@@ -201,11 +201,11 @@ fn a_cache_of_another_boot_is_reported_and_a_newer_format_is_refused() {
     newer[8..12].copy_from_slice(&crc.to_le_bytes());
     rig.disk.plant(&cache_path(&config().directory), newer);
     let error = recover_with_cache(&rig.disk, &config()).unwrap_err().to_string();
-    assert!(error.contains("write-cache") && error.contains("start a newer one"), "{error}");
+    assert!(error.contains("write-cache") && error.contains("use a newer release"), "{error}");
 }
 
 #[test]
-fn a_cache_that_finds_the_disk_full_leaves_no_file() {
+fn cache_creation_on_a_full_disk_leaves_no_file() {
     let disk = SimDisk::new(7);
     let mut wal = ShardWal::open(&disk, config(), &mut Recovered::nothing()).unwrap();
     assert!(wal.cache_job(1).is_none(), "no group needs it");

@@ -1,6 +1,6 @@
-//! The newest offset of each key, in a table of a fixed size.
+//! A fixed-size hash table from each key to its newest offset.
 //!
-//! Keys are known by 128 bits of a keyed hash: no client can make two keys that are taken for one.
+//! Keys are identified by a 128-bit keyed hash, so a client cannot construct two keys that collide.
 
 use std::hash::Hasher;
 
@@ -8,23 +8,23 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 
 use crate::types::KafkaOffset;
 
-/// Numbers of a place in the table: two of the hash, and the offset plus 1; 0 for a free place.
+/// Number of u64 values per slot: two for the hash, and one for the offset plus 1, which is 0 in a free slot.
 const NUMBERS: usize = 3;
-/// Bytes that a key takes.
+/// Size of one slot in bytes.
 pub(super) const KEY_BYTES: usize = NUMBERS * size_of::<u64>();
-/// Of ten places so many are used: fuller, a look-up takes too long.
+/// Maximum load factor, in tenths. Lookups in a fuller table take too long.
 const USED_OF_TEN: usize = 9;
 const PLACES_MIN: usize = 64;
 
 pub(super) struct KeyMap {
     hasher: SipHasher13,
-    /// Memory that was never written costs none: the system gives it when it is.
+    /// The slots. Untouched slots cost no memory, because the kernel allocates pages on first write.
     places: Vec<u64>,
     left: usize,
 }
 
 impl KeyMap {
-    /// A table for `keys` keys, or for as many as `bytes_max` has room for.
+    /// Creates a table for `keys` keys, or for as many as fit in `bytes_max`.
     pub(super) fn new(keys: u64, bytes_max: usize) -> Self {
         let wanted = usize::try_from(keys).unwrap_or(usize::MAX) / USED_OF_TEN;
         let places = wanted.saturating_mul(10).saturating_add(PLACES_MIN).min(bytes_max / KEY_BYTES);
@@ -36,8 +36,8 @@ impl KeyMap {
         }
     }
 
-    /// Notes the offset of a key, which is higher than those noted before. False when there is no room for
-    /// it.
+    /// Records the offset of a key. Offsets must be recorded in increasing order. Returns false if the key is
+    /// new and the table is full.
     pub(super) fn note(&mut self, key: &[u8], offset: KafkaOffset) -> bool {
         let (place, hash) = self.find(key);
         if self.places[place + 2] == 0 {
@@ -51,13 +51,13 @@ impl KeyMap {
         true
     }
 
-    /// The newest offset noted for a key.
+    /// Returns the newest recorded offset of a key.
     pub(super) fn newest(&self, key: &[u8]) -> Option<KafkaOffset> {
         let offset = self.places[self.find(key).0 + 2].checked_sub(1)?;
         Some(KafkaOffset(offset.cast_signed()))
     }
 
-    /// The place of the key, or the free one where it belongs, and its hash.
+    /// Returns the slot that holds the key, or the free slot where it belongs, and the key's hash.
     fn find(&self, key: &[u8]) -> (usize, [u64; 2]) {
         let mut hasher = self.hasher;
         hasher.write(key);
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_equals_a_map_until_it_is_full() {
+    fn behaves_like_a_hash_map_until_full() {
         let mut keys = KeyMap::new(u64::MAX, 1_000 * KEY_BYTES);
         let mut model = HashMap::new();
         for offset in 0..10_000_i64 {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_no_larger_than_it_needs_to_be() {
+    fn table_is_no_larger_than_needed() {
         assert!(KeyMap::new(100, 128 << 20).places.len() < 200 * NUMBERS);
         let mut keys = KeyMap::new(0, 0);
         assert!(keys.note(b"", KafkaOffset(0)), "there is always some room");

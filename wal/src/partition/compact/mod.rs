@@ -1,22 +1,23 @@
-//! Compaction: the closed segments of a compacted topic are written anew, without the records that newer ones
-//! of the same key replace. Each replica does it by itself; readers see the same records on all.
+//! Compaction rewrites the closed segments of a compacted topic without the records that are superseded by a
+//! newer record with the same key. Each replica compacts independently, and readers see the same records on
+//! all replicas.
 //!
 //! ```text
-//! compactable: is it worth it? ─▶ Compaction: keys ─▶ segments, one group after the other ─▶ each is replaced
-//!    (the shard decides)             steps of a few MiB, each a job of its own       (replace.rs: crash-safe)
+//! compactable: is it worth it? ─▶ Compaction: collect keys ─▶ rewrite each run of segments ─▶ replace the run
+//!    (the shard decides)             steps of a few MiB, each in its own job               (replace.rs: crash-safe)
 //! ```
-//! `round.rs` is a round and its steps, `rewrite.rs` decides what becomes of each entry, `keys.rs` holds the
-//! newest offset of each key.
+//! `round.rs` implements a compaction round and its steps, `rewrite.rs` decides what happens to each entry,
+//! and `keys.rs` holds the newest offset of each key.
 //!
 //! Invariants:
-//! - Only segments are taken that are closed, synced, below the last stable offset, and older than the one
-//!   that a start begins with by the durable checkpoint: what a start checks or cuts never changes.
-//! - Offsets, Raft indexes, terms and entries that are no batches stay as they are. In place of removed
-//!   batches stands one without records ([`crate::batch::removed`]).
-//! - A tombstone goes only when its time is up, and below [`CompactionPolicy::tombstones_end`].
-//! - Records of aborted transactions count for nothing and go; what is left belongs to no transaction any
-//!   more (all of these have ended below the last stable offset), so that their markers may go as tombstones
-//!   do.
+//! - A segment is compacted only if it is closed, synced, below the last stable offset, and older than the
+//!   segment in the durable checkpoint. Data that startup verifies or truncates therefore never changes.
+//! - Offsets, Raft indexes, terms and non-batch entries are preserved. An empty batch replaces removed
+//!   batches ([`crate::batch::removed`]).
+//! - A tombstone is removed only when it has expired and is below [`CompactionPolicy::tombstones_end`].
+//! - Records of aborted transactions supersede nothing and are removed. The remaining records lose their
+//!   transactional flag, because all their transactions ended below the last stable offset. Their markers can
+//!   then be removed like tombstones.
 
 mod keys;
 mod replace;
@@ -37,49 +38,49 @@ use super::write::Pending;
 use crate::batch::BatchInfo;
 use crate::types::KafkaOffset;
 
-/// Which segments a round may take.
+/// Limits on which segments a round may compact.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactionLimits {
     /// The last stable offset.
     pub below: KafkaOffset,
-    /// The base offset of the segment that the durable checkpoint names. None: as if that were the newest
-    /// segment.
+    /// Base offset of the segment in the durable checkpoint. `None` is treated as the newest segment.
     pub checkpoint: Option<KafkaOffset>,
-    /// `min.compaction.lag.ms`: records younger than this stay as they are.
+    /// `min.compaction.lag.ms`: records younger than this are not compacted.
     pub min_lag_ms: i64,
-    /// The time now, Unix ms.
+    /// The current time, in Unix ms.
     pub wall_ms: i64,
 }
 
-/// What there is to compact.
+/// The amount of data that is eligible for compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compactable {
-    /// Bytes that an earlier round has left.
+    /// Bytes that an earlier round has already compacted.
     pub clean_bytes: u64,
-    /// Bytes that were written since then.
+    /// Bytes written since the last round.
     pub dirty_bytes: u64,
-    /// When the first of these were written, Unix ms.
+    /// When the first dirty bytes were written, in Unix ms.
     pub dirty_since_ms: Option<i64>,
-    /// Segments, from the oldest on.
+    /// Number of eligible segments, counted from the oldest.
     segments: usize,
 }
 
-/// How a round goes about it.
+/// The settings and inputs of a compaction round.
 #[derive(Clone, Debug)]
 pub struct CompactionPolicy {
-    /// `segment.bytes`: smaller segments are joined up to this.
+    /// `segment.bytes`: smaller segments are merged up to this size.
     pub segment_bytes: u64,
     /// `delete.retention.ms`.
     pub delete_retention_ms: i64,
-    /// Every replica is compacted up to here, so that none can miss a tombstone that goes.
+    /// The offset up to which every replica is compacted. Tombstones below it can be removed without any
+    /// replica missing them.
     pub tombstones_end: KafkaOffset,
-    /// By producer: the offset from which its markers and the headers of its batches stay.
+    /// Per producer: the offset from which its markers and batch headers are kept.
     pub producers: BTreeMap<i64, KafkaOffset>,
-    /// Aborted transactions: by producer and offset of the marker, where each began.
+    /// The first offset of each aborted transaction, keyed by producer id and marker offset.
     pub aborted: BTreeMap<(i64, KafkaOffset), KafkaOffset>,
     /// Bytes of memory for keys.
     pub keys_bytes_max: usize,
-    /// The time now, Unix ms.
+    /// The current time, in Unix ms.
     pub wall_ms: i64,
 }
 
@@ -94,7 +95,7 @@ impl CompactionPolicy {
 }
 
 impl PartitionLog {
-    /// Below this offset each key has one record at most.
+    /// Returns the offset below which each key has at most one record.
     #[must_use]
     pub fn compacted_to(&self) -> KafkaOffset {
         let mut end = KafkaOffset(i64::MAX);
@@ -102,13 +103,13 @@ impl PartitionLog {
             if head.base_offset >= end {
                 break;
             }
-            // A round that did not come to its end leaves segments of two kinds.
+            // After an unfinished round, the segments have different `compacted_to` values.
             end = end.min(head.compacted_to.max(head.base_offset));
         }
         if self.segments.is_empty() { self.start.base_offset } else { end }
     }
 
-    /// What a round could do now.
+    /// Returns the data that a round could compact now.
     #[must_use]
     pub fn compactable(&self, limits: &CompactionLimits) -> Compactable {
         let compacted_to = self.compacted_to();
@@ -131,13 +132,14 @@ impl PartitionLog {
         let is_settled = limits.checkpoint.is_none_or(|checkpoint| {
             shape.next_offset <= checkpoint && shape.last_index <= self.synced.index
         });
-        // Without a lag, records of clients whose clocks are ahead are as old as any.
+        // With no minimum lag, skip the age check, so that records from clients whose clocks are ahead are
+        // eligible too.
         let age_ms = limits.wall_ms.saturating_sub(shape.retention_timestamp());
         let is_old = limits.min_lag_ms == 0 || age_ms >= limits.min_lag_ms;
         is_settled && shape.next_offset <= limits.below && is_old
     }
 
-    /// Begins a round over what is compactable; none when nothing is.
+    /// Starts a round over the compactable segments. Returns `None` if there are none.
     #[must_use]
     pub fn compact(&self, limits: &CompactionLimits, policy: CompactionPolicy) -> Option<Compaction> {
         let found = self.compactable(limits);
@@ -148,21 +150,22 @@ impl PartitionLog {
         Some(Compaction::new(self, sources, policy))
     }
 
-    /// The place of these segments, which must be there one after the other: retention may have taken some.
+    /// Returns the position of these segments if they all still exist and are consecutive. Retention may have
+    /// removed some.
     fn place_of(&self, ids: &[u64]) -> Option<usize> {
         let first = self.segments.iter().position(|segment| Some(&segment.files.id) == ids.first())?;
         let there = self.segments.iter().skip(first).take(ids.len()).map(|segment| segment.files.id);
         there.eq(ids.iter().copied()).then_some(first)
     }
 
-    /// A job that puts a segment in the place of those that it was made from; unlinks them after
-    /// `delete_delay_ms`.
+    /// Returns a job that replaces the source segments with the compacted one. The source segments are
+    /// unlinked after `delete_delay_ms`.
     ///
     /// # Errors
-    /// Some of them are not there any more: a job that removes the new one.
+    /// If a source segment has been removed, returns a job that discards the compacted segment.
     ///
     /// # Panics
-    /// While a job that changes files is in flight.
+    /// If a job that changes files is in flight.
     pub fn replace(
         &mut self,
         new: Box<Replacement>,
@@ -185,10 +188,11 @@ impl PartitionLog {
         Ok(FileJob(Work::Replace(job)))
     }
 
-    /// A job that ends the replacement that [`super::FileDone::Replaced`] told of. It has to follow at once.
+    /// Returns a job that finalizes the replacement reported by [`super::FileDone::Replaced`]. It must be the
+    /// very next job.
     ///
     /// # Panics
-    /// When there was none.
+    /// If no replacement is pending.
     #[must_use]
     pub fn settle_replacement(&mut self) -> FileJob {
         let base = self.unsettled.take().expect("segments were replaced");
@@ -196,7 +200,7 @@ impl PartitionLog {
         FileJob(Work::Settle(SettleJob { dir: self.dir.clone(), base }))
     }
 
-    /// Segments were replaced.
+    /// Replaces `count` segments at position `at` with the compacted segment.
     pub(super) fn replaced(&mut self, at: usize, count: usize, new: Segment) {
         for old in self.segments.drain(at..at + count) {
             self.dirty.segments.retain(|dirty| dirty.files.id != old.files.id);

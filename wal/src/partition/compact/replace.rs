@@ -1,11 +1,11 @@
-//! A compacted segment takes the place of those that it was made from, all at once, whenever the machine
-//! stops.
+//! Replaces source segments with their compacted segment, atomically even across a crash.
 //!
 //! ```text
-//! <base>.{log,sidx,raft}.cleaned, synced ─▶ .raft.cleaned becomes .raft.swap: from now on the new segment counts
-//!    ─▶ the other old segments go ─▶ .log and .sidx take their names ─▶ .raft.swap becomes .raft
+//! <base>.{log,sidx,raft}.cleaned, synced ─▶ .raft.cleaned becomes .raft.swap: the commit point
+//!    ─▶ the other old segments are dropped ─▶ .log and .sidx get their final names ─▶ .raft.swap becomes .raft
 //! ```
-//! A start that finds a `.raft.swap` does the rest; without one it removes what is `.cleaned`.
+//! If startup finds a `.raft.swap` file, it completes the replacement. Otherwise it removes the `.cleaned`
+//! files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::partition::raft_log_file::{OtherEntry, RAFT_FILE_BYTES_MAX, RaftFile,
 use crate::partition::segment::{Segment, Shape};
 use crate::types::{KafkaOffset, RaftIndex};
 
-/// A segment that is written and does not count yet.
+/// A compacted segment that is written but has not replaced its sources yet.
 pub struct Replacement {
     pub(super) files: Arc<SegmentFiles>,
     pub(super) shape: Shape,
     pub(super) others: Vec<OtherEntry>,
     pub(super) terms: Vec<TermRun>,
-    /// The segments that it was made from, oldest first.
+    /// Ids of the source segments, oldest first.
     pub(super) replaced: Vec<u64>,
 }
 
@@ -36,7 +36,7 @@ impl std::fmt::Debug for Replacement {
 }
 
 impl Replacement {
-    /// The last entry that it takes the place of.
+    /// Returns the index of the last entry that this segment replaces.
     #[must_use]
     pub fn last_index(&self) -> RaftIndex {
         self.shape.last_index
@@ -52,14 +52,14 @@ impl Replacement {
     }
 }
 
-/// Removes a segment that will never count.
+/// Removes a compacted segment that will never be used.
 pub(in crate::partition) struct Discard {
     pub(super) cache: Arc<FileCache>,
     pub(super) files: Arc<SegmentFiles>,
 }
 
 impl Discard {
-    /// What cannot be removed now is removed by the next start.
+    /// Files that cannot be removed here are removed at the next startup.
     pub(in crate::partition) fn run(self, disk: &dyn Disk) {
         self.cache.forget(&self.files);
         for part in Part::ALL {
@@ -101,18 +101,18 @@ impl ReplaceJob {
         sync_dir(disk, dir)?;
         let raft = file_name(base, Part::Raft.extension());
         rename(disk, &dir.join(raft.clone() + COMPACTED), &dir.join(raft + REPLACING))?;
-        // ORDER: it is durable that the new segment counts before the first old file goes.
+        // ORDER: the commit point is durable before the first old file is dropped.
         sync_dir(disk, dir)?;
-        // ORDER: a read that opens an old segment from now on is told that it is gone, before its name is
-        // that of the new one. The shard knows of the new one as soon as this job has ended, which is why the
-        // rest is another.
+        // ORDER: mark the old segments as dropped before their names refer to the new segment, so that a read
+        // that opens one gets `Gone`. The shard learns of the new segment as soon as this job ends, so the
+        // remaining steps are a separate job.
         self.old.iter().for_each(|files| self.cache.forget(files));
         self.cache.forget(&self.new);
         take_names(disk, dir, base, &self.old_bases())
     }
 }
 
-/// The end of a replacement, when nothing is left to be done: the new segment loses its mark.
+/// The last step of a replacement: removes the `.swap` suffix from the new segment.
 pub(in crate::partition) struct SettleJob {
     pub(super) dir: PathBuf,
     pub(super) base: KafkaOffset,
@@ -124,7 +124,7 @@ impl SettleJob {
     }
 }
 
-/// Does the rest of a replacement that a crash has interrupted after it began to count.
+/// Completes the replacements that a crash interrupted after their commit point.
 pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> Result<(), FilesError> {
     let entries = disk.list_dir(dir).map_err(|error| FilesError::read(dir, error))?;
     let names: Vec<(KafkaOffset, &str)> =
@@ -148,7 +148,7 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
     Ok(())
 }
 
-/// Old files go, new ones take their names. Every step may have been done before.
+/// Drops the old files and gives the new files their final names. Idempotent.
 fn take_names(disk: &dyn Disk, dir: &Path, base: KafkaOffset, old: &[KafkaOffset]) -> Result<(), FilesError> {
     for path in old.iter().flat_map(|base| segment_paths(dir, *base)) {
         rename_if_there(disk, &path, &deleted_path(&path))?;
@@ -162,7 +162,7 @@ fn take_names(disk: &dyn Disk, dir: &Path, base: KafkaOffset, old: &[KafkaOffset
 }
 
 fn settle(disk: &dyn Disk, dir: &Path, base: KafkaOffset) -> Result<(), FilesError> {
-    // ORDER: the mark goes when all other names are durable.
+    // ORDER: the `.swap` suffix is removed only after all other renames are durable.
     sync_dir(disk, dir)?;
     let raft = dir.join(file_name(base, Part::Raft.extension()));
     rename(disk, &dir.join(file_name(base, Part::Raft.extension()) + REPLACING), &raft)?;

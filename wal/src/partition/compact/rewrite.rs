@@ -1,5 +1,5 @@
-//! What becomes of each entry when a segment is compacted. Pure but for the memory that a compressed batch
-//! takes.
+//! Decides what happens to each entry when a segment is compacted. Pure, apart from the memory needed to
+//! decompress a batch.
 
 use bytes::{Bytes, BytesMut};
 
@@ -11,12 +11,12 @@ use crate::entry::{EntryKind, LogEntry};
 use crate::records::{Marker, Record, Records, Retained, retain};
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
-/// Removed batches that a round puts together at most, beside what an earlier one has: a follower that gets
-/// them holds them back until it has the batch that stands for them.
+/// Maximum number of removed batches that one round merges into an empty batch, in addition to those merged
+/// by an earlier round. A follower holds back their entries until it receives the empty batch.
 const RUN_MAX: u64 = 10_000;
 
-/// Notes the keys of a batch's records from `from` on: a round may have ended within the batch. Gives the
-/// offset of the first one for which there was no room.
+/// Records the keys of a batch's records at or above `from`; the previous round may have ended within the
+/// batch. Returns the offset of the first record that did not fit in the key map.
 pub(super) fn note_keys(
     keys: &mut KeyMap,
     batch: &[u8],
@@ -43,12 +43,12 @@ pub(super) fn note_keys(
     Ok(None)
 }
 
-/// Whether a batch takes more memory than there is for it. It stays as it is.
+/// Whether a batch exceeds the decompression limit. Such a batch is kept unchanged.
 fn is_too_large(error: &BatchError) -> bool {
     matches!(error, BatchError::Decompression(CompressError::TooLarge { .. }))
 }
 
-/// Batches that were removed one after the other, within one term.
+/// A run of consecutive removed batches within one term.
 #[derive(Debug)]
 struct Run {
     term: Term,
@@ -56,20 +56,22 @@ struct Run {
     last_index: RaftIndex,
     base_offset: KafkaOffset,
     next_offset: KafkaOffset,
-    /// Empty entries after the last one.
+    /// Number of empty entries after the last removed batch.
     empty_after: u64,
 }
 
-/// Decides what stays, and puts runs of removed batches together.
+/// Decides which records to keep, and merges runs of removed batches.
 #[derive(Debug, Default)]
 pub(super) struct Rewriter {
     run: Option<Run>,
-    /// A batch was too large to be opened. Its values stay, so the tombstones that delete them stay too.
+    /// Whether a batch was too large to decompress. Its values are kept, so the tombstones that delete them
+    /// must be kept too.
     has_closed: bool,
 }
 
 impl Rewriter {
-    /// Takes an entry; gives what is to be written to `out`. `keys` has every key below `keys_end`.
+    /// Processes one entry and passes the entries to write to `out`. `keys` contains every key below
+    /// `keys_end`.
     pub(super) fn take(
         &mut self,
         entry: LogEntry,
@@ -122,7 +124,7 @@ impl Rewriter {
         });
     }
 
-    /// What is left of a batch; none when nothing is.
+    /// Returns what remains of a batch after compaction, or `None` if the batch is removed entirely.
     fn judge(
         &mut self,
         batch: &Bytes,
@@ -174,8 +176,8 @@ impl Rewriter {
         })
     }
 
-    /// Writes what stands for the removed batches: empty entries, and in the place of the last batch one
-    /// without records.
+    /// Writes the placeholders for the current run: an empty entry for each removed batch except the last,
+    /// which becomes an empty batch.
     pub(super) fn end_run(&mut self, out: &mut dyn FnMut(&LogEntry)) {
         let Some(run) = self.run.take() else { return };
         let empty = |index: u64, base_offset| LogEntry {
@@ -193,12 +195,12 @@ impl Rewriter {
     }
 }
 
-/// Kafka's rule: the newest record of each key stays; below `tombstones_end` only if it is a value.
+/// Kafka's rule: the newest record of each key is kept, unless it is a tombstone below `tombstones_end`.
 fn stays(record: &Record<'_>, keys: &KeyMap, keys_end: KafkaOffset, tombstones_end: KafkaOffset) -> bool {
     if record.offset >= keys_end {
         return true;
     }
-    // A record without a key is from before the topic was compacted.
+    // A record without a key was written before compaction was enabled for the topic.
     let Some(key) = record.key else { return false };
     if keys.newest(key).is_some_and(|newest| newest > record.offset) {
         return false;

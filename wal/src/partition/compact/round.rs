@@ -1,5 +1,5 @@
-//! A round of compaction over one partition: state that goes into a job for each step and comes back with its
-//! outcome. Reads go through the mapping, writes past the page cache.
+//! One round of compaction of a partition. The round's state moves into a job for each step and is returned
+//! with the job's result. Reads go through the mapping, and writes bypass the page cache.
 
 use std::fmt;
 use std::ops::Range;
@@ -26,38 +26,38 @@ use crate::partition::{FileLimits, PartitionLog, RollPolicy};
 use crate::placing::PlacedBehind;
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex};
 
-/// Bytes of a log that a step goes through, about: helper threads have other work too.
+/// Approximate number of bytes that one step processes. Limited because helper threads have other work too.
 const STEP_BYTES: usize = 4 << 20;
 
-/// What a step has come to.
+/// The result of a compaction step.
 pub enum CompactionStep {
-    /// The next one may follow; this one read so many bytes.
+    /// The step read this many bytes, and the next step may follow.
     Read(usize),
-    /// After so many bytes more, a segment is ready to take the place of others ([`PartitionLog::replace`]);
-    /// the round goes on when it has.
+    /// The step read this many bytes, and a segment is ready to replace its sources
+    /// ([`PartitionLog::replace`]). The round continues after the replacement.
     Replace(Box<Replacement>, usize),
-    /// All is done.
+    /// The round is complete.
     Done,
 }
 
-/// A round.
+/// The state of a compaction round.
 pub struct Compaction {
     cache: Arc<FileCache>,
     dir: PathBuf,
     group: RaftGroupId,
     limits: FileLimits,
     policy: CompactionPolicy,
-    /// What is compacted, oldest first.
+    /// The segments to compact, oldest first.
     sources: Vec<SegmentView>,
-    /// Records from here on were in no round before.
+    /// The first offset that no earlier round has compacted.
     dirty_from: KafkaOffset,
     keys: KeyMap,
-    /// Every key below this offset is noted; none while they are being noted.
+    /// The offset below which all keys are in the key map; `None` while the map is being built.
     keys_end: Option<KafkaOffset>,
-    /// The entry to go on with.
+    /// Index of the next entry to process.
     next: RaftIndex,
     rewriter: Rewriter,
-    /// Empty entries that the next batch may stand for.
+    /// Empty entries that the next batch may represent.
     held: Vec<LogEntry>,
     output: Option<Output>,
 }
@@ -115,7 +115,7 @@ impl Compaction {
         FileJob(Work::Compact(Box::new(self)))
     }
 
-    /// Ends the round before its time. The job removes what is written and has replaced nothing yet.
+    /// Aborts the round. Returns a job that removes the unfinished output segment, if there is one.
     #[must_use]
     pub fn abandon(self) -> Option<FileJob> {
         let files = self.output?.files;
@@ -129,7 +129,7 @@ impl Compaction {
         }
     }
 
-    /// Notes the newest offset of keys that were written since the last round.
+    /// Records the newest offset of each key written since the last round.
     fn note_keys(&mut self, disk: &dyn Disk) -> Result<CompactionStep, FilesError> {
         let mut bytes = 0;
         while bytes < STEP_BYTES {
@@ -168,7 +168,7 @@ impl Compaction {
         self.next = RaftIndex(0);
     }
 
-    /// The segments from `first` on that make one together, as large as a segment may be.
+    /// Returns the range of source segments, starting at `first`, that fit in one output segment.
     fn joined(&self, first: usize) -> Range<usize> {
         let head = &self.sources[first].shape.head;
         let (mut log_bytes, mut index_bytes, mut raft_bytes) = (0, 0, 0);
@@ -186,7 +186,7 @@ impl Compaction {
         first..first + self.sources[first..].iter().take_while(fits).count().max(1)
     }
 
-    /// Writes on at the segment in the making, or begins the next one.
+    /// Continues writing the current output segment, or starts the next one.
     fn write(&mut self, disk: &dyn Disk, keys_end: KafkaOffset) -> Result<CompactionStep, FilesError> {
         let first = self.sources.iter().position(|source| source.shape.last_index >= self.next);
         let Some(first) = first else { return Ok(CompactionStep::Done) };
@@ -240,7 +240,7 @@ impl Compaction {
         output.others.extend(planned.new_others);
         output.terms.extend(planned.new_terms);
         job.run(disk)?;
-        // Small pieces, so that no sync of the WAL waits for a large one.
+        // Sync after each step, so that no WAL sync has to wait for a large flush.
         let synced = cache.syncer(disk, &output.files, Part::Log).and_then(|file| file.fdatasync());
         synced.map_err(|error| fatal(&output.files.path(Part::Log), "fdatasync", error))?;
         match self.output.take_if(|_| is_whole) {

@@ -1,5 +1,6 @@
-//! Compacted partitions against a plain list of what was written: whatever rounds, crashes and restarts come,
-//! each record left is as it was, the newest of each key is there, and the Raft log has no hole.
+//! Compares compacted partitions with a plain list of the written entries. After any sequence of rounds,
+//! crashes and restarts, each remaining record is unchanged, the newest record of each key exists, and the
+//! Raft log has no gap.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ fn records(log: &[u8]) -> Vec<Written> {
     batches(log).flat_map(|batch| of_batch(batch.unwrap())).collect()
 }
 
-/// A batch of records of these keys; none for a value is a tombstone.
+/// Returns a batch with one record per key. A value of `None` is a tombstone.
 fn keyed(maker: &mut Maker, keys: &[(u8, Option<u8>)]) -> LogEntry {
     maker.clock_ms += 10;
     let mut builder = BatchBuilder::new()
@@ -69,7 +70,7 @@ impl Rig {
         }
     }
 
-    /// A whole round; whether there was something to do.
+    /// Runs a whole round. Returns whether there was anything to compact.
     fn try_compact(&mut self, policy: CompactionPolicy) -> Result<bool, FilesError> {
         let Some(mut round) = self.log.compact(&self.limits(), policy) else { return Ok(false) };
         loop {
@@ -94,7 +95,7 @@ impl Rig {
     }
 }
 
-/// What was written, to compare with.
+/// The written entries, for comparison with the files.
 struct Model {
     entries: Vec<LogEntry>,
 }
@@ -104,7 +105,7 @@ impl Model {
         records(&batch_bytes(&self.entries))
     }
 
-    /// Compares what the files hold up to where they go.
+    /// Compares the contents of the files, up to their end, with the model.
     fn check(&self, rig: &Rig) {
         let end = rig.log.written();
         let (first, last) = (rig.log.start().index.0 as usize, end.index.0 as usize);
@@ -121,14 +122,14 @@ impl Model {
         }
         let by_offset: BTreeMap<i64, &Written> = all.iter().map(|record| (record.0, record)).collect();
         for record in &left {
-            assert_eq!(by_offset.get(&record.0), Some(&record), "a record that stays is as it was");
+            assert_eq!(by_offset.get(&record.0), Some(&record), "a retained record is unchanged");
             newest.remove(&record.2).filter(|newest| newest.0 != record.0).into_iter().for_each(|missing| {
                 newest.insert(missing.2.clone(), missing);
             });
         }
         let lost: Vec<_> = newest.values().filter(|record| record.3.is_some()).collect();
         assert!(lost.is_empty(), "the newest values of some keys are gone: {lost:?}");
-        // From each offset on, removed or not, all that is left comes.
+        // A read from any offset, even a removed one, returns all remaining records.
         for from in (begins..end.next_offset.0).step_by(3) {
             let rest: Vec<Written> = left.iter().filter(|record| record.0 >= from).cloned().collect();
             let mut read = records(&rig.read_all(from));
@@ -137,14 +138,14 @@ impl Model {
         }
         for timestamp in all.iter().map(|record| record.1).step_by(5) {
             let found = left.iter().find(|record| record.1 >= timestamp).map(|record| (record.0, record.1));
-            assert_eq!(rig.find_time(timestamp, begins), found, "of the time {timestamp}");
+            assert_eq!(rig.find_time(timestamp, begins), found, "for timestamp {timestamp}");
         }
         self.check_raft_log(&rig.entries(first as u64 + 1), first, last);
     }
 
     fn check_raft_log(&self, found: &[LogEntry], first: usize, last: usize) {
         let wanted = &self.entries[first..last];
-        assert_eq!(found.len(), wanted.len(), "each entry has its successor");
+        assert_eq!(found.len(), wanted.len(), "the Raft log has all its entries");
         let mut next_offset = wanted.first().map_or(KafkaOffset(0), |entry| entry.base_offset);
         for (found, wanted) in found.iter().zip(wanted) {
             assert_eq!((found.index, found.term), (wanted.index, wanted.term));
@@ -155,14 +156,14 @@ impl Model {
                 _ => assert_eq!((found.kind, &found.data), (wanted.kind, &wanted.data)),
             }
             if found.kind == EntryKind::Batch {
-                assert_eq!(found.base_offset, next_offset, "offsets go on without a gap");
+                assert_eq!(found.base_offset, next_offset, "offsets have no gap");
                 next_offset = found.next_offset();
             }
         }
     }
 }
 
-/// What a follower appends when its leader sends it an entry of a compacted log.
+/// Returns the entry that a follower appends when its leader sends it `entry` from a compacted log.
 fn received(entry: &LogEntry, end: KafkaOffset) -> LogEntry {
     if entry.kind != EntryKind::Batch {
         return LogEntry { base_offset: end, ..entry.clone() };
@@ -170,7 +171,7 @@ fn received(entry: &LogEntry, end: KafkaOffset) -> LogEntry {
     if entry.base_offset >= end {
         return entry.clone();
     }
-    assert!(peek(&entry.data).unwrap().is_without_records(), "only what was removed reaches back");
+    assert!(peek(&entry.data).unwrap().is_without_records(), "only an empty batch overlaps the follower's log");
     LogEntry { base_offset: end, data: removed::beginning_at(&entry.data, end), ..entry.clone() }
 }
 
@@ -210,7 +211,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_life_keeps_the_newest_of_each_key(
+    fn any_history_keeps_the_newest_record_of_each_key(
         actions in prop::collection::vec(action(), 1..120),
         segment_bytes in 200..1500_u64,
         cut in any::<prop::sample::Index>(),
@@ -259,7 +260,7 @@ proptest! {
         rig.append(&model.entries[rig.log.written().index.0 as usize..]);
         model.check(&rig);
 
-        // A follower that has some of the log from before takes the rest from the compacted one.
+        // A follower that has a prefix of the uncompacted log receives the rest from the compacted one.
         if rig.log.start().index == RaftIndex(0) {
             let has = cut.index(model.entries.len() + 1);
             let mut follower = compacted_rig(segment_bytes);
@@ -279,7 +280,7 @@ proptest! {
 }
 
 #[test]
-fn a_tombstone_outlives_what_it_deletes_and_goes_when_its_time_is_up() {
+fn tombstone_outlives_the_deleted_value_and_is_removed_on_expiry() {
     let mut rig = compacted_rig(400);
     let mut maker = Maker::new();
     let mut model = Model { entries: vec![keyed(&mut maker, &[(1, Some(1)), (2, Some(2))])] };
@@ -309,7 +310,7 @@ fn a_tombstone_outlives_what_it_deletes_and_goes_when_its_time_is_up() {
 }
 
 #[test]
-fn nothing_changes_that_a_start_may_look_at() {
+fn segments_that_startup_verifies_are_not_compacted() {
     let mut rig = compacted_rig(300);
     let mut maker = Maker::new();
     let entries: Vec<_> = (0..40).map(|number| keyed(&mut maker, &[(1, Some(number))])).collect();
@@ -355,7 +356,7 @@ fn the_last_batch_of_a_producer_keeps_its_header() {
 }
 
 #[test]
-fn retention_during_a_round_wins() {
+fn compacted_segment_is_discarded_if_retention_drops_its_sources() {
     let mut rig = compacted_rig(300);
     let mut maker = Maker::new();
     let entries: Vec<_> = (0..40).map(|number| keyed(&mut maker, &[(number % 7, Some(number))])).collect();
@@ -415,7 +416,7 @@ fn a_round_survives_a_crash_at_every_step() {
     }
 }
 
-/// What the files in `compacted-format-2.txt` were made of.
+/// Returns the entries from which the files in `compacted-format-2.txt` were created.
 fn model_of_the_fixture() -> Model {
     let mut maker = Maker::new();
     let mut entries = Vec::new();
@@ -428,7 +429,7 @@ fn model_of_the_fixture() -> Model {
     Model { entries }
 }
 
-/// Files that the first version with compaction has written open whole in every later one.
+/// Every later release must fully open the files written by the first release with compaction.
 #[test]
 fn the_first_format_of_compacted_partitions_is_read() {
     let disk = Arc::new(SimDisk::new(0));
@@ -455,7 +456,8 @@ fn the_first_format_of_compacted_partitions_is_read() {
     model.check(&rig);
 }
 
-/// What stands for many removed batches costs neither replica an entry each, in memory or on the disk.
+/// An empty batch that represents many removed batches needs no per-batch entry on either replica, in memory
+/// or on disk.
 #[test]
 fn long_runs_of_removed_batches_cost_little() {
     let mut rig = compacted_rig(200_000);
@@ -494,9 +496,9 @@ fn long_runs_of_removed_batches_cost_little() {
     Model { entries }.check_raft_log(&follower.entries(1), 0, 30_000);
 }
 
-/// With less room than a batch has keys, each round comes further, and none begins again from nothing.
+/// With a key map smaller than one batch's keys, each round still makes progress and none starts over.
 #[test]
-fn a_small_table_takes_several_rounds_and_ends() {
+fn small_key_map_finishes_in_several_rounds() {
     let mut rig = compacted_rig(100_000);
     rig.wall_ms = 1_000_000;
     let mut maker = Maker::new();
@@ -506,7 +508,7 @@ fn a_small_table_takes_several_rounds_and_ends() {
     rig.sync();
     let (mut rounds, mut before) = (0, KafkaOffset(-1));
     while rig.try_compact(CompactionPolicy { keys_bytes_max: 0, ..policy(&rig) }).unwrap() {
-        assert!(rig.log.compacted_to() > before, "a round comes further");
+        assert!(rig.log.compacted_to() > before, "each round makes progress");
         before = rig.log.compacted_to();
         rounds += 1;
     }
@@ -514,9 +516,10 @@ fn a_small_table_takes_several_rounds_and_ends() {
     Model { entries }.check(&rig);
 }
 
-/// A batch that would take too much memory stays as it is, and with it the tombstones after it.
+/// A batch that would need too much memory to decompress is kept unchanged, and so are the tombstones after
+/// it.
 #[test]
-fn a_batch_too_large_to_open_stays() {
+fn batch_too_large_to_decompress_is_kept() {
     let mut rig = compacted_rig(1_000);
     let mut maker = Maker::new();
     let mut entries = vec![maker.batch(1, 1)];
@@ -559,9 +562,9 @@ fn in_transaction(maker: &mut Maker, key: u8, value: u8) -> LogEntry {
     transactional(maker, builder.build().unwrap())
 }
 
-/// An aborted value hides no committed one; what is left needs no markers.
+/// An aborted value does not supersede a committed one, and the remaining records need no markers.
 #[test]
-fn transactions_end_with_compaction() {
+fn compaction_removes_aborted_records_and_markers() {
     let mut rig = Rig::new(SimDisk::new(1));
     rig.policy = RollPolicy { segment_bytes: 400, is_compacted: true, ..POLICY };
     let mut maker = Maker::new();
@@ -584,7 +587,7 @@ fn transactions_end_with_compaction() {
         let left = batches(&read).map(|batch| batch.unwrap().0);
         let left: Vec<BatchInfo> = left.filter(|info| info.next_offset().0 <= end).collect();
         let is_open = left.iter().any(|info| info.is_transactional() && !info.is_control());
-        assert!(!is_open, "what is left belongs to no transaction");
+        assert!(!is_open, "the remaining batches are not transactional");
         left.iter().filter(|info| info.is_control()).count()
     };
     let of_key = |rig: &Rig| -> Vec<(i64, Option<Vec<u8>>)> {

@@ -1,17 +1,17 @@
-//! A crash at every step that changes the disk: the log that is then opened at the last durable checkpoint
-//! ends exactly there, and goes on from there.
+//! Crashes at every step that changes the disk. The partition log, opened at the last durable checkpoint,
+//! must end exactly there and accept further appends.
 
 use super::*;
 use crate::disk::sim::Survival;
 
-/// What the shard's WAL would hold when the machine stops.
+/// The state that the shard's WAL would hold when the machine stops.
 #[derive(Clone, Copy, Default)]
 struct Durable {
     checkpoint: Option<FlushPoint>,
     start: LogStart,
 }
 
-/// Runs a partition's life until the disk gives up; what was durable then.
+/// Runs a workload on a partition until the disk fails. Returns the state that was durable at that point.
 fn live(rig: &mut Rig, entries: &[LogEntry]) -> Durable {
     let mut durable = Durable::default();
     let mut rest = entries;
@@ -54,7 +54,7 @@ fn check_after_crash(entries: &[LogEntry], disk: SimDisk, durable: Durable, what
     let disk = Arc::new(disk);
     let mut rig = Rig::at(disk, store());
     rig.policy.segment_bytes = 1200;
-    // A crash during the opening itself must not matter either: open twice.
+    // Open twice, because a crash during opening must also be harmless.
     for _ in 0..2 {
         let opened = rig.try_reopen(durable.checkpoint, durable.start);
         rig.log = opened.unwrap_or_else(|error| panic!("{what}: {error}")).log;
@@ -65,7 +65,7 @@ fn check_after_crash(entries: &[LogEntry], disk: SimDisk, durable: Durable, what
     let first = rig.log.start().index.0;
     assert!(first <= durable.start.index.0, "{what}: entries above the log start are gone");
     assert_eq!(rig.entries(first + 1), entries[first as usize..last.0 as usize], "{what}");
-    // It goes on as if nothing had been.
+    // Appending continues as if there had been no crash.
     rig.append(&entries[last.0 as usize..]);
     assert_eq!(rig.entries(first + 1), entries[first as usize..], "{what}");
     let point = rig.sync();
@@ -79,7 +79,7 @@ fn the_log_up_to_the_checkpoint_survives_a_crash_at_every_step() {
     crash_everywhere(&Maker::new().mixed(90), RaftIndex(30));
 }
 
-/// Without a change of term nothing but the roll itself makes the new names durable.
+/// Without a term change, only the roll itself causes the new directory entries to be synced.
 #[test]
 fn a_roll_survives_a_crash_at_every_step() {
     let mut maker = Maker::new();
@@ -87,7 +87,7 @@ fn a_roll_survives_a_crash_at_every_step() {
     crash_everywhere(&entries, RaftIndex(5));
 }
 
-/// Crashes a partition's life at each step. The run must have dropped what is at or below `dropped`.
+/// Crashes the workload at each step. The workload must drop the entries at or below `dropped`.
 fn crash_everywhere(entries: &[LogEntry], dropped: RaftIndex) {
     let steps = {
         let disk = Arc::new(SimDisk::new(0));
@@ -142,14 +142,14 @@ fn opening_may_be_interrupted_anywhere() {
             check_after_crash(&entries, left.crash(survival), durable, &what);
         }
         if finished {
-            assert!(step > 10, "opening cut something");
+            assert!(step > 10, "opening truncated some files");
             break;
         }
     }
 }
 
 #[test]
-fn what_was_never_synced_is_gone() {
+fn unsynced_data_is_removed_on_open() {
     let mut rig = Rig::small_segments(900);
     let entries = Maker::new().mixed(50);
     rig.append(&entries);

@@ -1,9 +1,10 @@
-//! Damage: files that can be built again are; any other damage is reported with its place.
+//! Corruption tests: files that can be rebuilt are rebuilt, and any other corruption is reported with its
+//! position.
 
 use super::*;
 use crate::partition::names::Part;
 
-/// Three segments or more, synced; the entries and the checkpoint.
+/// Creates a synced partition of at least three segments. Also returns its entries and checkpoint.
 fn filled(disk: &Arc<SimDisk>) -> (Rig, Vec<LogEntry>, FlushPoint) {
     let mut rig = Rig::at(disk.clone(), store());
     rig.policy.segment_bytes = 3000;
@@ -21,7 +22,7 @@ fn names(disk: &SimDisk, rig: &Rig, extension: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn an_index_that_is_lost_or_damaged_is_made_again() {
+fn lost_or_corrupt_index_is_rebuilt() {
     let disk = Arc::new(SimDisk::new(1));
     let (mut rig, entries, point) = filled(&disk);
     let paths = names(&disk, &rig, ".sidx");
@@ -42,7 +43,7 @@ fn an_index_that_is_lost_or_damaged_is_made_again() {
         }
         assert_eq!(rig.entries(1), entries);
     }
-    // Damage in the midst of an index is met by a look-up, which then walks further.
+    // A lookup that hits corruption in the middle of an index scans more of the `.log` file instead.
     for (path, _) in paths.iter().zip(&good).filter(|(_, good)| good.len() > 64) {
         disk.flip_bit(path, 32 + 5, 1);
     }
@@ -52,14 +53,14 @@ fn an_index_that_is_lost_or_damaged_is_made_again() {
 }
 
 #[test]
-fn a_damaged_batch_is_never_handed_out() {
+fn corrupt_batch_is_never_returned() {
     let disk = Arc::new(SimDisk::new(1));
     let (mut rig, entries, point) = filled(&disk);
     let path = rig.dir().join("00000000000000000000.log");
     let second = entries.iter().filter(|entry| entry.kind == EntryKind::Batch).nth(1).unwrap();
     let position = entries[1].data.len() as u64;
     disk.flip_bit(&path, position + 70, 4);
-    // Sealed segments are not read at start, so that a start is quick.
+    // To keep startup fast, sealed segments are not read then.
     rig.store.cache = Arc::new(FileCache::new(64));
     rig.reopen(point, LogStart::default());
     let error = rig.try_read(second.base_offset.0, 1000, true).unwrap().unwrap_err();
@@ -67,12 +68,12 @@ fn a_damaged_batch_is_never_handed_out() {
     assert_eq!((found, at), (path, position));
     let job = rig.log.read_entries(second.index, 1000).unwrap();
     assert!(matches!(job.run(&*rig.disk), FileDone::Entries(Err(FilesError::Damaged { .. }))));
-    // Its neighbours are well.
+    // The neighbouring batches are still readable.
     assert_eq!(rig.try_read(0, 1, true).unwrap().unwrap().data, entries[1].data);
 }
 
 #[test]
-fn damage_below_the_checkpoint_is_reported_with_its_place() {
+fn corruption_below_the_checkpoint_is_reported_with_its_position() {
     let disk = Arc::new(SimDisk::new(1));
     let (mut rig, _, point) = filled(&disk);
     let log = rig.dir().join(names::file_name(point.segment_base, "log"));
@@ -85,7 +86,7 @@ fn damage_below_the_checkpoint_is_reported_with_its_place() {
         "{error}"
     );
     let text = error.to_string();
-    assert!(text.contains(&log.display().to_string()) && text.contains("damaged at byte"), "{text}");
+    assert!(text.contains(&log.display().to_string()) && text.contains("corrupt at byte"), "{text}");
     disk.flip_bit(&log, tail, 0);
 
     let good = disk.contents(&log).unwrap();
@@ -129,7 +130,7 @@ fn a_missing_segment_is_reported() {
         assert!(matches!(&error, FilesError::Damaged { path: found, .. } if found == path), "{error}");
         disk.plant(path, good);
     }
-    // All three files of one.
+    // Remove all three files of one segment.
     let base = rig.log.segments[1].files.path(Part::Log);
     for extension in ["log", "sidx", "raft"] {
         disk.remove_file(&base.with_extension(extension)).unwrap();
@@ -160,7 +161,7 @@ fn a_newer_format_is_refused() {
 }
 
 #[test]
-fn an_older_snapshot_stands_in_for_a_damaged_one() {
+fn older_snapshot_replaces_a_corrupt_one() {
     let disk = Arc::new(SimDisk::new(1));
     let (mut rig, _, point) = filled(&disk);
     let snapshots = names(&disk, &rig, ".snapshot");

@@ -1,4 +1,4 @@
-//! The time to open does not grow with what a partition holds.
+//! Tests that the time to open a partition does not grow with the amount of data in it.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ fn open_many(segment_count: usize) -> Duration {
 
 #[test]
 fn a_thousand_segments_open_in_bounded_time() {
-    // Some 30 ms; the bound leaves room for a machine that does eight other things.
+    // Takes about 30 ms. The limit is generous to allow for a heavily loaded machine.
     let took = open_many(1000);
     assert!(took < Duration::from_secs(10), "{took:?}");
 }
@@ -40,7 +40,7 @@ fn opening_reads_only_the_tail_of_the_log() {
     rig.append(&entries);
     let point = rig.sync();
     assert_eq!(rig.log.segment_count(), 3);
-    // A walk from the start of a segment would fail at this damage.
+    // A scan from the start of a segment would fail at this corruption.
     for segment in &rig.log.segments {
         let log = segment.files.path(names::Part::Log);
         disk.flip_bit(&log, 20 * entries[0].data.len() as u64 + 80, 3);

@@ -1,4 +1,4 @@
-//! Tests of the partition files: a rig that appends and reads in one thread, over either disk.
+//! Tests of the partition files, with a single-threaded harness that works on either disk.
 
 mod compaction;
 mod crash;
@@ -25,7 +25,7 @@ use crate::types::{LeaderEpoch, RaftGroupId};
 const NO_LIMIT: KafkaOffset = KafkaOffset(i64::MAX);
 const POLICY: RollPolicy =
     RollPolicy { segment_bytes: 1 << 20, segment_ms: i64::MAX, jitter_ms: 0, is_compacted: false };
-/// An index entry for nearly every batch of these tests.
+/// Limits that create an index entry for nearly every batch of these tests.
 const LIMITS: FileLimits = FileLimits { index_interval_bytes: 300, index_bytes_max: 10 << 20 };
 
 fn identity() -> PartitionIdentity {
@@ -46,7 +46,7 @@ fn batch(base: i64, term: u64, count: i64, timestamp: i64, value_bytes: usize) -
     builder.build().expect("a batch builds").freeze()
 }
 
-/// Makes entries that follow one another.
+/// Generates consecutive entries.
 struct Maker {
     index: u64,
     offset: i64,
@@ -94,7 +94,7 @@ impl Maker {
         self.other(EntryKind::Empty, &[])
     }
 
-    /// `count` entries: batches of three records with an election now and then.
+    /// Returns `count` entries: batches of three records, with an occasional election.
     fn mixed(&mut self, count: usize) -> Vec<LogEntry> {
         let entry = |maker: &mut Self, number: usize| match number % 7 {
             0 => maker.election(),
@@ -131,7 +131,7 @@ impl Rig {
         rig
     }
 
-    /// Drops what lies below an offset, once the log start that goes with it is durable.
+    /// Drops the segments below an offset, assuming that the corresponding log start is durable.
     fn drop_below(&mut self, offset: KafkaOffset, now_ms: u64, delay_ms: u64) -> Option<FileJob> {
         let durable = self.log.drop_point(offset)?;
         self.log.drop_below(durable, now_ms, delay_ms)
@@ -156,7 +156,7 @@ impl Rig {
         Ok(())
     }
 
-    /// One job of an append, which may leave entries for the next one.
+    /// Runs one append job, which may leave entries for the next one.
     fn append_some(&mut self, entries: &[LogEntry]) {
         if let Some(job) = self.log.append(entries, self.policy, self.wall_ms, &mut snapshot) {
             self.run(job).unwrap();
@@ -193,7 +193,7 @@ impl Rig {
         let mut next = from;
         while let Some(read) = self.try_read(next, 700, true) {
             let read = read.unwrap();
-            assert!(read.next_offset.0 > next, "a read goes on");
+            assert!(read.next_offset.0 > next, "a read makes progress");
             bytes.extend_from_slice(&read.data);
             next = read.next_offset.0;
         }
@@ -233,7 +233,7 @@ impl Rig {
         )
     }
 
-    /// Opens again; the log is what was opened.
+    /// Reopens the partition from disk and replaces `log` with the result.
     fn reopen(&mut self, checkpoint: FlushPoint, start: LogStart) -> (Option<ProducerSnapshot>, KafkaOffset) {
         let opened = self.try_reopen(Some(checkpoint), start).unwrap();
         self.log = opened.log;
@@ -241,7 +241,7 @@ impl Rig {
     }
 }
 
-/// A snapshot in the outer shape of Kafka's: version, checksum, and the offset for contents.
+/// Returns a snapshot with Kafka's framing (version and checksum) and the offset as its contents.
 fn snapshot(offset: KafkaOffset) -> Option<ProducerSnapshot> {
     let body = offset.0.to_be_bytes();
     let mut bytes = vec![0, 1];

@@ -1,4 +1,4 @@
-//! Random lives of a partition against a plain list of entries.
+//! Compares random histories of a partition with a plain list of entries.
 
 use proptest::prelude::*;
 
@@ -35,7 +35,7 @@ fn action() -> impl Strategy<Value = Action> {
 struct Model {
     rig: Rig,
     maker: Maker,
-    /// All entries ever made; those above `written` are "in the tail".
+    /// All entries ever created. Those above `written` are considered to be in the tail.
     entries: Vec<LogEntry>,
     log_start: i64,
     durable_start: LogStart,
@@ -69,7 +69,7 @@ impl Model {
                 let point = self.rig.log.synced();
                 let opened = self.rig.try_reopen(Some(point), self.durable_start).unwrap();
                 self.rig.log = opened.log;
-                // What was dropped before it was synced is gone just the same.
+                // Entries that were dropped before they were synced are gone too.
                 let last = point.index.max(self.durable_start.index);
                 assert_eq!(self.rig.log.written().index, last);
                 self.check();
@@ -122,7 +122,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_life_equals_the_model(
+    fn any_history_matches_the_model(
         actions in prop::collection::vec(action(), 1..80),
         segment_bytes in 200..2500_u64,
     ) {

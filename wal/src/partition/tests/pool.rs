@@ -1,6 +1,7 @@
-//! The segment pool: which files are reused, and that their stale batches never pass for records.
+//! Tests of the segment pool: which files are reused, and that their stale batches are never mistaken for
+//! records.
 //!
-//! All batches have one length, so each stale header lies exactly where a new one is expected.
+//! All batches have the same length, so each stale header is exactly where a new one is expected.
 
 use super::*;
 use crate::disk::OsDisk;
@@ -25,7 +26,7 @@ impl Rig {
         assert!(matches!(done, FileDone::Unlinked(Ok(()))), "{done:?}");
     }
 
-    /// Deletes the partition into the pool, and begins one of the same name.
+    /// Deletes the partition into the pool, and creates a new one with the same name.
     fn recreate(&mut self) {
         self.sync();
         let new = PartitionLog::new(&self.store, identity(), LogStart::default(), LIMITS);
@@ -47,7 +48,7 @@ fn with_pooled_file(disk: &SimDisk) -> Rig {
     rig
 }
 
-/// Whether a tool that follows the lengths, as `kafka-dump-log` does, comes to a deleted batch.
+/// Whether a tool that follows the length fields, as `kafka-dump-log` does, reaches a deleted batch.
 fn shows_stale_batch(mut file: &[u8]) -> bool {
     let number = |file: &[u8], at: usize| Some(u32::from_be_bytes(*file.get(at..)?.first_chunk()?) as usize);
     while let Some(len @ 1..) = number(file, 8) {
@@ -59,7 +60,7 @@ fn shows_stale_batch(mut file: &[u8]) -> bool {
     false
 }
 
-/// Crashes a reused segment at every write. Returns whether a deleted batch ever showed.
+/// Crashes at every write to a reused segment. Returns whether a deleted batch was ever visible.
 fn any_crash_shows_stale_batch() -> bool {
     let entries = batches(2, 36);
     let mut shows = false;
@@ -98,13 +99,13 @@ fn any_crash_shows_stale_batch() -> bool {
 }
 
 #[test]
-fn no_crash_lets_a_deleted_batch_pass_for_a_record() {
+fn no_crash_exposes_a_deleted_batch() {
     assert!(!any_crash_shows_stale_batch());
 }
 
 #[cfg(debug_assertions)]
 #[test]
-fn the_crashes_find_a_missing_or_unsynced_end_mark() {
+fn crash_test_detects_a_missing_or_unsynced_end_mark() {
     for bug in [Bug::StaleBytesExposed, Bug::EndMarkNotSynced] {
         plant(Some(bug));
         assert!(any_crash_shows_stale_batch(), "{bug:?}");
@@ -112,7 +113,7 @@ fn the_crashes_find_a_missing_or_unsynced_end_mark() {
 }
 
 #[test]
-fn stale_bytes_end_with_the_segment_or_when_they_are_released() {
+fn stale_bytes_are_truncated_on_roll_or_release() {
     for is_closed in [true, false] {
         let disk = SimDisk::new(1);
         let mut rig = with_pooled_file(&disk);
@@ -136,7 +137,7 @@ fn stale_bytes_end_with_the_segment_or_when_they_are_released() {
 }
 
 #[test]
-fn a_start_keeps_nothing_behind_the_checkpoint_but_the_blocks_written_directly() {
+fn startup_keeps_only_directly_written_blocks_beyond_the_checkpoint() {
     let disk = SimDisk::new(1);
     let mut rig = with_pooled_file(&disk);
     rig.append(&batches(2, 3));
@@ -154,7 +155,7 @@ fn a_start_keeps_nothing_behind_the_checkpoint_but_the_blocks_written_directly()
 }
 
 #[test]
-fn a_segment_that_retention_deletes_becomes_a_later_one() {
+fn segment_deleted_by_retention_is_reused() {
     let mut rig = Rig::small_segments(20_000);
     let entries = batches(1, 40);
     rig.append(&entries[..20]);
@@ -170,7 +171,7 @@ fn a_segment_that_retention_deletes_becomes_a_later_one() {
 }
 
 #[test]
-fn the_pool_gives_way_to_age_to_scarce_space_and_to_a_start() {
+fn pool_is_emptied_by_age_low_space_and_startup() {
     let pooled = |disk: &SimDisk| disk.files().iter().any(|path| path.to_string_lossy().contains("pool"));
     for cause in ["nothing", "age", "space", "start"] {
         let disk = SimDisk::new(1);
@@ -215,7 +216,7 @@ fn a_slow_reader_keeps_its_bytes() {
 #[test]
 fn a_real_file_is_reused_only_if_nothing_else_uses_it() {
     for user in ["nothing", "mapping", "handle", "hard link", "socket"] {
-        // Beside this program, which lies on a real disk.
+        // Next to the test binary, which is on a real disk.
         let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let mut rig = Rig::at(Arc::new(OsDisk), FileStore { data_dir: root.path().join("data"), ..store() });
         let old = batches(STALE_TERM, 30);

@@ -1,4 +1,4 @@
-//! What is read is what was appended.
+//! Tests that reads return what was appended.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn a_read_stops_at_a_batch_boundary_below_its_bounds() {
 }
 
 #[test]
-fn entries_come_back_in_the_order_of_raft() {
+fn entries_are_read_in_raft_order() {
     let mut rig = Rig::small_segments(1500);
     let entries = Maker::new().mixed(150);
     rig.append(&entries);
@@ -67,7 +67,7 @@ fn maker_term(entries: &[LogEntry]) -> u64 {
 }
 
 #[test]
-fn a_time_is_found_where_a_scan_finds_it() {
+fn timestamp_search_matches_a_linear_scan() {
     let mut rig = Rig::small_segments(1500);
     let mut maker = Maker::new();
     let mut entries = maker.mixed(40);
@@ -99,7 +99,7 @@ fn a_time_is_found_where_a_scan_finds_it() {
 }
 
 #[test]
-fn a_reader_sees_what_was_written_when_it_asked() {
+fn read_job_sees_the_data_written_when_it_was_created() {
     let mut rig = Rig::new(SimDisk::new(1));
     let mut maker = Maker::new();
     let first = maker.batch(3, 10);
@@ -130,13 +130,13 @@ fn bytes_outlive_the_segment_that_they_come_from() {
     rig.run(unlink).unwrap();
     assert_eq!(read.data, batch_bytes(&entries)[..read.data.len()]);
     assert!(matches!(late.run(&*rig.disk), FileDone::Read(Err(FilesError::Gone { .. }))));
-    // Nothing in the cache keeps the space of what is gone: only files of the segment that stays.
+    // The cache holds no files of deleted segments, which would keep their space in use.
     assert!(rig.store.cache.len() <= 5, "{} handles", rig.store.cache.len());
     assert!(rig.try_read(0, 100, true).is_none());
 }
 
-/// Batches of up to 90 KB, some longer than a whole read, read in large pieces: a read gives the same bytes
-/// from a buffer as from the mapping.
+/// Reads batches of up to 90 KB, and a few that exceed a whole read, with large reads. A read returns the
+/// same bytes from a buffer as from the mapping.
 fn large_reads(mut rig: Rig) -> Rig {
     rig.policy.segment_bytes = 6 << 20;
     rig.log.set_past_cache(true);
@@ -152,7 +152,7 @@ fn large_reads(mut rig: Rig) -> Rig {
             let (mut read_bytes, mut next) = (Vec::new(), 0);
             while let Some(read) = rig.try_read(next, max_bytes, true) {
                 let read = read.unwrap();
-                assert!(read.next_offset.0 > next, "a read goes on");
+                assert!(read.next_offset.0 > next, "a read makes progress");
                 read_bytes.extend_from_slice(&read.data);
                 next = read.next_offset.0;
             }
@@ -163,18 +163,18 @@ fn large_reads(mut rig: Rig) -> Rig {
 }
 
 #[test]
-fn large_reads_of_what_is_not_in_memory_go_past_the_cache_twice() {
+fn large_uncached_reads_bypass_the_page_cache_twice() {
     let rig = large_reads(Rig::new(SimDisk::new(1)));
     let out = |rig: &Rig| rig.store.cache.buffers.out();
     let forget =
         |rig: &Rig| rig.log.segments.iter().for_each(|segment| rig.store.cache.let_go(&segment.files));
     forget(&rig);
-    assert_eq!(out(&rig), 0, "every buffer has come back");
-    // Opened anew, nothing is known of what was read before.
+    assert_eq!(out(&rig), 0, "every buffer was returned");
+    // After reopening, earlier reads are forgotten.
     let first = rig.try_read(0, 1 << 20, true).unwrap().unwrap();
-    assert_eq!(out(&rig), 1, "read past the cache");
+    assert_eq!(out(&rig), 1, "the read bypasses the page cache");
     let second = rig.try_read(first.next_offset.0, 900_000, true).unwrap().unwrap();
-    assert_eq!(out(&rig), 1, "what follows was read with it");
+    assert_eq!(out(&rig), 1, "the second read is served from the read-ahead");
     assert!(!first.data.is_empty() && !second.data.is_empty());
     drop(second);
     let read_again = || {
@@ -182,16 +182,16 @@ fn large_reads_of_what_is_not_in_memory_go_past_the_cache_twice() {
         rig.try_read(0, 1 << 20, true).unwrap().unwrap()
     };
     let again = read_again();
-    assert!(first.data == again.data && out(&rig) == 2, "read a second time past the cache");
+    assert!(first.data == again.data && out(&rig) == 2, "the second read of a range bypasses the page cache");
     let third = read_again();
-    assert!(first.data == third.data && out(&rig) == 2, "read a third time by the mapping");
+    assert!(first.data == third.data && out(&rig) == 2, "the third read of a range uses the mapping");
     drop((first, again, third));
     let small = rig.try_read(0, 200_000, true).unwrap().unwrap();
     assert!(!small.data.is_empty() && out(&rig) == 0, "small reads are left to the page cache");
 }
 
 #[test]
-fn large_reads_of_a_real_file_give_what_was_written() {
+fn large_reads_of_a_real_file_return_the_written_data() {
     let (store, _guard) = on_disk();
     large_reads(Rig::at(Arc::new(crate::disk::OsDisk), store));
 }
@@ -210,7 +210,7 @@ fn the_cache_stays_bounded() {
     assert!(rig.store.cache.len() <= 5);
 }
 
-/// Descriptors of this process that lead into a directory.
+/// Returns the number of this process's descriptors that refer to files in a directory.
 fn descriptors_in(directory: &Path) -> usize {
     let open = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
     let targets = open.filter_map(|file| std::fs::read_link(file.path()).ok());

@@ -1,10 +1,10 @@
-//! Which segments go, and when.
+//! Tests of which segments retention deletes, and when.
 
 use super::*;
 
 const WEEK_MS: i64 = 604_800_000;
 
-/// Ten batches, two a segment, 100 ms apart from 1,100 on.
+/// Creates ten batches, two per segment, with timestamps 100 ms apart starting at 1,100.
 fn ten_batches() -> (Rig, Maker, u64) {
     let mut maker = Maker::new();
     let entries: Vec<_> = (0..10).map(|_| maker.batch(1, 100)).collect();
@@ -16,7 +16,7 @@ fn ten_batches() -> (Rig, Maker, u64) {
 }
 
 #[test]
-fn segments_go_when_their_last_record_is_too_old() {
+fn segments_are_deleted_when_their_last_record_is_too_old() {
     let (rig, ..) = ten_batches();
     let candidate =
         |wall_ms| rig.log.retention_candidate(-1, 1000, wall_ms, KafkaOffset(10)).map(|offset| offset.0);
@@ -24,7 +24,7 @@ fn segments_go_when_their_last_record_is_too_old() {
     assert_eq!(
         candidate(2200),
         None,
-        "the first segment's highest timestamp is 1200: just not older than 1000"
+        "the first segment's highest timestamp is 1200, so its age is exactly 1000"
     );
     assert_eq!(candidate(2201), Some(2));
     assert_eq!(candidate(2601), Some(6));
@@ -38,14 +38,14 @@ fn segments_go_when_their_last_record_is_too_old() {
 }
 
 #[test]
-fn segments_go_when_the_rest_is_large_enough() {
+fn segments_are_deleted_while_the_rest_reaches_retention_bytes() {
     let (rig, _, bytes) = ten_batches();
     let candidate = |batches: u64, more: i64| {
         let retained = (batches * bytes).cast_signed() + more;
         rig.log.retention_candidate(retained, -1, 0, KafkaOffset(10)).map(|offset| offset.0)
     };
     assert_eq!(candidate(10, 0), None);
-    assert_eq!(candidate(8, 1), None, "as in Kafka, at least so much stays");
+    assert_eq!(candidate(8, 1), None, "as in Kafka, at least retention.bytes remain");
     assert_eq!(candidate(8, 0), Some(2));
     assert_eq!(candidate(3, 0), Some(6));
     assert_eq!(candidate(0, 0), Some(10));
@@ -125,7 +125,7 @@ fn dropped_files_are_unlinked_after_the_delay() {
 }
 
 #[test]
-fn a_reset_begins_anew_at_the_snapshot() {
+fn reset_restarts_the_log_at_the_snapshot() {
     let (mut rig, mut maker, _) = ten_batches();
     rig.sync();
     let start = LogStart {
@@ -148,10 +148,10 @@ fn a_reset_begins_anew_at_the_snapshot() {
     assert_eq!(rig.log.start().index, RaftIndex(500));
 }
 
-/// A segment that is rolled between the durable log start and the drop stays, although it too lies below the
+/// A segment that is rolled after the log start became durable is not dropped, although it is also below the
 /// offset.
 #[test]
-fn only_what_the_durable_log_start_says_is_dropped() {
+fn only_segments_below_the_durable_log_start_are_dropped() {
     let (mut rig, mut maker, _) = ten_batches();
     let end = rig.log.written().next_offset;
     let durable = rig.log.drop_point(end).unwrap();

@@ -1,11 +1,11 @@
-//! What `log repair` keeps of damaged files: a run of the very entries that were written, opened again like
-//! any other log.
+//! Tests of what `log repair` keeps of corrupt files: a contiguous run of the original entries, which opens
+//! like any other partition log.
 
 use super::*;
 use crate::disk::sim::Survival;
 use crate::partition::names::METADATA_FILE;
 
-/// Four segments or more, synced; the entries and the checkpoint.
+/// Creates a synced partition of at least four segments. Also returns its entries and checkpoint.
 fn filled() -> (Arc<SimDisk>, PathBuf, Vec<LogEntry>, FlushPoint) {
     let disk = Arc::new(SimDisk::new(1));
     let mut rig = Rig::at(disk.clone(), store());
@@ -22,7 +22,7 @@ fn salvage(disk: &SimDisk, to: SalvageTo) -> Salvaged {
     PartitionLog::salvage(disk, &store(), &identity(), to, LogStart::default()).unwrap()
 }
 
-/// Opens what was salvaged: its entries, of all kinds.
+/// Opens the salvaged files and returns all their entries.
 fn opened(disk: SimDisk, salvaged: &Salvaged) -> Vec<LogEntry> {
     PartitionLog::sync_salvaged(&disk, &store(), &identity(), salvaged).unwrap();
     let mut rig = Rig::at(Arc::new(disk), store());
@@ -37,7 +37,7 @@ fn paths(disk: &SimDisk, dir: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn sound_files_are_kept_whole() {
+fn valid_files_are_kept_whole() {
     let (disk, _, entries, point) = filled();
     for to in [SalvageTo::Checkpoint(point), SalvageTo::End] {
         let salvaged = salvage(&disk, to);
@@ -53,7 +53,7 @@ fn sound_files_are_kept_whole() {
 }
 
 #[test]
-fn a_flipped_bit_anywhere_leaves_a_run_of_what_was_written() {
+fn any_flipped_bit_leaves_a_run_of_the_original_entries() {
     let (disk, dir, entries, point) = filled();
     let mut shorter = 0;
     for path in ["log", "raft"].iter().flat_map(|extension| paths(&disk, &dir, extension)) {
@@ -78,7 +78,7 @@ fn a_flipped_bit_anywhere_leaves_a_run_of_what_was_written() {
 }
 
 #[test]
-fn a_bad_batch_costs_what_follows_and_nothing_before() {
+fn corrupt_batch_loses_only_the_data_from_there_on() {
     let (disk, dir, entries, point) = filled();
     let second = &paths(&disk, &dir, "log")[1];
     let base: i64 = second.file_stem().unwrap().to_str().unwrap().parse().unwrap();
@@ -111,7 +111,7 @@ fn without_its_oldest_segment_the_log_begins_at_the_next() {
 }
 
 #[test]
-fn a_lost_name_is_written_again_and_a_foreign_one_refused() {
+fn lost_partition_metadata_is_rewritten_and_a_foreign_one_is_rejected() {
     let (disk, dir, entries, point) = filled();
     let name = dir.join(METADATA_FILE);
     disk.remove_file(&name).unwrap();
@@ -126,7 +126,7 @@ fn a_lost_name_is_written_again_and_a_foreign_one_refused() {
 }
 
 #[test]
-fn a_batch_with_another_base_offset_is_never_handed_out() {
+fn batch_with_a_corrupt_base_offset_is_never_returned() {
     let (disk, dir, entries, point) = filled();
     let batches: Vec<&LogEntry> =
         entries.iter().filter(|entry| entry.kind == EntryKind::Batch).take(3).collect();
@@ -146,7 +146,7 @@ fn a_batch_with_another_base_offset_is_never_handed_out() {
 }
 
 #[test]
-fn a_read_gives_what_comes_before_the_damage() {
+fn read_returns_the_batches_before_the_corruption() {
     let (disk, dir, entries, point) = filled();
     let first: Vec<&LogEntry> =
         entries.iter().filter(|entry| entry.kind == EntryKind::Batch).take(3).collect();

@@ -1,4 +1,4 @@
-//! What is written where: Kafka's bytes, rolls, space, deletion.
+//! Tests of writing: Kafka's file format, segment rolls, full disks and deletion.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ fn log_files_hold_the_batches_and_nothing_else() {
 }
 
 #[test]
-fn a_partition_without_entries_costs_no_file() {
+fn partition_without_entries_has_no_files() {
     let mut rig = Rig::new(SimDisk::new(1));
     assert!(rig.log.sync().is_none());
     assert!(!rig.disk.exists(&rig.dir()).unwrap());
@@ -46,7 +46,7 @@ fn segments_roll_by_size() {
     rig.append(&(0..6).map(|_| maker.batch(1, 100)).collect::<Vec<_>>());
     assert_eq!(rig.log.segment_count(), 3);
     assert_eq!(rig.log.segments_to_drop(KafkaOffset(6)), [KafkaOffset(0), KafkaOffset(3)]);
-    // A batch longer than a segment gets one of its own rather than none.
+    // A batch larger than the segment size gets a segment of its own.
     rig.append(&[maker.batch(1, 5000), maker.batch(1, 1)]);
     assert_eq!(rig.log.segment_count(), 5);
 }
@@ -90,7 +90,7 @@ fn a_log_start_at_the_end_opens_the_next_segment() {
 }
 
 #[test]
-fn a_full_disk_changes_nothing_and_is_forgotten_when_space_returns() {
+fn full_disk_changes_nothing_and_appends_resume_when_space_returns() {
     let disk = Arc::new(SimDisk::new(4));
     let mut rig = Rig::at(disk.clone(), store());
     rig.policy.segment_bytes = 3000;
@@ -156,7 +156,7 @@ fn without_file_descriptors_writing_waits_and_reading_is_refused() {
 }
 
 #[test]
-fn a_segment_that_a_full_disk_refused_leaves_nothing_behind() {
+fn roll_that_fails_on_a_full_disk_leaves_no_files() {
     let disk = Arc::new(SimDisk::new(4));
     let mut rig = Rig::at(disk.clone(), store());
     let mut maker = Maker::new();
@@ -169,7 +169,7 @@ fn a_segment_that_a_full_disk_refused_leaves_nothing_behind() {
     disk.set_faults(SimFaults { capacity: Some(used + 1500), ..SimFaults::default() });
     assert!(matches!(rig.try_append(&more), Err(FilesError::NoSpace { .. })));
     assert_eq!(disk.list_dir(&rig.dir()).unwrap(), listed);
-    // Meanwhile the topic's segments have become longer: the next attempt does not roll there.
+    // The topic's segment size has grown in the meantime, so the retry does not roll at the same offset.
     disk.set_faults(SimFaults::default());
     rig.policy.segment_bytes = 5000;
     rig.append(&more);
@@ -180,10 +180,10 @@ fn a_segment_that_a_full_disk_refused_leaves_nothing_behind() {
     assert_eq!(rig.entries(1).len(), 230);
 }
 
-/// Two rolls may give the same snapshot, of a later offset than both: the second one fails, and must leave
-/// the first one's alone.
+/// Two rolls may get the same snapshot, from a later offset than both. If the second roll fails, it must not
+/// remove the first one's snapshot.
 #[test]
-fn a_full_disk_takes_no_snapshot_that_was_there_before() {
+fn failed_append_keeps_an_existing_snapshot() {
     let disk = Arc::new(SimDisk::new(4));
     let mut rig = Rig::at(disk.clone(), store());
     let mut maker = Maker::new();
@@ -235,7 +235,7 @@ fn a_gap_is_refused() {
 }
 
 #[test]
-fn one_append_is_bounded_and_says_how_far_it_came() {
+fn append_job_is_bounded_and_reports_its_progress() {
     let mut rig = Rig::new(SimDisk::new(1));
     rig.policy.segment_bytes = 1 << 30;
     let mut maker = Maker::new();
@@ -244,7 +244,7 @@ fn one_append_is_bounded_and_says_how_far_it_came() {
     rig.run(job).unwrap();
     assert_eq!(rig.log.written().index, RaftIndex(2));
     rig.append(&entries[2..]);
-    // And a batch longer than a read goes out whole when it is the first.
+    // A batch larger than the read limit is returned whole if it is the first.
     assert!(rig.try_read(0, 10, false).unwrap().unwrap().data.is_empty());
     assert_eq!(rig.try_read(0, 4 << 20, false).unwrap().unwrap().data, entries[0].data);
     assert_eq!(rig.try_read(0, 10, true).unwrap().unwrap().data, entries[0].data);
@@ -264,7 +264,7 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
     assert!(!rig.disk.exists(&rig.dir()).unwrap());
     assert!(moved.ends_with("orders-3.CQkJCQkJCQkJCQkJCQkJCQ-delete"));
 
-    // Its successor of the same name, and a partition that the metadata do not know.
+    // Create a new partition with the same name, and a partition that the metadata does not know.
     let mut maker = Maker::new();
     rig.append(&maker.mixed(20));
     let point = rig.sync();
@@ -297,7 +297,7 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
 }
 
 #[test]
-fn a_dump_says_what_is_there() {
+fn dump_lists_the_batches() {
     let mut rig = Rig::new(SimDisk::new(1));
     let mut maker = Maker::new();
     rig.append(&[maker.batch(3, 10), maker.batch(2, 10)]);
@@ -321,8 +321,8 @@ fn a_dump_says_what_is_there() {
     assert!(text.lines().count() == 3 && last.ends_with(" bytes without a committed batch"), "{last}");
 }
 
-/// A topic is deleted and made again faster than the helper threads work: whichever comes first, each keeps
-/// to its own files.
+/// A topic is deleted and recreated before the helper threads catch up. In either order of jobs, each topic
+/// touches only its own files.
 #[test]
 fn a_successor_of_the_same_name_waits_for_the_directory() {
     let mut maker = Maker::new();
