@@ -1,7 +1,8 @@
 //! Counts and logs the limits that were reached: `chronik_limit_hits_total`, and a warning at most every ten
-//! seconds for each limit. Each shard has its own counters, and the node one set for what no shard owns.
+//! seconds for each limit. Each shard has its own counters, and the node has one set for state that no shard
+//! owns.
 //!
-//! Invariant: whatever evicts state before its time says so here. `core/docs/limits.md` names every [`Limit`].
+//! Invariant: any code that evicts state early reports it here. `core/docs/limits.md` lists every [`Limit`].
 
 use chronik_net::rt::seldom::Seldom;
 
@@ -94,8 +95,8 @@ limits! {
 pub struct LimitHits([(Counter, Seldom); Limit::ALL.len()]);
 
 impl LimitHits {
-    /// Counts `count` rejected requests or evicted entries, and logs a warning unless one was logged lately.
-    /// `now_ms` is the monotonic time.
+    /// Counts `count` rejected requests or evicted entries, and logs a warning unless one was logged
+    /// recently. `now_ms` is the monotonic time.
     pub fn hit(&self, limit: Limit, count: usize, now_ms: u64) {
         if count == 0 {
             return;
@@ -107,7 +108,7 @@ impl LimitHits {
         }
     }
 
-    /// The count of a limit since the start.
+    /// Returns how often a limit was reached since startup.
     #[must_use]
     pub fn get(&self, limit: Limit) -> u64 {
         self.0[limit as usize].0.get()

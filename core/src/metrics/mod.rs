@@ -1,8 +1,10 @@
-//! What the shards count: plain atomics, one set a shard, written by that shard only and read by the admin
-//! endpoint. What comes with connections, and not with requests, is one set a node (`security.rs`).
+//! Shard metrics: plain atomics, one set per shard, written only by that shard and read by the admin
+//! endpoint. Metrics that change per connection rather than per request have one set per node
+//! (`security.rs`).
 //!
-//! Nothing here locks or allocates after start. The admin endpoint (`admin/`) gives them their Prometheus
-//! names; figures from inside a shard come in a [`crate::shard::report::ShardReport`] instead.
+//! Nothing here locks or allocates after startup. The admin endpoint (`admin/`) assigns the Prometheus names.
+//! Values derived from a shard's internal state are delivered in a [`crate::shard::report::ShardReport`]
+//! instead.
 
 pub mod limits;
 pub mod pauses;
@@ -21,29 +23,29 @@ use pauses::Pauses;
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Adds to it.
+    /// Adds `amount` to the counter.
     pub fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
-    /// Takes from it, for gauges.
+    /// Subtracts `amount`. For gauges only.
     pub fn sub(&self, amount: u64) {
         self.0.fetch_sub(amount, Ordering::Relaxed);
     }
 
-    /// Sets it, for gauges.
+    /// Sets the value. For gauges only.
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// Its value.
+    /// Returns the current value.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Upper bounds of the buckets of every latency histogram, in microseconds; the last bucket has none.
+/// Upper bounds of the buckets of every latency histogram, in microseconds. A final bucket is unbounded.
 pub const LATENCY_BOUNDS_US: [u64; 20] = [
     50, 100, 200, 400, 800, 1_500, 3_000, 5_000, 8_000, 12_000, 20_000, 35_000, 60_000, 100_000, 200_000,
     500_000, 1_000_000, 2_500_000, 5_000_000, 10_000_000,
@@ -57,14 +59,14 @@ pub struct Latency {
 }
 
 impl Latency {
-    /// Counts one duration, in microseconds.
+    /// Records one duration, in microseconds.
     pub fn record(&self, micros: u64) {
         let bucket = LATENCY_BOUNDS_US.partition_point(|bound| *bound < micros);
         self.buckets[bucket].add(1);
         self.sum_us.add(micros);
     }
 
-    /// Counts by bucket, in order; the last one has no upper bound.
+    /// Returns the count of each bucket, in order. The last bucket has no upper bound.
     pub fn counts(&self) -> impl Iterator<Item = u64> {
         self.buckets.iter().map(Counter::get)
     }
@@ -76,88 +78,88 @@ impl Latency {
     }
 }
 
-/// API keys that have a place in the request metrics: 0 to this, exclusive.
+/// Exclusive upper bound of the API keys that have request metrics.
 pub const API_KEY_COUNT: usize = 96;
 
-/// Requests of one API.
+/// Request metrics of one API.
 #[derive(Debug, Default)]
 pub struct ApiMetrics {
-    /// From the whole request in memory to its response ready.
+    /// Time from receiving the complete request until its response is ready.
     pub latency: Latency,
-    /// Bytes of requests.
+    /// Total size of the requests, in bytes.
     pub request_bytes: Counter,
 }
 
 /// The counters of one shard.
 #[derive(Debug)]
 pub struct ShardMetrics {
-    /// By API key.
+    /// Request metrics, indexed by API key.
     pub apis: Vec<ApiMetrics>,
-    /// Record bytes taken in.
+    /// Record bytes accepted from producers.
     pub bytes_in: Counter,
-    /// Records taken in.
+    /// Records accepted from producers.
     pub records_in: Counter,
-    /// Record bytes handed out.
+    /// Record bytes returned by fetches.
     pub bytes_out: Counter,
-    /// Partitions of produce requests that were refused.
+    /// Number of partitions rejected in Produce requests.
     pub produce_failed: Counter,
-    /// Partitions of fetch requests that were refused, and refused fetch sessions.
+    /// Number of partitions rejected in Fetch requests, plus rejected fetch sessions.
     pub fetch_failed: Counter,
-    /// Connections open now.
+    /// Currently open connections.
     pub connections: Counter,
-    /// Connections accepted since the start.
+    /// Connections accepted since startup.
     pub connections_accepted: Counter,
-    /// Connections that came from other shards since the start.
+    /// Connections moved here from other shards since startup.
     pub connections_moved: Counter,
-    /// Heartbeats of members of groups that were answered without a turn.
+    /// Consumer group heartbeats that were answered without a shard step.
     pub heartbeats_at_rest: Counter,
-    /// Batches acknowledged before their commit.
+    /// Batches acknowledged before they were committed.
     pub early_acks: Counter,
-    /// Replicas with write caching whose machine had stopped before this start.
+    /// Replicas with write caching whose machine went down before this startup.
     pub cache_losses: Counter,
-    /// Bytes that fetches took from reads ahead.
+    /// Bytes that fetches served from read-ahead.
     pub read_ahead_bytes: Counter,
-    /// Segments that began in a file from the pool.
+    /// Segments created by reusing a file from the segment pool.
     pub segments_reused: Counter,
-    /// Write and fdatasync of a WAL turn.
+    /// Duration of a WAL write, including its `fdatasync`.
     pub wal_sync: Latency,
     /// Bytes written to the WAL.
     pub wal_bytes: Counter,
-    /// Bytes of records written to partitions' files, behind the WAL.
+    /// Record bytes written to partition files by write-behind.
     pub file_bytes: Counter,
-    /// Long delays of answers, by cause.
+    /// Long response delays, by cause.
     pub pauses: Pauses,
-    /// Processor time of the shard's thread, in microseconds; as of the last inquiry.
+    /// CPU time of the shard's thread, in microseconds, as of the last shard report.
     pub busy_us: Counter,
-    /// Pieces of mail to other shards; as of the last inquiry.
+    /// Message batches sent to other shards, as of the last shard report.
     pub mail_out: Counter,
-    /// How much of the last half second or more it was at work, in thousandths.
+    /// Share of time the shard was busy during the last interval (at least half a second), in thousandths.
     pub load_permille: Counter,
-    /// How often the safety timer was what woke the shard; as of the last inquiry.
+    /// Number of times the safety timer woke the shard, as of the last shard report.
     pub safety_wakes: Counter,
-    /// The latest tick of the safety timer, in microseconds past its time; as of the last inquiry.
+    /// Longest delay of a safety timer tick, in microseconds, as of the last shard report.
     pub safety_late_us: Counter,
-    /// New leaders of partitions of this shard, here or elsewhere, since the start.
+    /// Leader changes of this shard's partitions since startup, whichever node became the leader.
     pub leadership_changes: Counter,
-    /// Fetch sessions of the connections that are on this shard now.
+    /// Fetch sessions of the connections currently on this shard.
     pub fetch_sessions: Counter,
-    /// Bytes of entries read from files for followers that lag, since the start.
+    /// Bytes of entries read from files for lagging followers since startup.
     pub catch_up_bytes: Counter,
-    /// Rounds of compaction that came to their end, since the start.
+    /// Compaction rounds completed since startup.
     pub compactions: Counter,
-    /// Bytes of log that compaction has read, since the start.
+    /// Bytes of partition log read by compaction since startup.
     pub compacted_bytes: Counter,
     /// Partitions with a batch that cannot be compacted.
     pub uncompactable_partitions: Counter,
-    /// Bytes of their logs.
+    /// Total log size of the partitions that cannot be compacted, in bytes.
     pub uncompactable_bytes: Counter,
-    /// Producers that the shard's partitions have state for; one counts once for each partition.
+    /// Producers with state in the shard's partitions. A producer counts once per partition.
     pub producers: Counter,
     /// Limits that were reached.
     pub limits: LimitHits,
     /// Aborted transactions in the retained logs of the shard's partitions.
     pub aborted_transactions: Counter,
-    /// How long quotas have made clients wait, in milliseconds, in the order of [`QuotaKey::ALL`].
+    /// Total throttle time per quota, in milliseconds, in the order of [`QuotaKey::ALL`].
     throttled_ms: [Counter; QuotaKey::ALL.len()],
 }
 
@@ -203,25 +205,26 @@ impl Default for ShardMetrics {
 }
 
 impl ShardMetrics {
-    /// A batch was accepted.
+    /// Counts an accepted batch.
     pub fn batch_in(&self, info: &BatchInfo) {
         self.bytes_in.add(info.size_bytes as u64);
         self.records_in.add(u64::from(info.record_count.unsigned_abs()));
     }
 
-    /// A request of this API was answered.
+    /// Records the size and latency of a completed request.
     pub fn answered(&self, api_key: i16, request_bytes: usize, micros: u64) {
         let Some(api) = usize::try_from(api_key).ok().and_then(|key| self.apis.get(key)) else { return };
         api.latency.record(micros);
         api.request_bytes.add(request_bytes as u64);
     }
 
-    /// A client has to wait so long because of a quota. To be called once an answer, with the time that it tells.
+    /// Records the throttle time caused by a quota. Call once per response, with the throttle time that the
+    /// response reports.
     pub fn throttled(&self, quota: QuotaKey, wait_ms: u64) {
         self.throttled_ms[quota as usize].add(wait_ms);
     }
 
-    /// How long clients have had to wait because of a quota, in milliseconds.
+    /// Returns the total throttle time caused by a quota, in milliseconds.
     #[must_use]
     pub fn throttled_ms(&self, quota: QuotaKey) -> u64 {
         self.throttled_ms[quota as usize].get()

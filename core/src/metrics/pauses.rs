@@ -1,32 +1,32 @@
-//! Pauses: delays of a shard's answers that are longer than [`PAUSE_MS`], by cause.
+//! Pauses: delays of a shard's responses that are longer than [`PAUSE_MS`], by cause.
 //!
-//! Noted by the shard that paused. Each is counted, and named in the log at `debug` when it ends
+//! The shard that paused records them. Each pause is counted, and logged at `debug` level when it ends
 //! (`--log info,chronik_core=debug`).
 
 use super::Counter;
 
-/// What takes longer is a pause.
+/// A delay longer than this counts as a pause.
 pub const PAUSE_MS: u64 = 10;
 
-/// Why a shard paused.
+/// The cause of a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// One write of the log and its sync took so long.
+    /// One WAL write and its sync were slow.
     Disk,
-    /// Batches waited for room in the log or in memory: the partitions' files are behind.
+    /// Batches waited for WAL space or memory because writes to the partition files were behind.
     Room,
-    /// The shard was at work in one turn.
+    /// One shard step did a lot of work.
     Work,
-    /// The shard was in one turn, most of the time without a processor: others had it, or the machine stood
-    /// still.
+    /// The thread was not running for most of one shard step: other threads had the CPU, or the machine was
+    /// stalled.
     Processor,
 }
 
 impl Cause {
-    /// All of them.
+    /// All causes.
     pub const ALL: [Self; 4] = [Self::Disk, Self::Room, Self::Work, Self::Processor];
 
-    /// As metrics and the log call it.
+    /// Returns the name used in metrics and in the server log.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -37,7 +37,7 @@ impl Cause {
         }
     }
 
-    /// Of a turn that took so long, in which the thread ran for so long.
+    /// Returns the cause for a shard step that took `took_ms` and used `ran_ms` of CPU time.
     #[must_use]
     pub fn of_turn(took_ms: u64, ran_ms: u64) -> Self {
         if ran_ms * 2 < took_ms { Self::Processor } else { Self::Work }
@@ -47,9 +47,9 @@ impl Cause {
 /// The pauses of one cause.
 #[derive(Debug, Default)]
 pub struct Pause {
-    /// How many there were.
+    /// Number of pauses.
     pub count: Counter,
-    /// How long they took together, in microseconds.
+    /// Total duration of the pauses, in microseconds.
     pub took_us: Counter,
 }
 
@@ -58,7 +58,7 @@ pub struct Pause {
 pub struct Pauses([Pause; Cause::ALL.len()]);
 
 impl Pauses {
-    /// Something took so long. Gives whether it was a pause.
+    /// Records a delay if it is long enough to be a pause, and returns whether it was.
     pub fn note(&self, cause: Cause, took_ms: u64) -> bool {
         let is_pause = took_ms > PAUSE_MS;
         if is_pause {
@@ -70,7 +70,7 @@ impl Pauses {
         is_pause
     }
 
-    /// Those of one cause.
+    /// Returns the pauses of one cause.
     #[must_use]
     pub fn of(&self, cause: Cause) -> &Pause {
         &self.0[cause as usize]

@@ -1,8 +1,8 @@
-//! What a node counts of those who come in: connections by listener, TLS handshakes, logins, refusals.
+//! Per-node security metrics: connections by listener, TLS handshakes, authentications and denied requests.
 //!
-//! One [`SecurityMetrics`] a node, which every shard and the admin endpoint write: all of it is rare beside
-//! requests. How long quotas make clients wait comes with requests, so each shard counts it by itself
-//! ([`super::ShardMetrics::throttled`]).
+//! There is one [`SecurityMetrics`] per node. Every shard and the admin endpoint write to it, which is cheap
+//! because these events are rare compared with requests. Quota throttle time changes per request, so each
+//! shard counts it separately ([`super::ShardMetrics::throttled`]).
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,17 +10,17 @@ use chronik_security::sasl::Mechanism;
 
 use super::Counter;
 
-/// How often something went well, and how often not.
+/// Success and failure counts of an operation.
 #[derive(Debug, Default)]
 pub struct Outcomes {
-    /// It went well.
+    /// Number of successes.
     pub succeeded: Counter,
-    /// It did not.
+    /// Number of failures.
     pub failed: Counter,
 }
 
 impl Outcomes {
-    /// Counts one.
+    /// Counts one success or failure.
     pub fn count(&self, succeeded: bool) {
         if succeeded { &self.succeeded } else { &self.failed }.add(1);
     }
@@ -29,37 +29,37 @@ impl Outcomes {
 /// The connections of one listener.
 #[derive(Debug, Default)]
 pub struct ListenerMetrics {
-    /// Open now, in plain text or before the end of their handshake.
+    /// Open connections that are plaintext or have not completed their TLS handshake.
     pub plain: Counter,
-    /// Open now, under TLS.
+    /// Open TLS connections.
     pub secured: Counter,
-    /// Their handshakes since the start.
+    /// TLS handshakes since startup.
     pub handshakes: Outcomes,
 }
 
 /// The counters of a node.
 #[derive(Debug, Default)]
 pub struct SecurityMetrics {
-    /// By name; set once, before the first client comes.
+    /// Metrics by listener name. Set once, before the first client connects.
     listeners: OnceLock<Vec<(String, Arc<ListenerMetrics>)>>,
     /// TLS handshakes of the admin endpoint.
     pub admin: Outcomes,
-    /// Logins at the admin endpoint.
+    /// Authentications at the admin endpoint.
     pub http_logins: Outcomes,
-    /// Logins at Kafka's listeners, in the order of [`Mechanism::ALL`].
+    /// Authentications on the Kafka listeners, in the order of [`Mechanism::ALL`].
     by_mechanism: [Outcomes; Mechanism::ALL.len()],
-    /// Clients that had to log in, or to log in again, and sent something else.
+    /// Clients that had to authenticate or re-authenticate but sent another request.
     without: Outcomes,
-    /// What access control lists did not allow, and was refused.
+    /// Operations denied by ACLs.
     pub refused: Counter,
-    /// What they did not allow, and was done all the same because they are not enforced.
+    /// Operations that ACLs would have denied, but that were allowed because ACLs are not enforced.
     pub let_through: Counter,
     /// Limits of quotas and of the audit log that were reached.
     pub limits: super::limits::LimitHits,
 }
 
 impl SecurityMetrics {
-    /// Names the listeners whose connections are counted. To be called once; others are not counted.
+    /// Registers the listeners whose connections are counted. Call once. Other listeners are not counted.
     pub fn name_listeners<'a>(&self, names: impl Iterator<Item = &'a String>) {
         let named = names.map(|name| (name.clone(), Arc::default())).collect();
         let first = self.listeners.set(named).is_ok();
@@ -71,7 +71,7 @@ impl SecurityMetrics {
         self.listeners.get().into_iter().flatten().map(|(name, listener)| (name.as_str(), &**listener))
     }
 
-    /// A client has come by this listener.
+    /// Counts a new connection on `listener` until the returned value is dropped.
     #[must_use]
     pub fn visit(&self, listener: &str) -> Visit {
         let found = self.listeners.get().into_iter().flatten().find(|(name, _)| name == listener);
@@ -80,20 +80,22 @@ impl SecurityMetrics {
         Visit { listener, is_secured: false }
     }
 
-    /// A login at a listener has ended; none for a client that sent something else.
+    /// Counts a finished authentication on a listener. `mechanism` is `None` if the client sent another
+    /// request instead.
     pub fn login(&self, mechanism: Option<Mechanism>, succeeded: bool) {
         let place = Mechanism::ALL.iter().position(|known| Some(*known) == mechanism);
         place.map_or(&self.without, |place| &self.by_mechanism[place]).count(succeeded);
     }
 
-    /// All logins, by how it was tried.
+    /// Returns the authentication counts by mechanism.
     pub fn logins(&self) -> impl Iterator<Item = (&'static str, &Outcomes)> {
         let known = Mechanism::ALL.iter().map(|mechanism| mechanism.name()).zip(&self.by_mechanism);
         known.chain([("HTTP", &self.http_logins), ("none", &self.without)])
     }
 }
 
-/// One connection in the figures of its listener: goes with it from shard to shard, and ends with it.
+/// Counts one connection in its listener's metrics. Moves between shards with the connection and is dropped
+/// with it.
 #[derive(Debug, Default)]
 pub struct Visit {
     listener: Option<Arc<ListenerMetrics>>,
@@ -101,7 +103,7 @@ pub struct Visit {
 }
 
 impl Visit {
-    /// The handshake of the connection has succeeded.
+    /// Records that the connection's TLS handshake succeeded.
     pub fn secured(&mut self) {
         let Some(listener) = self.listener.as_ref().filter(|_| !self.is_secured) else { return };
         listener.handshakes.count(true);
@@ -110,7 +112,7 @@ impl Visit {
         self.is_secured = true;
     }
 
-    /// TLS has failed. Counts before the end of the handshake only.
+    /// Records a TLS failure. It is counted only if the handshake has not completed.
     pub fn failed(&self) {
         if let Some(listener) = self.listener.as_ref().filter(|_| !self.is_secured) {
             listener.handshakes.count(false);
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_counts_where_it_stands_until_it_ends() {
+    fn connection_counts_as_plain_or_tls_until_closed() {
         let metrics = SecurityMetrics::default();
         metrics.name_listeners(["CLIENTS".to_owned(), "PLAINTEXT".to_owned()].iter());
         let figures = || {
@@ -144,14 +146,14 @@ mod tests {
         assert_eq!(figures(), [2, 0, 0, 0]);
         one.secured();
         one.failed();
-        assert_eq!(figures(), [1, 1, 1, 0], "what fails after the handshake is no failed handshake");
+        assert_eq!(figures(), [1, 1, 1, 0], "a failure after the handshake is not a failed handshake");
         other.failed();
         drop((one, other));
         assert_eq!(figures(), [0, 0, 1, 1]);
     }
 
     #[test]
-    fn logins_count_by_mechanism() {
+    fn authentications_are_counted_by_mechanism() {
         let metrics = SecurityMetrics::default();
         metrics.login(Some(Mechanism::OauthBearer), true);
         metrics.login(None, false);

@@ -1,8 +1,8 @@
-//! The edge of a running shard: feeds it events and carries out its outputs.
+//! The I/O layer of a running shard: feeds it events and executes its outputs.
 //!
-//! `pump.rs` turns the shard, `wal_task.rs` writes its WAL turns, `router.rs` carries questions between
-//! connections and shards, `links/` are the links with other nodes. All of it runs on the shard's own thread;
-//! none of it decides anything.
+//! `pump.rs` runs the shard's steps, `wal_task.rs` performs its WAL writes, `router.rs` routes requests
+//! between connections and shards, and `links/` holds the peer connections to other nodes. All of this runs
+//! on the shard's own thread and makes no decisions.
 
 pub mod links;
 mod pace;
@@ -11,5 +11,6 @@ pub mod router;
 mod turn_file;
 mod wal_task;
 
-/// What to do where descriptors run out.
-pub(crate) const DESCRIPTORS_REMEDY: &str = "raise the limit of open files (`ulimit -n`, LimitNOFILE= in the unit file; fs.file-max is the whole machine's)";
+/// Advice for the operator when the process runs out of file descriptors.
+pub(crate) const DESCRIPTORS_REMEDY: &str = "raise the open file limit (`ulimit -n`, LimitNOFILE= in the unit file; fs.file-max is the system-wide \
+     limit)";

@@ -1,20 +1,20 @@
-//! Adapts the work of a turn to the time that turns take.
+//! Adapts the amount of work per shard step to the measured duration of steps. Does no I/O.
 //!
-//! A thousand visits to groups are a few milliseconds on a machine with cores to spare, and more than a
-//! second where a debug build gets a tenth of one: longer than other nodes wait for a sign of life. So the
-//! edge measures, and a turn that takes too long is followed by shorter ones, between which links and clients
-//! get their share. Pure.
+//! Visiting a thousand Raft groups takes a few milliseconds on a machine with idle cores, but more than a
+//! second in a debug build that gets a tenth of a core. That is longer than other nodes wait for a keepalive.
+//! The runtime therefore measures each step. A step that takes too long is followed by shorter ones, so that
+//! peer connections and clients are served in between.
 
-/// A turn is to take no longer than this: a fraction of the interval of the links' keepalives.
+/// Target maximum duration of a step: a fraction of the keepalive interval of peer connections.
 const TURN_MS: u64 = 20;
 
-/// Visits where all goes well.
+/// Upper bound of the limit on Raft group visits per step.
 const VISITS_MAX: usize = 1024;
 
-/// Visits however badly it goes.
+/// Lower bound of the limit on Raft group visits per step.
 const VISITS_MIN: usize = 32;
 
-/// The pace of one shard.
+/// The current limit on Raft group visits per step for one shard.
 #[derive(Debug)]
 pub struct Pace {
     visits_max: usize,
@@ -27,7 +27,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// A turn with so many visits took so long. How many the next may have.
+    /// Returns how many Raft groups the next step may visit, given the last step's visits and duration.
     pub fn after(&mut self, visits: usize, took_ms: u64) -> usize {
         if took_ms > TURN_MS && visits >= VISITS_MIN {
             self.visits_max = (visits.min(self.visits_max) / 2).max(VISITS_MIN);
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_turns_make_shorter_ones_until_they_are_short_enough() {
+    fn long_steps_lower_the_limit_until_steps_are_short_enough() {
         let mut pace = Pace::default();
         let mut visits = 600;
         // A visit takes 0.2 ms.
@@ -54,9 +54,9 @@ mod tests {
     }
 
     #[test]
-    fn short_turns_that_were_full_make_longer_ones() {
+    fn short_full_steps_raise_the_limit() {
         let mut pace = Pace { visits_max: VISITS_MIN };
-        assert_eq!(pace.after(10, 0), VISITS_MIN, "it had no more to do");
+        assert_eq!(pace.after(10, 0), VISITS_MIN, "the step was not full");
         assert_eq!(pace.after(VISITS_MIN, 1), 2 * VISITS_MIN);
         (0..10).for_each(|_| {
             pace.after(VISITS_MAX, 1);
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_long_without_visits_says_nothing() {
+    fn long_step_with_few_visits_keeps_the_limit() {
         assert_eq!(Pace::default().after(3, 1_000), VISITS_MAX);
     }
 }

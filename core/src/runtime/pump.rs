@@ -1,11 +1,11 @@
-//! The edge of a shard: the one task that turns it, and the tasks that carry out its outputs.
+//! The pump: the single task that drives a shard, and the tasks that execute its outputs.
 //!
-//! One pump a shard: it drains the mailbox and the connections' questions into the [`Shard`], turns it, and
-//! hands its outputs on: answers to the asking shards, one WAL turn to the WAL task, jobs to the helper
-//! threads.
+//! There is one pump per shard. It drains the mailbox and the connections' requests into the [`Shard`], runs
+//! one step, and dispatches the outputs: replies to the requesting shards, one WAL write to the WAL task, and
+//! jobs to the helper threads.
 //!
 //! Invariants: the pump awaits only when there is nothing to do; it never awaits a send; the WAL task is
-//! never cancelled, and an error of the WAL ends the process (core/docs/safety.md, rules 1 and 5;
+//! never cancelled, and a WAL error terminates the process (core/docs/safety.md, rules 1 and 5;
 //! core/docs/design.md, decision 7).
 
 use std::cell::RefCell;
@@ -37,56 +37,57 @@ use crate::shard::message::{Message, Reply, Request};
 use crate::shard::report::Inquiry;
 use crate::shard::{Event, Job, JobDone, JobId, Now, Outputs, Shard};
 
-/// Messages taken in before a turn. More wait for the next one, so that a turn stays short.
+/// Maximum number of messages handled before a step. The rest wait for the next step, which keeps steps
+/// short.
 const MESSAGES_PER_TURN: usize = 1024;
 
-/// Messages taken in between two looks at the clock.
+/// Number of messages handled between two clock reads.
 const MESSAGES_AT_A_TIME: usize = 64;
 
-/// Where messages take longer than this to take in, the rest waits for the next turn.
+/// Time limit for handling messages before a step. The remaining messages wait for the next step.
 const INTAKE_MS: u64 = 5;
 
-/// Jobs that wait in the queue of the helper threads; the pump keeps the rest.
+/// Maximum number of jobs in the helper threads' queue. The pump holds back the rest.
 const HELPER_QUEUE: usize = 256;
 
-/// A shard without work looks at its timers at the latest after this long.
+/// Maximum time an idle shard sleeps before it checks its timers.
 const IDLE_WAIT_MS: u64 = 1000;
 
-/// The load of a shard is reckoned over so long, or longer while it has nothing to do.
+/// Interval over which a shard's load is measured. The interval is longer while the shard is idle.
 const LOAD_MS: u64 = 500;
 
-/// The thread's CPU time costs a system call, and is read so often at most. A pause is much longer: its cause is told
-/// as well by a reading of this age.
+/// Minimum interval between reads of the thread's CPU time, which cost a system call. A pause is much longer,
+/// so a reading of this age is accurate enough to determine its cause.
 const CPU_READING_MS: u64 = PAUSE_MS / 4;
 
-/// A shard that has stopped looks this often whether the connections of the others are closed.
+/// Interval at which a stopped shard checks whether the other shards' connections are closed.
 const STOPPED_WAIT_MS: u64 = 5;
 
-/// What comes into a shard's mailbox, from other shards and from plain threads.
+/// An item in a shard's mailbox, sent by another shard or by a non-shard thread.
 #[derive(Debug)]
 pub enum Mail {
-    /// From a shard of this node.
+    /// A message from a shard of this node.
     Message(Message),
-    /// Several from a shard of this node, in order.
+    /// Several messages from a shard of this node, in order.
     Messages(Vec<Message>),
-    /// From a helper thread.
+    /// The result of a job, from a helper thread.
     Done(JobId, JobDone),
-    /// From the admin endpoint: asks for a report.
+    /// The admin endpoint requests a shard report.
     Inspect(Inquiry),
-    /// From the admin endpoint: asks as a connection would; sending the answer never blocks.
+    /// A request from the admin endpoint, handled like one from a connection. Sending the reply never blocks.
     Ask(Request, mpsc::Sender<Reply>),
-    /// A node has dialled this one: it can be dialled now, at this address if it said so.
+    /// A node has connected to this one, so it is reachable now. Carries the node's address if it sent one.
     Heard(NodeId, Option<Arc<str>>),
-    /// A connection of another node that this shard is to serve.
+    /// An incoming peer connection that this shard must serve.
     Link(Box<MovedLink>),
-    /// Stop: no new connections, answer what is in flight, then write everything out.
+    /// Shut down: accept no new connections, complete the requests in flight, then flush everything to disk.
     Stop,
 }
 
-/// What the shards of a node still have to do before the node may end.
+/// Shutdown progress of a node's shards. The node may exit only when they have finished.
 #[derive(Clone, Debug)]
 pub struct Remaining {
-    /// Shards that serve as ever, or hand over what they lead.
+    /// Shards that are serving normally or still transferring their leaderships.
     pub leading: Arc<AtomicUsize>,
     /// Shards whose connections are still open.
     pub serving: Arc<AtomicUsize>,
@@ -94,46 +95,46 @@ pub struct Remaining {
     pub running: Arc<AtomicUsize>,
 }
 
-/// What a pump owns beside its shard.
+/// The driver of one shard, with the resources it needs to execute the shard's outputs.
 pub struct Pump {
-    /// The shard itself. Between turns its connections may call [`Shard::renew`].
+    /// The shard itself. Between steps its connections may call [`Shard::renew`].
     pub shard: Rc<RefCell<Shard>>,
-    /// The way to and from the other shards and this one's connections.
+    /// Routes messages to and from the other shards and this shard's connections.
     pub router: Rc<Router>,
-    /// The links with other nodes.
+    /// The peer connections to other nodes.
     pub peers: Rc<Peers>,
-    /// Where shard 0 publishes metadata.
+    /// The metadata snapshot that shard 0 publishes.
     pub snapshot: Arc<ArcSwap<Snapshot>>,
     /// Threads for blocking work; results come back through the mailbox.
     pub helpers: HelperPool<Mail>,
     /// The disk that jobs work on.
     pub disk: Arc<dyn Disk>,
-    /// What keeps the pump running after its own shard has stopped.
+    /// Shutdown progress of all shards, which keeps the pump running after its own shard has stopped.
     pub remaining: Remaining,
-    /// Ends the process, given the evidence that the data directory is an outdated copy.
+    /// Terminates the process, given the evidence that the data directory is an outdated copy.
     pub on_outdated: Box<dyn Fn(&str)>,
-    /// Whether WAL writes use `RWF_DSYNC` instead of a sync. glommio cannot.
+    /// Whether WAL writes use `RWF_DSYNC` instead of a sync. glommio does not support this.
     pub uses_dsync: bool,
     own_handover_told: bool,
     own_stop_told: bool,
     pace: Pace,
-    /// When the load was last reckoned (monotonic ms), and the CPU time until then.
+    /// Time of the last load measurement (monotonic ms), and the thread's CPU time at that point.
     load_from: (u64, u64),
     turns: Rc<LocalQueue<TurnWrite>>,
     waiting_jobs: VecDeque<(JobId, Job)>,
     unanswered: Option<safety::Outstanding>,
-    /// When the pump is woken next, whatever happens, and the task that does it.
+    /// Time of the pump's next unconditional wake-up, and the timer task that triggers it.
     alarm: Option<(u64, Task)>,
 }
 
-/// The present, of both clocks.
+/// Returns the current monotonic and wall-clock time.
 #[must_use]
 pub fn now() -> Now {
     Now { mono_ms: clock::boottime_ms(), wall_ms: clock::wall_ms() }
 }
 
 impl Pump {
-    /// A pump for `shard`. Its tasks start with [`Pump::run`].
+    /// Creates a pump for `shard`. [`Pump::run`] starts its tasks.
     #[must_use]
     pub fn new(
         shard: Rc<RefCell<Shard>>,
@@ -165,14 +166,15 @@ impl Pump {
         }
     }
 
-    /// Turns the shard until it has stopped.
+    /// Runs steps until the shard has stopped.
     pub async fn run(mut self) {
         let metrics = self.shard.borrow().metrics().clone();
         let files = self.shard.borrow().files();
         let wal = wal_task::start(self.turns.clone(), self.router.clone(), metrics, files, self.uses_dsync);
         let (mut read_at_ms, mut ran_before_ns) = (0, 0);
         loop {
-            // One look at the clocks a turn, and one at its end: a system call each on some machines.
+            // Read the clocks once at the start of a step and once at its end: on some machines each read is
+            // a system call.
             let present = now();
             if present.mono_ms > read_at_ms + CPU_READING_MS {
                 (read_at_ms, ran_before_ns) = (present.mono_ms, clock::thread_cpu_ns());
@@ -205,7 +207,7 @@ impl Pump {
                 break;
             }
             if more || self.router.has_inbound() {
-                // Other tasks on this executor get their turn, and completions on the rings are taken in.
+                // Let other tasks on this executor run, and let io_uring completions be processed.
                 yield_now().await;
             } else {
                 self.wait(flushed).await;
@@ -214,8 +216,8 @@ impl Pump {
         wal.cancel().await;
     }
 
-    /// Counts a long turn as a pause, and adapts how much a turn does to how long this one took if it had
-    /// much to do.
+    /// Records a long step as a pause. If the step visited many Raft groups, adapts the visit limit to its
+    /// duration.
     fn note_length(&mut self, begun: Now, ran_before_ns: u64, visits_before: u64) {
         let took_ms = clock::boottime_ms().saturating_sub(begun.mono_ms);
         if took_ms > PAUSE_MS {
@@ -229,7 +231,7 @@ impl Pump {
         }
     }
 
-    /// Tells the other shards how busy this one is.
+    /// Measures this shard's load and publishes it for the other shards.
     fn reckon_load(&mut self, present: Now) {
         let (from_ms, from_ns) = self.load_from;
         let took_ms = present.mono_ms.saturating_sub(from_ms);
@@ -241,8 +243,8 @@ impl Pump {
         }
     }
 
-    /// Whether this shard and all others have stopped and the connections are closed. Until then frames and
-    /// questions for other shards still come by this one.
+    /// Returns whether all shards have stopped and their connections are closed. Until then, frames and
+    /// requests for other shards still pass through this one.
     fn is_done(&mut self) -> bool {
         if !self.shard.borrow().serves() && !std::mem::replace(&mut self.own_handover_told, true) {
             self.remaining.leading.fetch_sub(1, Ordering::AcqRel);
@@ -257,7 +259,7 @@ impl Pump {
         none_left(&self.remaining.serving) && none_left(&self.remaining.running)
     }
 
-    /// Sleeps until something comes in or the next timer is due.
+    /// Sleeps until a message arrives or the next timer is due.
     async fn wait(&mut self, flushed: bool) {
         let busy = self.shard.borrow().has_work_in_flight();
         self.unanswered =
@@ -270,8 +272,8 @@ impl Pump {
         self.router.wake().wait().await;
     }
 
-    /// Sees to it that the pump is woken at `at_ms`, or before: an alarm that is set for an earlier time
-    /// stays, since making and dropping a timer with every turn costs several system calls.
+    /// Ensures that the pump is woken at or before `at_ms`. A timer that is set for an earlier time is kept,
+    /// because creating and dropping a timer in every step costs several system calls.
     fn ring_at(&mut self, at_ms: u64, now_ms: u64) {
         if self.alarm.as_ref().is_some_and(|(set_ms, _)| *set_ms > now_ms && *set_ms <= at_ms) {
             return;
@@ -281,7 +283,7 @@ impl Pump {
             sleep(Duration::from_millis(at_ms - now_ms)).await;
             router.wake().notify();
         });
-        // Dropping the one before cancels it.
+        // Dropping the previous timer task cancels it.
         self.alarm = Some((at_ms, task));
     }
 
@@ -316,15 +318,15 @@ impl Pump {
         self.peers.send(outputs.peer);
         // Tasks run in the order in which they are woken: responses leave before the WAL write is encoded.
         if let Some(turn) = outputs.turn {
-            // The WAL task takes a turn before it says that the last one is durable, and only then is there
-            // another.
-            assert!(self.turns.push(turn).is_ok(), "one WAL turn is in flight at most");
+            // The queue is empty: the shard starts a WAL write only after the previous one is durable, and by
+            // then the WAL task has dequeued that one.
+            assert!(self.turns.push(turn).is_ok(), "at most one WAL write is in flight");
         }
         self.waiting_jobs.extend(outputs.jobs);
         self.submit_jobs();
     }
 
-    /// Answers the admin endpoint. Figures that only this thread can read are brought up to date first.
+    /// Sends a shard report to the admin endpoint, after updating the metrics that only this thread can read.
     fn inspect(&self, inquiry: &Inquiry) {
         let shard = self.shard.borrow();
         let metrics = shard.metrics();
@@ -335,7 +337,7 @@ impl Pump {
         metrics.safety_late_us.set(safety.worst_tick_late_ns / 1_000);
         let mut report = shard.report(&inquiry.scope);
         (report.links, report.incoming) = self.peers.report();
-        // The admin endpoint may have given up.
+        // The admin endpoint may have timed out.
         let _ = inquiry.answer.send(report);
     }
 
@@ -347,13 +349,13 @@ impl Pump {
             }
             let disk = self.disk.clone();
             let run = Box::new(move || Mail::Done(id, job.run(&*disk)));
-            // This task alone submits, so there is room.
-            assert!(self.helpers.try_submit(run).is_ok(), "the queue of the helper threads has room");
+            // Only this task submits jobs, so the queue cannot have filled up since the check.
+            assert!(self.helpers.try_submit(run).is_ok(), "the helper threads' queue is not full");
         }
     }
 }
 
-/// Takes a shard's mail in, for as long as the shard lives.
+/// Processes a shard's mailbox for the lifetime of the shard.
 pub async fn take_mail(mut mailbox: Receiver<Mail>, router: Rc<Router>, peers: Rc<Peers>, on_stop: Rc<Wake>) {
     loop {
         while let Some(mail) = mailbox.try_recv() {
@@ -364,7 +366,7 @@ pub async fn take_mail(mut mailbox: Receiver<Mail>, router: Rc<Router>, peers: R
                 Mail::Done(id, done) => router.receive(Inbound::Event(Event::JobDone(id, done))),
                 Mail::Inspect(inquiry) => router.receive(Inbound::Inspect(inquiry)),
                 Mail::Ask(request, answer) => {
-                    // The admin endpoint may have given up.
+                    // The admin endpoint may have timed out.
                     router.ask_then(router.shard(), request, Box::new(move |reply| drop(answer.send(reply))));
                 }
                 Mail::Heard(node, address) => peers.heard(node, address),

@@ -1,16 +1,16 @@
-//! Carries the questions of a shard's connections: each goes to the shard that owns its subject and is
-//! answered once.
+//! Routes each request from a shard's connections to the shard that owns its partition or group, and delivers
+//! the reply exactly once.
 //!
-//! One router a shard, shared by its connections and its pump (`Rc`, one thread). [`Router::ask`] queues the
-//! question at once, so that questions reach an owner in the order in which they were asked; what it returns
-//! only waits.
+//! There is one router per shard, shared by its connections and its pump (`Rc`, one thread). [`Router::ask`]
+//! queues the request immediately, so requests reach their owner in the order in which they were made. The
+//! returned future only waits for the reply.
 //!
-//! The messages of one pass's tasks for another shard go there as one piece of mail, once the tasks have run:
-//! [`post_mail`] for the connections, [`Router::flush`] for the pump. An answer from another shard is handed
-//! to its asker without the pump.
+//! The messages that the tasks of one loop iteration produce for another shard are sent as one batch after
+//! those tasks have run: by [`post_mail`] for the connections, and by [`Router::flush`] for the pump. A reply
+//! from another shard goes directly to its caller, bypassing the pump.
 //!
-//! Invariant: every question gets its answer or is dropped with the router; a shard that cannot answer says
-//! [`Reply::Unavailable`].
+//! Invariant: every request gets a reply or is dropped with the router. A shard that cannot serve a request
+//! replies [`Reply::Unavailable`].
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -30,26 +30,26 @@ use crate::shard::Event;
 use crate::shard::message::{Call, Message, Reply, Request};
 use crate::shard::report::Inquiry;
 
-/// Messages that wait for a shard's pump before other nodes have to wait: some turns' worth.
+/// Number of messages queued for a shard's pump at which input from other nodes is paused. Enough for several
+/// steps.
 const INBOX_MAX: usize = 8_192;
 
-/// Messages that go to another shard as one piece of mail, at most.
+/// Maximum number of messages in one batch to another shard.
 const MESSAGES_PER_MAIL: usize = 32;
 
-/// What waits for a shard's pump.
+/// An item in the queue of a shard's pump.
 #[derive(Debug)]
 pub(crate) enum Inbound {
-    /// For the shard itself.
+    /// An event for the shard itself.
     Event(Event),
-    /// The admin endpoint asks for a report.
+    /// The admin endpoint requests a shard report.
     Inspect(Inquiry),
 }
 
-/// What is done with an answer.
+/// A callback that receives a reply.
 pub type Then = Box<dyn FnOnce(Reply)>;
 
-/// The callers that wait for an answer. Places are used again, each time under another number, so that a late
-/// answer finds no caller.
+/// The callers that wait for a reply. A reused slot gets a new id, so a late reply finds no caller.
 #[derive(Default)]
 struct Waiting {
     places: Vec<(u32, Option<Then>)>,
@@ -58,11 +58,11 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Keeps `then`; its number is never 0.
+    /// Stores `then` and returns its id, which is never 0.
     fn put(&mut self, then: Then) -> u64 {
         let place = self.free.pop().unwrap_or_else(|| {
             self.places.push((0, None));
-            // As many questions as a u32 counts do not fit in memory.
+            // The cast is lossless: `u32::MAX` pending requests would not fit in memory.
             (self.places.len() - 1) as u32
         });
         let (generation, kept) = &mut self.places[place as usize];
@@ -85,12 +85,12 @@ impl Waiting {
     }
 }
 
-/// The way to one shard.
+/// The outgoing channel to one shard.
 struct Way {
     outbox: Outbox<Mail>,
-    /// What goes there next, as one piece of mail.
+    /// Messages for the next batch.
     gathered: Vec<Message>,
-    /// Pieces of mail so far.
+    /// Number of batches sent so far.
     posted: u64,
 }
 
@@ -115,8 +115,8 @@ impl Way {
     }
 }
 
-/// Metadata as one shard has it, which counts their users by itself: a count that all shards change with each
-/// request would go from core to core.
+/// A shard's handle to the metadata snapshot, with a shard-local reference count. A count that all shards
+/// update on every request would bounce between cores.
 #[derive(Debug)]
 pub struct LocalSnapshot(Arc<Snapshot>);
 
@@ -128,25 +128,25 @@ impl Deref for LocalSnapshot {
     }
 }
 
-/// The way from the connections of one shard to every shard of the node.
+/// Routes messages from the connections of one shard to every shard of the node.
 pub struct Router {
     shard: ShardId,
     shard_count: u16,
     snapshot: Arc<ArcSwap<Snapshot>>,
-    /// What `snapshot` had when it was last looked at.
+    /// The value of `snapshot` when it was last read.
     latest: RefCell<Rc<LocalSnapshot>>,
     inbox: RefCell<VecDeque<Inbound>>,
     wake: Wake,
-    /// There is room in the inbox again.
+    /// Signalled when the inbox is no longer full.
     room: Wake,
     ways: RefCell<Vec<Way>>,
-    /// Something was gathered for another shard.
+    /// Signalled when a message is queued for another shard.
     gathered: Wake,
     waiting: RefCell<Waiting>,
 }
 
 impl Router {
-    /// A router of `shard`; `senders` has the mailbox of every shard, in order.
+    /// Creates the router of `shard`. `senders` holds the mailbox of every shard, in order.
     #[must_use]
     pub fn new(shard: ShardId, senders: &[Sender<Mail>], snapshot: Arc<ArcSwap<Snapshot>>) -> Self {
         Self {
@@ -163,7 +163,7 @@ impl Router {
         }
     }
 
-    /// The newest metadata.
+    /// Returns the latest metadata snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Rc<LocalSnapshot> {
         let (newest, mut latest) = (self.snapshot.load(), self.latest.borrow_mut());
@@ -184,26 +184,26 @@ impl Router {
         (0..self.shard_count).map(ShardId)
     }
 
-    /// Whether the node has other shards than this one.
+    /// Returns whether the node has more than one shard.
     #[must_use]
     pub fn has_other_shards(&self) -> bool {
         self.shard_count > 1
     }
 
-    /// The shard that owns a group.
+    /// Returns the shard that owns a Raft group.
     #[must_use]
     pub fn owner(&self, group: RaftGroupId) -> ShardId {
         shard_of(group, self.shard_count)
     }
 
-    /// Asks `shard`. The question is on its way when this returns.
+    /// Sends a request to `shard`. The request is already queued when this returns.
     pub fn ask(&self, shard: ShardId, request: Request) -> (Call, OneShotReceiver<Reply>) {
         let (sender, receiver) = oneshot();
         (self.ask_then(shard, request, Box::new(move |reply| sender.send(reply))), receiver)
     }
 
-    /// As [`Router::ask`], with a function that takes the answer: no task waits, which is the cheap way for
-    /// Produce.
+    /// Like [`Router::ask`], but passes the reply to a callback. No task has to wait, which makes Produce
+    /// cheaper.
     pub fn ask_then(&self, shard: ShardId, request: Request, then: Then) -> Call {
         let id = self.waiting.borrow_mut().put(then);
         let call = Call { origin: self.shard, id };
@@ -211,7 +211,7 @@ impl Router {
         call
     }
 
-    /// Sends without waiting for an answer.
+    /// Sends a request without waiting for a reply.
     pub fn tell(&self, shard: ShardId, request: Request) {
         let call = Call { origin: self.shard, id: 0 };
         self.send(shard, Message::Event(Event::Request { call, request }));
@@ -228,11 +228,11 @@ impl Router {
         if way.gathered.len() == MESSAGES_PER_MAIL {
             way.post_gathered();
         }
-        // Also if all of it has been posted: a mailbox may have had no room.
+        // Notify even if the batch was just posted, because the mailbox may have been full.
         self.gathered.notify();
     }
 
-    /// Takes in a message for this shard.
+    /// Delivers a message addressed to this shard.
     pub(crate) fn take_in(&self, message: Message) {
         match message {
             Message::Event(event) => self.receive(Inbound::Event(event)),
@@ -240,8 +240,8 @@ impl Router {
         }
     }
 
-    /// Whether a shard takes more from outside the node now. What shards of this node say to each other is
-    /// always taken.
+    /// Returns whether `shard` can accept more messages from other nodes. Messages between shards of this
+    /// node are always accepted.
     pub(crate) fn has_room(&self, shard: ShardId) -> bool {
         if shard == self.shard {
             return self.inbox.borrow().len() < INBOX_MAX;
@@ -249,7 +249,7 @@ impl Router {
         self.ways.borrow().get(usize::from(shard.0)).is_some_and(|way| way.outbox.has_room())
     }
 
-    /// Tells the other shards that a node has been heard of.
+    /// Notifies the other shards that `node` has connected to this node.
     pub(crate) fn heard_of(&self, node: NodeId, address: Option<&Arc<str>>) {
         let own = usize::from(self.shard.0);
         let mut ways = self.ways.borrow_mut();
@@ -259,13 +259,13 @@ impl Router {
         self.gathered.notify();
     }
 
-    /// Puts something into the pump's queue and wakes it.
+    /// Adds an item to the pump's queue and wakes the pump.
     pub(crate) fn receive(&self, inbound: Inbound) {
         self.inbox.borrow_mut().push_back(inbound);
         self.wake.notify();
     }
 
-    /// Hands an answer to its caller.
+    /// Delivers a reply to its caller.
     pub(crate) fn answer(&self, id: u64, reply: Reply) {
         let asker = self.waiting.borrow_mut().take(id);
         if let Some(then) = asker {
@@ -273,38 +273,38 @@ impl Router {
         }
     }
 
-    /// What waits longest for this shard's pump.
+    /// Removes and returns the oldest item in the pump's queue.
     pub(crate) fn next(&self) -> Option<Inbound> {
         self.inbox.borrow_mut().pop_front()
     }
 
-    /// Whether something waits for this shard's pump.
+    /// Returns whether the pump's queue has any items.
     pub(crate) fn has_inbound(&self) -> bool {
         !self.inbox.borrow().is_empty()
     }
 
-    /// Waits until the pump has caught up, when it is far behind: what comes in waits in the mailbox
-    /// meanwhile.
+    /// Waits while the pump's queue is full. Incoming messages stay in the mailbox meanwhile.
     pub(crate) async fn room(&self) {
         while self.inbox.borrow().len() >= INBOX_MAX {
             self.room.wait().await;
         }
     }
 
-    /// The pump has taken in what a turn takes in.
+    /// Called after the pump has dequeued the messages for a step. Resumes the mailbox if the queue is no
+    /// longer full.
     pub(crate) fn caught_up(&self) {
         if self.inbox.borrow().len() < INBOX_MAX {
             self.room.notify();
         }
     }
 
-    /// Wakes the pump.
+    /// Returns the signal that wakes the pump.
     pub(crate) fn wake(&self) -> &Wake {
         &self.wake
     }
 
-    /// Sends what was gathered for other shards, behind what waited for room in their mailboxes; false when
-    /// some still waits.
+    /// Sends the messages queued for other shards, after any earlier batches that found a mailbox full.
+    /// Returns false if some are still unsent.
     pub(crate) fn flush(&self) -> bool {
         let mut ways = self.ways.borrow_mut();
         let mut flushed = true;
@@ -315,19 +315,19 @@ impl Router {
         flushed
     }
 
-    /// Pieces of mail that went to other shards.
+    /// Returns the number of message batches sent to other shards.
     #[must_use]
     pub fn posted_count(&self) -> u64 {
         self.ways.borrow().iter().map(|way| way.posted).sum()
     }
 }
 
-/// Posts what connections have for other shards, once all tasks that were ready have run.
+/// Sends the connections' messages for other shards, each time all ready tasks have run.
 pub async fn post_mail(router: Rc<Router>) {
     loop {
         router.gathered.wait().await;
         if !router.flush() {
-            // The pump tries again what found no room.
+            // A mailbox was full. The pump retries the unsent batches.
             router.wake.notify();
         }
     }
@@ -341,9 +341,9 @@ mod tests {
     use crate::config::layers::ConfigMap;
     use crate::metadata::snapshot::SnapshotBuilder;
 
-    /// The mail to another shard grows with the number of passes, not of requests.
+    /// The number of batches sent to another shard grows with the number of loop iterations, not of requests.
     #[test]
-    fn what_a_pass_has_for_another_shard_goes_there_as_one() {
+    fn messages_of_one_loop_iteration_are_sent_as_one_batch() {
         let (senders, mailboxes): (Vec<_>, Vec<_>) = (0..3).map(|_| mailbox::<Mail>(64).unwrap()).unzip();
         let snapshot = SnapshotBuilder::new(NodeId(1), 3, ConfigMap::new()).current().clone();
         let router = Router::new(ShardId(0), &senders, Arc::new(ArcSwap::from_pointee(snapshot)));
@@ -365,19 +365,19 @@ mod tests {
         };
         send(1, 0..20);
         send(2, 20..21);
-        assert!(received(1).is_empty(), "it waits for the end of the pass");
+        assert!(received(1).is_empty(), "messages wait for the end of the loop iteration");
         assert!(router.gathered.take() && router.flush());
         assert_eq!(received(1), [(0..20).collect::<Vec<u64>>()]);
         assert_eq!(received(2), [[20]]);
         let most = MESSAGES_PER_MAIL as u64;
         send(1, 0..most + 1);
         assert!(router.flush());
-        assert_eq!(received(1), [(0..most).collect(), vec![most]], "no mail is longer, and the order stays");
+        assert_eq!(received(1), [(0..most).collect(), vec![most]], "batches are limited in size and keep their order");
         assert!(received(0).is_empty());
     }
 
     #[test]
-    fn an_answer_finds_its_asker_once_and_a_late_one_is_dropped() {
+    fn reply_reaches_its_caller_once_and_a_late_reply_is_dropped() {
         let mut waiting = Waiting::default();
         let heard = Rc::new(RefCell::new(Vec::new()));
         let then = |name: &'static str| -> Then {
@@ -390,7 +390,7 @@ mod tests {
         waiting.take(first).expect("it waits")(Reply::Unavailable);
         assert!(waiting.take(first).is_none(), "answered once");
         let third = waiting.put(then("third"));
-        assert_ne!(third, first, "the place is used again under another number");
+        assert_ne!(third, first, "a reused slot gets a new id");
         assert!(waiting.take(first).is_none());
         assert_eq!(waiting.count, 2);
         waiting.take(third).expect("it waits")(Reply::Unavailable);

@@ -1,5 +1,5 @@
-//! What the event loop writes a turn to: a segment of the WAL, and the files of partitions that batches are
-//! placed into. Lives on the shard, with the task that writes its turns.
+//! Performs WAL writes on the event loop: to a WAL segment, and to the partition files that receive direct
+//! writes. Owned by the shard's WAL task.
 
 use std::cell::RefCell;
 use std::io;
@@ -16,46 +16,49 @@ use chronik_wal::placing::{PlacedFile, PlacedWrite};
 use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
 use chronik_wal::types::TurnNumber;
 
-/// The buffer that turns are written from has so many bytes, and grows for longer turns.
+/// Initial size of the WAL write buffer, in bytes. The buffer grows for larger writes.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Up to here. A longer turn, which is one batch as a rule, brings its own.
+/// Maximum size of the shared write buffer, in bytes. A larger WAL write, usually a single batch, allocates
+/// its own buffer.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
-/// A buffer that grew goes when no turn has needed it for so long.
+/// Time after which a grown buffer is freed if no WAL write has needed its size.
 const LONG_BUFFER_KEPT: Duration = Duration::from_secs(1);
 
-/// A partition's file that batches are placed into stays open for so long after the last one.
+/// Time for which a partition file stays open after its last direct write.
 const PLACED_FILE_KEPT: Duration = Duration::from_secs(1);
 
-/// So many of them are open at once at most.
+/// Maximum number of partition files open for direct writes.
 const PLACED_FILES_MAX: usize = 256;
 
-/// Writes turns by the event loop.
+/// Performs WAL writes (each is one "turn") on the event loop.
 #[derive(Default)]
 pub(super) struct TurnFile {
-    /// The segment that is being written. A turn of another slot closes it: that happens once a segment.
+    /// The WAL segment that is being written. A write to another slot closes it, which happens once per
+    /// segment.
     open: Option<(u32, DirectFile)>,
     placed: Rc<RefCell<Vec<OpenFile>>>,
     buffer: Rc<RefCell<TurnBuffer>>,
-    /// A turn that writes to the WAL alone takes one write with `RWF_DSYNC`, and no sync.
+    /// Whether a WAL write without direct writes uses one write with `RWF_DSYNC` and no separate sync.
     uses_dsync: bool,
 }
 
-/// A partition's file that batches are placed into.
+/// A partition file that is open for direct writes.
 struct OpenFile {
     file: Arc<PlacedFile>,
     direct: DirectFile,
-    /// Since the last look.
+    /// Whether the file was used since the last check.
     is_used: bool,
 }
 
-/// The buffer that turns have in common: to get and clear fresh memory for a long turn costs several times as
-/// much as the copy.
+/// The buffer shared by successive WAL writes. Allocating and zeroing fresh memory for a large write costs
+/// several times as much as copying the data.
 #[derive(Default)]
 struct TurnBuffer {
     bytes: Option<Arc<AlignedBuffer>>,
-    /// Whether a long turn has been written since the last look; none while there is nothing to look after.
+    /// Whether a large write has used the buffer since the last check. `None` while no task is running to
+    /// free the buffer.
     is_needed: Option<bool>,
 }
 
@@ -72,7 +75,8 @@ impl TurnDevice for TurnFile {
     async fn write_turn(&mut self, turn: &TurnWrite) -> Result<TurnNumber, WalError> {
         let path = &turn.path;
         let file = self.file(turn.slot, path).await.map_err(WalError::io(OPENING, path))?;
-        // ORDER: all files are open before the first write, so that a want of descriptors changes nothing.
+        // ORDER: open all files before the first write, so that running out of file descriptors leaves the
+        // disk unchanged.
         let runs = runs(&turn.placed);
         let mut placed_into = Vec::with_capacity(runs.len());
         for run in &runs {
@@ -93,7 +97,8 @@ impl TurnDevice for TurnFile {
             begun.push((&run[0].file.path, file.write(bytes.slice(at..end), run[0].position)));
             at = end;
         }
-        // ORDER: everything has ended when this returns, whatever fails: the same turn may be written again.
+        // ORDER: all writes have completed when this returns, even on failure, because the same WAL write may
+        // be retried.
         end_all(begun).await?;
         let mut syncs = vec![(path.as_path(), file.sync())];
         for (number, (run, file)) in runs.iter().zip(&placed_into).enumerate() {
@@ -120,7 +125,7 @@ fn runs(writes: &[PlacedWrite]) -> Vec<Vec<&PlacedWrite>> {
     runs
 }
 
-/// Waits for all; gives the first error.
+/// Waits for all operations and returns the first error.
 async fn end_all(begun: Vec<(&Path, Begun)>) -> Result<(), WalError> {
     let mut outcome = Ok(());
     for (path, begun) in begun {
@@ -146,7 +151,7 @@ impl TurnFile {
         match &self.open {
             Some((open, file)) if *open == slot => Ok(file.clone()),
             _ => {
-                // The one before is closed first: where descriptors are few this may be the last.
+                // Close the previous segment first, in case its file descriptor is the last one available.
                 self.open = None;
                 let file = DirectFile::open(path).await?;
                 self.open = Some((slot, file.clone()));
@@ -156,7 +161,7 @@ impl TurnFile {
     }
 
     async fn placed_file(&self, file: &Arc<PlacedFile>) -> io::Result<DirectFile> {
-        // By what it is, not by its name: that may be another file's by now.
+        // Compare by identity, not by path: the path may refer to another file by now.
         let known = |open: &&mut OpenFile| Arc::ptr_eq(&open.file, file);
         if let Some(open) = self.placed.borrow_mut().iter_mut().find(known) {
             open.is_used = true;
@@ -173,7 +178,8 @@ impl TurnFile {
         Ok(direct)
     }
 
-    /// The turn in aligned memory, then what it places: the one copy of record bytes.
+    /// Copies the WAL frames, followed by the direct writes, into aligned memory. This is the only copy of
+    /// the record bytes.
     async fn encode(&self, turn: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> io::Result<Bytes> {
         let len = turn.written_len();
         if len > BUFFER_BYTES_MAX {
@@ -196,9 +202,9 @@ impl TurnFile {
     }
 }
 
-/// Writes a turn into a buffer of which no earlier turn has a part any more.
+/// Encodes a WAL write into a buffer that no earlier write still references.
 async fn fill(buffer: &mut Arc<AlignedBuffer>, turn: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> Bytes {
-    let unshared = Arc::get_mut(buffer).expect("the last turn has been written");
+    let unshared = Arc::get_mut(buffer).expect("the previous WAL write has completed");
     let (frames, mut rest) = unshared.as_mut_bytes().split_at_mut(turn.padded_len);
     turn.encode_into(frames, &yield_now).await;
     for write in runs.iter().flatten() {
@@ -209,20 +215,21 @@ async fn fill(buffer: &mut Arc<AlignedBuffer>, turn: &TurnWrite, runs: &[Vec<&Pl
     Bytes::from_owner(Lent(buffer.clone())).slice(..turn.written_len())
 }
 
-/// Gives a long buffer back once turns are short again.
+/// Frees a grown buffer once WAL writes are small again.
 async fn let_go_when_unused(buffer: Rc<RefCell<TurnBuffer>>) {
     loop {
         sleep(LONG_BUFFER_KEPT).await;
         let mut buffer = buffer.borrow_mut();
         if !buffer.is_needed.replace(false).unwrap_or_default() {
-            // One that is being written from stays until it has been.
+            // A write in flight keeps the buffer alive until it completes.
             *buffer = TurnBuffer::default();
             return;
         }
     }
 }
 
-/// Closes partitions' files that no turn has written to for a while: a deleted one would keep its space.
+/// Closes partition files that have had no direct write for a while. A deleted file keeps its disk space
+/// while it is open.
 async fn close_when_unused(placed: Rc<RefCell<Vec<OpenFile>>>) {
     loop {
         sleep(PLACED_FILE_KEPT).await;
@@ -280,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_written_with_dsync_are_recovered_on_both_event_loops() {
+    fn wal_writes_with_dsync_are_recovered_on_both_event_loops() {
         for runtime in [Runtime::Ring, Runtime::Epoll] {
             let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
             let identity = WalIdentity { node: NodeId(1), directory: [7; 16], shard: ShardId(0) };
@@ -313,11 +320,11 @@ mod tests {
         );
     }
 
-    /// Turns of all lengths, written by the event loop and read back by recovery; long ones in a row share a
-    /// buffer, which goes.
+    /// Recovery reads back WAL writes of all sizes that the event loop wrote. Consecutive large writes share
+    /// a buffer, which is freed afterwards.
     #[test]
-    fn turns_of_all_lengths_are_recovered_and_a_long_buffer_goes() {
-        // Beside this program, which lies on a real disk, as O_DIRECT needs.
+    fn wal_writes_of_all_sizes_are_recovered_and_a_large_buffer_is_freed() {
+        // Use the test binary's directory, because O_DIRECT needs a real disk.
         let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let identity = WalIdentity { node: NodeId(1), directory: [7; 16], shard: ShardId(0) };
         let config = WalConfig { segment_bytes: 40 << 20, ..WalConfig::new(root.path(), identity) };
@@ -334,7 +341,7 @@ mod tests {
                 assert_eq!(common(&file), Some(expected), "after {index}");
             }
             sleep(LONG_BUFFER_KEPT * 5 / 2).await;
-            assert_eq!(common(&file), None, "turns are short again");
+            assert_eq!(common(&file), None, "WAL writes are small again");
             wal.close();
             write_all_turns(&mut wal, &mut file).await;
         });

@@ -1,7 +1,7 @@
-//! The task that writes a shard's WAL turns.
+//! The task that performs a shard's WAL writes.
 //!
-//! Lives on the shard, beside the pump, which gives it one turn at a time. On glommio the device is
-//! [`TurnWriter`], where the ways to write a turn are compared, elsewhere [`TurnFile`].
+//! Runs on the shard's thread beside the pump, which gives it one write at a time. On glommio the device is
+//! [`TurnWriter`], whose documentation compares the write methods. On other runtimes it is [`TurnFile`].
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::metrics::pauses::Cause;
 use crate::runtime::DESCRIPTORS_REMEDY;
 use crate::shard::Event;
 
-/// A turn that could not be written yet is tried again after this long.
+/// Delay before a WAL write that failed with a transient error is retried.
 const TURN_RETRY: Duration = Duration::from_millis(50);
 
 /// Starts the task on the calling shard.
@@ -42,7 +42,7 @@ pub(crate) fn start(
     }
 }
 
-/// Writes the shard's WAL turns, one after the other. Never cancelled while one is in flight.
+/// Performs the shard's WAL writes in order. Never cancelled while a write is in flight.
 async fn write_turns(
     mut device: impl TurnDevice,
     turns: Rc<LocalQueue<TurnWrite>>,
@@ -69,7 +69,7 @@ async fn write_turns(
                 let is_full = error.is_full_disk();
                 if warning.is_due() {
                     let remedy = if is_full { "free some space" } else { DESCRIPTORS_REMEDY };
-                    tracing::warn!(%error, "nothing is acknowledged until this works: {remedy}");
+                    tracing::warn!(%error, "cannot write the WAL; nothing is acknowledged until a retry succeeds: {remedy}");
                 }
                 router.receive(Inbound::Event(Event::TurnRefused));
                 if !is_full {
@@ -79,7 +79,7 @@ async fn write_turns(
                 again = Some(turn);
             }
             Err(error) => {
-                // The contents of the disk are unknown now; a second fsync would lie.
+                // The contents of the disk are unknown now, and a second fsync could falsely report success.
                 tracing::error!(%error, "writing the WAL failed: this node stops");
                 std::process::abort();
             }

@@ -1,7 +1,8 @@
-//! Write caching on one shard (core/docs/safety.md, rule 33): creates the cache file, fills the cache, reports it to
-//! leaders, and spaces out the WAL writes that no producer waits for. Part of the [`Shard`].
+//! Write caching on one shard (core/docs/safety.md, rule 33): creates the cache file, fills the cache,
+//! reports cached entries to leaders, and spaces out the WAL writes that no producer waits for. Part of the
+//! [`Shard`].
 //!
-//! Invariant: a batch is in the cache before its report or its acknowledgement is put into the outputs.
+//! Invariant: a batch is in the cache before its report or its acknowledgement is added to the outputs.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,23 +15,24 @@ use chronik_wal::write_cache::CacheFile;
 use super::message::{CacheReport, PeerMessage};
 use super::{Job, JobOwner, Shard};
 
-/// WAL writes of cached batches alone start this far apart. Each costs as much CPU as a hundred small records.
+/// Minimum interval between WAL writes that hold only cached batches. Each write costs as much CPU as a
+/// hundred small records.
 const WRITE_EVERY_MS: u64 = 1;
 
-/// After a failure, the creation of the cache file is tried again after this time.
+/// Delay before a failed creation of the cache file is retried.
 const RETRY_MS: u64 = 10_000;
 
-/// Partitions that the warning after a power failure names, on each shard.
+/// Maximum number of partitions per shard that are listed in the warnings after a power failure.
 const NAMED_MAX: usize = 100;
 
-/// The shard's state of write caching.
+/// The shard's write caching state.
 #[derive(Debug, Default)]
 pub(super) struct Caching {
     /// The cache file is not created before this time (monotonic ms).
     create_from_ms: u64,
     /// When the last WAL write began.
     written_at_ms: u64,
-    /// Groups of which this or another node has cached more in this step.
+    /// Raft groups for which this or another node has cached more entries in this step.
     advanced: Vec<RaftGroupId>,
 }
 
@@ -55,7 +57,7 @@ impl Shard {
         }
     }
 
-    /// A follower's report on the group, and the leader's node.
+    /// Returns the leader's node and this follower's cache report for a Raft group.
     fn report_of(&self, group: RaftGroupId) -> Option<(NodeId, CacheReport)> {
         let context = &self.context;
         let Leadership::Follower { leader, term } = context.driver.leadership(group)? else { return None };
@@ -66,7 +68,7 @@ impl Shard {
         Some((node, CacheReport { group, peer, index, term }))
     }
 
-    /// Takes in the reports of followers on another node.
+    /// Handles cache reports from followers on another node.
     pub(super) fn cache_reported(&mut self, from: NodeId, reports: &[CacheReport]) {
         for &CacheReport { group, peer, index, term } in reports {
             if matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
@@ -104,19 +106,20 @@ impl Shard {
         }
     }
 
-    /// When the next WAL write may start, if it is delayed.
+    /// Returns when the next WAL write may start, if it is delayed.
     pub(super) fn write_delayed_until_ms(&self) -> Option<u64> {
         let (wal, until_ms) = (&self.context.wal, self.caching.written_at_ms + WRITE_EVERY_MS);
         (self.context.now.mono_ms < until_ms && wal.in_flight().is_none() && wal.can_wait())
             .then_some(until_ms)
     }
 
-    /// A WAL write starts now.
+    /// Records that a WAL write starts now.
     pub(super) fn write_started(&mut self) {
         self.caching.written_at_ms = self.context.now.mono_ms;
     }
 
-    /// The start has found that the machine stopped with the cache in use: names the partitions that may lack records.
+    /// Logs the partitions that may be missing records. Called when startup finds that the machine went down
+    /// while the write cache was in use.
     pub(super) fn warn_of_lost_cache(&self) {
         let cached =
             self.context.partitions.values().filter(|partition| partition.write_caching_ms().is_some());

@@ -1,8 +1,9 @@
-//! What all parts of a shard share: its Raft groups, its WAL, its partitions, the metadata, and the questions
-//! about them.
+//! The state that all components of a shard share (Raft groups, WAL, partitions, metadata), and queries on
+//! that state.
 //!
-//! A part gets it as an argument and may change it. What other parts have to know is noted here ([`Changed`],
-//! [`MemoryUse`]); what they have to do is returned to [`super::Shard`], which calls them.
+//! Components receive the context as an argument and may modify it. Information for other components is
+//! recorded here ([`Changed`], [`MemoryUse`]). Work for other components is returned to [`super::Shard`],
+//! which calls them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,22 +34,22 @@ use crate::metadata::snapshot::{PartitionView, Snapshot};
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;
 
-/// A replica that has known of no leader for so long counts as orphaned: elections take less.
+/// Time without a known leader after which a replica counts as orphaned. Elections take less time than this.
 const ORPHANED_AFTER_MS: u64 = 1_500;
 
-/// What parts note for each other within a turn.
+/// Changes that components record for each other during a shard step.
 #[derive(Debug, Default)]
 pub(super) struct Changed {
-    /// Groups whose high watermark, log start or leader has changed: fetches that wait for them are looked
-    /// at.
+    /// Raft groups whose high watermark, log start or leader has changed. Fetches waiting on them are
+    /// rechecked.
     pub(super) touched: BTreeSet<RaftGroupId>,
-    /// Groups whose followers may hold more than when the producers that wait for them were last looked at.
+    /// Raft groups whose followers may have advanced since their waiting produce requests were last checked.
     pub(super) progressed: BTreeSet<RaftGroupId>,
-    /// Leaders that shard 0 is told of at the end of the turn.
+    /// Leader changes to report to shard 0 at the end of the step.
     pub(super) leaders: Vec<LeaderEvent>,
 }
 
-/// The state that the parts of a shard share.
+/// The state that the components of a shard share.
 pub(crate) struct ShardContext {
     pub(super) id: ShardId,
     pub(super) node: NodeId,
@@ -61,12 +62,12 @@ pub(crate) struct ShardContext {
     pub(super) driver: Driver,
     pub(super) wal: ShardWal,
     pub(super) partitions: BTreeMap<RaftGroupId, Partition>,
-    /// Partitions of this shard whose log has lost something: not served.
+    /// Partitions of this shard whose log is corrupt. They are not served.
     pub(super) damaged: BTreeMap<RaftGroupId, Damaged>,
     pub(super) snapshot: Arc<Snapshot>,
-    /// Nodes whose links are up.
+    /// Nodes whose peer connections are up.
     pub(super) nodes_up: BTreeSet<NodeId>,
-    /// Of these, the ones that run an older chronik ([`super::Event::OlderNode`]).
+    /// The subset of `nodes_up` that runs an older chronik version ([`super::Event::OlderNode`]).
     pub(super) older_nodes: BTreeMap<NodeId, u16>,
     pub(super) changed: Changed,
     pub(super) memory: MemoryUse,
@@ -81,27 +82,27 @@ pub(crate) struct ShardContext {
 }
 
 impl ShardContext {
-    /// Whether a node is known to lack what came with this version of the protocol between nodes.
+    /// Returns whether a node is known to use an inter-node protocol version below `version`.
     pub(super) fn is_older_than(&self, node: NodeId, version: u16) -> bool {
         self.older_nodes.get(&node).is_some_and(|own| *own < version)
     }
 
-    /// Whether the shard had reached its limit of producers when they were last counted, a second ago at most.
+    /// Returns whether the shard was at its producer limit at the last count, which is at most a second old.
     pub(super) fn has_all_producers(&self) -> bool {
         self.metrics.producers.get() >= self.limits.producers_max
     }
 
-    /// Counts and logs that a limit has rejected `count` requests or evicted as many entries.
+    /// Counts and logs that a limit has rejected `count` requests or evicted `count` entries.
     pub(super) fn limit_hit(&self, limit: Limit, count: usize) {
         self.metrics.limits.hit(limit, count, self.now.mono_ms);
     }
 
-    /// Answers a call.
+    /// Queues the reply to a call.
     pub(super) fn reply(&mut self, call: Call, reply: Reply) {
         self.out.replies.push((call, reply));
     }
 
-    /// Says something to the shard of a node that owns a partition; the node may be this one.
+    /// Sends a message to the shard that owns the partition on `node`, which may be this node.
     pub(super) fn tell(&mut self, node: NodeId, message: PeerMessage) {
         match &message {
             PeerMessage::Transaction { group, .. } | PeerMessage::Share { group, .. }
@@ -114,14 +115,14 @@ impl ShardContext {
         }
     }
 
-    /// Has a helper thread do a job; its end comes back as an event.
+    /// Runs a job on a helper thread. The result comes back as an event.
     pub(super) fn start_job(&mut self, owner: JobOwner, job: Job) {
         let id = JobId(self.number());
         self.jobs.insert(id, owner);
         self.out.jobs.push((id, job));
     }
 
-    /// A number that this shard has not used before.
+    /// Returns a number that this shard has not used before.
     pub(super) fn number(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number
@@ -131,26 +132,27 @@ impl ShardContext {
         self.timers.insert((at_ms, timer));
     }
 
-    /// The node cannot go on; the pump ends the process.
+    /// Reports a fatal error. The pump then terminates the process.
     pub(super) fn fail(&mut self, why: String) {
         self.out.fatal.get_or_insert(why);
     }
 
-    /// Has a request wait until an entry is applied.
+    /// Makes a request wait until an entry is applied.
     pub(super) fn wait_for(&mut self, group: RaftGroupId, waiter: Waiter) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             partition.wait_applied(waiter);
         }
     }
 
-    /// A batch was not taken, or may have been sent to another leader: the next one may come before it.
+    /// Records that a batch was rejected or may have been sent to another leader, so its successor may arrive
+    /// first.
     pub(super) fn expect_gaps(&mut self, group: RaftGroupId) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             partition.gaps.expect(self.now.mono_ms);
         }
     }
 
-    /// The term in which this replica leads the group and may serve.
+    /// Returns the current term if this replica leads the Raft group and may serve requests.
     pub(super) fn leading(&self, group: RaftGroupId) -> Result<Term, ProduceOutcome> {
         match self.driver.leadership(group) {
             Some(Leadership::Leader { term }) => Ok(term),
@@ -159,7 +161,7 @@ impl ShardContext {
         }
     }
 
-    /// A partition that this replica leads, and the term.
+    /// Returns the partition and the current term if this replica is the leader.
     pub(super) fn led(&self, group: RaftGroupId) -> Result<(&Partition, Term), ErrorCode> {
         let partition = self.partitions.get(&group).ok_or_else(|| self.absence(group))?;
         match self.driver.leadership(group) {
@@ -168,22 +170,22 @@ impl ShardContext {
         }
     }
 
-    /// Whether this replica leads a group and cannot be sure that it still does.
+    /// Returns whether this replica is the leader but has no recent quorum contact to confirm it.
     pub(super) fn lacks_contact(&self, group: RaftGroupId) -> bool {
         matches!(self.driver.leadership(group), Some(Leadership::Leader { .. }))
             && self.voter_count(group) > 1
             && !self.driver.has_quorum_contact(group, self.now.mono_ms)
     }
 
-    /// The answer to a producer that has not found the leader.
+    /// Returns the NOT_LEADER_OR_FOLLOWER outcome for a producer.
     pub(super) fn not_leader(&self, group: RaftGroupId) -> ProduceOutcome {
         let mut outcome = ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower);
         (outcome.leader, outcome.is_orphaned) = self.leader_elsewhere(group);
         outcome
     }
 
-    /// The leader as in [`Self::leader_hint`], and whether none has been known for longer than an election
-    /// takes: then this replica may be cut off, and other nodes know more.
+    /// Returns the leader as in [`Self::leader_hint`], and whether no leader has been known for longer than
+    /// an election takes. In that case this replica may be isolated, and other nodes have better information.
     pub(super) fn leader_elsewhere(&self, group: RaftGroupId) -> (Option<LeaderHint>, bool) {
         let hint = self.leader_hint(group);
         let since_ms = self.partitions.get(&group).and_then(|partition| partition.leaderless_since_ms);
@@ -192,7 +194,8 @@ impl ShardContext {
         (hint, hint.is_none() && is_long)
     }
 
-    /// The leader, as far as Raft or the metadata snapshot knows; none when the last known one is this node.
+    /// Returns the leader according to Raft or the metadata snapshot, or `None` if the last known leader is
+    /// this node.
     pub(super) fn leader_hint(&self, group: RaftGroupId) -> Option<LeaderHint> {
         if let Some(Leadership::Follower { leader, term }) = self.driver.leadership(group)
             && let Some(node) = self.node_of(group, leader)
@@ -203,7 +206,7 @@ impl ShardContext {
         (leader.node != self.node).then_some(LeaderHint { node: leader.node, epoch: leader.epoch })
     }
 
-    /// Why this shard has no such partition.
+    /// Returns the error code for a partition that this shard does not have.
     pub(super) fn absence(&self, group: RaftGroupId) -> ErrorCode {
         match self.damaged.contains_key(&group) {
             true => ErrorCode::KafkaStorageError,
@@ -211,15 +214,15 @@ impl ShardContext {
         }
     }
 
-    /// Whether the group takes no proposal of so many bytes now, but may soon: its leadership is on its way
-    /// to another replica, the new leader is not known yet, or too much of its log is not committed.
+    /// Returns whether the Raft group temporarily cannot accept a proposal of `bytes` bytes: a leadership
+    /// transfer is in progress, the new leader is not known yet, or too much of the log is uncommitted.
     pub(super) fn takes_no_proposals(&self, group: RaftGroupId, bytes: usize) -> bool {
         match self.driver.may_propose(group, bytes) {
             Err(ProposeError::Transferring | ProposeError::Full) => true,
             Err(ProposeError::NotLeader) => {
                 let leaderless = matches!(self.driver.leadership(group), Some(Leadership::Unknown { .. }));
-                // Where there are replicas in sync the loss has not been taken in yet: that comes with the
-                // turn.
+                // A non-empty ISR means that the loss of leadership has not been processed yet. That happens
+                // in the next step.
                 let expects = |partition: &Partition| {
                     self.now.mono_ms < partition.successor_until_ms || !partition.in_sync.nodes().is_empty()
                 };
@@ -233,10 +236,11 @@ impl ShardContext {
         self.driver.configuration(group).map_or(0, |configuration| configuration.voters.len())
     }
 
-    /// How many replicas acks=all wants in sync: `min.insync.replicas`, or all where there are fewer.
+    /// Returns how many in-sync replicas acks=all requires: `min.insync.replicas`, or all replicas if there
+    /// are fewer.
     ///
-    /// Of those that are being added each counts from when it votes, which is when it has caught up: a move
-    /// refuses nothing.
+    /// A replica that is being added counts only once it has caught up and become a voter, so a reassignment
+    /// never causes writes to be rejected.
     pub(super) fn in_sync_wanted(&self, group: RaftGroupId) -> usize {
         let Some(partition) = self.partitions.get(&group) else { return 0 };
         let configured = partition.config.min_insync_replicas as usize;
@@ -248,7 +252,8 @@ impl ShardContext {
         configured.min(placed.max(voter_count))
     }
 
-    /// A follower has answered: producers of its group may be waiting for more disks than the quorum's.
+    /// Records that a follower has responded. Produce requests may be waiting for more replicas than a
+    /// quorum.
     pub(super) fn follower_heard(&mut self, group: RaftGroupId) {
         if self.partitions.get(&group).is_some_and(|partition| !partition.lagging_waiters.is_empty()) {
             self.changed.progressed.insert(group);
@@ -261,14 +266,15 @@ impl ShardContext {
         members.iter().find(|member| member.peer == peer).map(|member| member.node)
     }
 
-    /// The node of a replica, if it is there: a link to it is up, and the replica is not gone.
+    /// Returns the node of a replica if the peer connection to it is up and the replica has not been
+    /// replaced.
     pub(super) fn reachable(&self, group: RaftGroupId, peer: PeerId) -> Option<NodeId> {
         let node = self.node_of(group, peer).filter(|node| self.nodes_up.contains(node))?;
         (!self.partitions.get(&group)?.gone.contains(&peer)).then_some(node)
     }
 
-    /// All replicas on a node. It has two of a partition while it is filled anew after it lost its disk: the
-    /// one that it had, and the one that comes.
+    /// Returns all replicas on a node. A node that lost its disk has two replicas of a partition while it is
+    /// refilled: the old one and its replacement.
     pub(super) fn replicas_on(&self, node: NodeId) -> Vec<(RaftGroupId, PeerId)> {
         let on_node = |(group, partition): (&RaftGroupId, &Partition)| {
             let group = *group;
@@ -278,15 +284,14 @@ impl ShardContext {
         self.partitions.iter().flat_map(on_node).collect()
     }
 
-    /// The partition as the metadata have it; none for the metadata group, or for one of which the topic is
-    /// gone.
+    /// Returns the partition's metadata, or `None` for the metadata Raft group or if the topic was deleted.
     pub(super) fn placement(&self, group: RaftGroupId) -> Option<&PartitionView> {
         let name = &self.partitions.get(&group)?.name;
         self.snapshot.partition(&name.topic_id, name.index)
     }
 
-    /// This node's replica of a partition, if the partition is this shard's. None while the cluster knows the
-    /// node by another data directory: the replicas that it lists are that one's.
+    /// Returns this node's replica of a partition, if this shard owns the partition. Returns `None` while the
+    /// node is registered with another data directory, because the listed replicas belong to that directory.
     pub(super) fn own_replica(&self, partition: &PartitionView) -> Option<PeerId> {
         if shard_of(partition.group, self.shard_count) != self.id || !self.is_registered(&self.snapshot) {
             return None;
@@ -294,24 +299,23 @@ impl ShardContext {
         partition.replica_on(self.node).map(|replica| replica.peer)
     }
 
-    /// Whether the cluster knows this node by the data directory that it has.
+    /// Returns whether this node is registered with its current data directory.
     pub(super) fn is_registered(&self, snapshot: &Snapshot) -> bool {
         let directory = uuid::Uuid::from_bytes(self.directory);
         snapshot.brokers.get(&self.node).is_some_and(|broker| broker.directory == directory)
     }
 
-    /// The placement of a partition has changed. New members on nodes that cannot be reached are not waited
-    /// for.
+    /// Applies a partition's new replica assignment. Raft does not wait for new members on unreachable nodes.
     pub(super) fn members_placed(&mut self, group: RaftGroupId, placed: Vec<Replica>) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
         let before = std::mem::replace(&mut partition.members, placed);
         self.tell_unreachable(group, &before);
     }
 
-    /// Tells Raft which members cannot be reached, of those that were not `known` before. A leader does not
-    /// wait for these before the group rests; a link that comes up says otherwise. The same holds for
-    /// replicas that were replaced: waiting for them would keep the group awake for as long as their
-    /// successors are being filled.
+    /// Reports to Raft the unreachable members that are not in `known`. A leader does not wait for them
+    /// before the Raft group becomes quiescent, until their peer connection comes up. Replaced replicas are
+    /// reported too, because waiting for them would keep the Raft group active for as long as their
+    /// replacements are catching up.
     pub(super) fn tell_unreachable(&mut self, group: RaftGroupId, known: &[Replica]) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
         let gone = gone_among(&partition.members);
@@ -325,8 +329,8 @@ impl ShardContext {
         }
     }
 
-    /// A message was not sent: Raft sends it again when the follower has answered, instead of at once and in
-    /// vain.
+    /// Reports an unsent message to Raft, so that Raft resends it after the follower responds instead of
+    /// immediately and in vain.
     pub(super) fn not_sent(&mut self, group: RaftGroupId, to: PeerId, kind: MessageType) {
         match kind {
             MessageType::MsgSnapshot => self.driver.report_snapshot(group, to, false),
@@ -335,7 +339,7 @@ impl ShardContext {
         }
     }
 
-    /// Proposes to delete everything below `before`. Gives the outcome where it is known at once.
+    /// Proposes to delete all records below `before`. Returns the outcome if it is known immediately.
     pub(super) fn propose_log_start(
         &mut self,
         group: RaftGroupId,
@@ -363,7 +367,8 @@ impl ShardContext {
         }
     }
 
-    /// Proposes a log start without waiting for it. [`crate::shard::partition::Partition::trimming`] is set.
+    /// Proposes a new log start without waiting for it. [`crate::shard::partition::Partition::trimming`] is
+    /// already set.
     pub(super) fn propose_trim(&mut self, group: RaftGroupId, start: KafkaOffset) {
         if is_planted(Bug::TrimmedAlone) && group != RaftGroupId::METADATA {
             return self.trim_alone(group, start);
@@ -376,7 +381,7 @@ impl ShardContext {
         }
     }
 
-    /// What [`Bug::TrimmedAlone`] does.
+    /// Implements the planted bug [`Bug::TrimmedAlone`].
     fn trim_alone(&mut self, group: RaftGroupId, start: KafkaOffset) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             partition.trimming = false;
@@ -384,14 +389,16 @@ impl ShardContext {
         }
     }
 
-    /// Whether requests are served as ever.
+    /// Returns whether requests are served normally.
     pub(super) fn serves(&self) -> bool {
         matches!(self.stopping, Stopping::No | Stopping::HandingOver)
     }
 
-    /// Whether files and segments are worked on; not any more once the last turn is on its way, unless the
-    /// WAL waits for it: others may still send what is to be durable here while another shard of the node
-    /// answers what it has in flight.
+    /// Returns whether background work on partition files and WAL segments continues.
+    ///
+    /// The work stops once the final WAL write of a shutdown has started, unless the WAL is waiting for a
+    /// segment to be released. Other nodes may still send entries that must become durable here while another
+    /// shard of this node completes its requests in flight.
     pub(super) fn works_on_files(&self) -> bool {
         self.serves() || self.stopping == Stopping::Draining || self.wal.waits_for_release()
     }

@@ -1,15 +1,15 @@
-//! New partitions come into being a few at a time.
+//! Creates new partitions a few at a time.
 //!
-//! A group is at its most expensive while it is young: it ticks, is elected, sends heartbeats until it may
-//! rest. A thousand at once take a shard longer than an election timeout; then leaders step down, groups
-//! never come to rest, and it gets no better. So a shard makes a bounded number in a turn, and begins others
-//! only as the young ones come to rest.
+//! A Raft group is most expensive while it is young: it ticks, holds an election, and sends heartbeats until
+//! it becomes quiescent. Starting a thousand at once takes a shard longer than an election timeout. Leaders
+//! then step down, the groups never become quiescent, and the shard does not recover. A shard therefore
+//! creates a bounded number per step, and creates more only as young groups become quiescent.
 //!
-//! The replica that stands for election first sets the pace: the others are made when they hear from it, or
-//! by themselves where little is going on, or when they have heard nothing for a while.
+//! The replica that campaigns first sets the pace. The other replicas are created when they receive a message
+//! from it, when the shard has few young groups, or after a timeout.
 //!
-//! Invariant: whatever was queued is made, unless its topic is gone by then. What is lost with the process is
-//! made at the start.
+//! Invariant: every queued partition is created, unless its topic has been deleted by then. If the process
+//! exits first, the partition is created at the next startup.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,44 +18,46 @@ use uuid::Uuid;
 
 use super::context::ShardContext;
 
-/// Made in one turn: some milliseconds.
+/// Maximum number of partitions created per step, which takes a few milliseconds.
 pub(super) const MADE_PER_TURN_MAX: usize = 64;
-/// Young groups of a shard beyond which no more are made unasked.
+/// Number of young Raft groups at which a shard creates further replicas only when a message arrives for
+/// them.
 const YOUNG_MAX: usize = 256;
-/// With so few young ones replicas do not wait for the one that stands first.
+/// Below this number of young Raft groups, replicas do not wait for the first candidate.
 const YOUNG_FEW: usize = 64;
-/// After this time a group is not young any more: one that is written to need not come to rest.
+/// Time after which a Raft group stops counting as young. One that receives writes may never become
+/// quiescent.
 const YOUNG_MS: u64 = 1_000;
-/// So long replicas wait for the one that stands first.
+/// Maximum time that a replica waits for a message from the first candidate before it is created anyway.
 const HEARD_WITHIN_MS: u64 = 1_000;
-/// How soon is looked again whether others may be made.
+/// Interval between checks whether more partitions may be created.
 const LOOK_AGAIN_MS: u64 = 10;
 
-/// A partition that is still to be made.
+/// A partition that is queued for creation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiting {
     pub(super) topic: Uuid,
     pub(super) number: i32,
-    /// This replica stands for election first.
+    /// Whether this replica campaigns first.
     pub(super) stands_first: bool,
     queued_at_ms: u64,
 }
 
-/// Partitions of this shard still to be made.
+/// The partitions of this shard that are queued for creation.
 #[derive(Debug, Default)]
 pub(super) struct PartitionCreation {
     waiting: BTreeMap<RaftGroupId, Waiting>,
-    /// Of these, the ones that stand first, in the order in which they came; those made meanwhile are passed
-    /// over.
+    /// The queued replicas that campaign first, in arrival order. Entries that were created in the meantime
+    /// are skipped.
     standing: VecDeque<RaftGroupId>,
-    /// The rest, as well.
+    /// The other queued replicas, also in arrival order.
     following: VecDeque<RaftGroupId>,
-    /// Groups that were made lately, and when.
+    /// Recently created Raft groups, with their creation times.
     young: VecDeque<(RaftGroupId, u64)>,
 }
 
 impl PartitionCreation {
-    /// Has a partition made soon.
+    /// Queues a partition for creation.
     pub(super) fn queue(
         &mut self,
         context: &ShardContext,
@@ -73,12 +75,13 @@ impl PartitionCreation {
         }
     }
 
-    /// Whether the group is still to be made.
+    /// Returns whether the Raft group is queued for creation.
     pub(super) fn is_waiting(&self, group: RaftGroupId) -> bool {
         self.waiting.contains_key(&group)
     }
 
-    /// Whether any is still to be made. Groups that have come to rest make room for others.
+    /// Returns whether any partition is queued. Also drops quiescent Raft groups from the young ones, so that
+    /// more can be created.
     pub(super) fn begin_turn(&mut self, context: &ShardContext) -> bool {
         if self.waiting.is_empty() {
             return false;
@@ -91,7 +94,7 @@ impl PartitionCreation {
         true
     }
 
-    /// The next one that may be made.
+    /// Returns the next partition that may be created.
     pub(super) fn next(&mut self, now_ms: u64) -> Option<RaftGroupId> {
         if self.young.len() >= YOUNG_MAX {
             return None;
@@ -109,17 +112,17 @@ impl PartitionCreation {
         if is_due { self.following.pop_front() } else { None }
     }
 
-    /// Takes a partition out of the queue, to be made now.
+    /// Removes a partition from the queue, so that the caller can create it now.
     pub(super) fn take(&mut self, group: RaftGroupId) -> Option<Waiting> {
         self.waiting.remove(&group)
     }
 
-    /// The group was made.
+    /// Records that the Raft group was created.
     pub(super) fn made(&mut self, group: RaftGroupId, now_ms: u64) {
         self.young.push_back((group, now_ms));
     }
 
-    /// When the next ones may be made.
+    /// Returns when to check the queue again.
     pub(super) fn due_ms(&self, now_ms: u64) -> Option<u64> {
         (!self.waiting.is_empty()).then_some(now_ms + LOOK_AGAIN_MS)
     }

@@ -1,7 +1,7 @@
-//! What happens to a shard and what it wants done: its events, jobs, timers and outputs, and its bounds.
+//! A shard's inputs and outputs: events, jobs, timers and outputs, plus its limits.
 //!
-//! Only data. [`super::Shard::handle`] takes events in, [`super::Shard::take_outputs`] gives what is to be
-//! carried out.
+//! Data types only. [`super::Shard::handle`] consumes events, and [`super::Shard::take_outputs`] returns the
+//! outputs to execute.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,97 +24,97 @@ use crate::metadata::state::Change;
 /// (rule 22).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// Milliseconds of a clock that never goes back.
+    /// Monotonic time in milliseconds.
     pub mono_ms: u64,
     /// Unix time in milliseconds.
     pub wall_ms: i64,
 }
 
-/// What happens to a shard.
+/// An input to a shard.
 #[derive(Debug)]
 pub enum Event {
-    /// A question from a connection of this node.
+    /// A request from a connection of this node.
     Request {
-        /// Where the answer goes.
+        /// The destination of the reply.
         call: Call,
-        /// The question.
+        /// The request.
         request: Request,
     },
-    /// The WAL turn with this number is on the disk.
+    /// The WAL write with this number is durable.
     TurnDurable(TurnNumber),
-    /// The disk does not take the WAL turn in flight for now. It is tried until it does.
+    /// The WAL write in flight failed with a transient error. It is retried until it succeeds.
     TurnRefused,
-    /// A job has ended.
+    /// A job has finished.
     JobDone(JobId, JobDone),
-    /// The metadata snapshot changed, and by what.
+    /// A new metadata snapshot, and the changes that led to it.
     Metadata(Arc<Snapshot>, Arc<[Change]>),
     /// A coordinator of this node needs the newest metadata (shard 0 only).
     AskMetadata(MetadataWait),
-    /// The metadata published last are those that a coordinator of this shard has asked for. False where the
-    /// metadata leader could not be asked.
+    /// The last published metadata is as recent as a coordinator of this shard requested. The flag is false
+    /// if the active controller could not be reached.
     MetadataKnown(MetadataWait, bool),
     /// Leaders changed on another shard (shard 0 only).
     Leaders(Vec<LeaderEvent>),
-    /// A shard of another node says something.
+    /// A message from a shard of another node.
     Peer {
-        /// The node.
+        /// The sending node.
         from: NodeId,
-        /// What it says.
+        /// The message.
         message: PeerMessage,
     },
-    /// A node that can be reached now runs an older chronik, which lacks some of what this one does. Comes
-    /// before [`Event::NodeUp`], with its version of the protocol between nodes.
+    /// A node that just became reachable runs an older chronik version, which lacks some features. Carries
+    /// the node's inter-node protocol version. Precedes [`Event::NodeUp`].
     OlderNode(NodeId, u16),
-    /// The number of shards of a node whose link has come up; comes before [`Event::NodeUp`].
+    /// The shard count of a node whose peer connection has come up. Precedes [`Event::NodeUp`].
     NodeShards(NodeId, u16),
-    /// A node can be reached now.
+    /// A node has become reachable.
     NodeUp(NodeId),
-    /// A node cannot be reached any more.
+    /// A node has become unreachable.
     NodeDown {
         /// The node.
         node: NodeId,
-        /// Its process is known to be gone, not only silent.
+        /// Whether its process is known to be down, rather than just unresponsive.
         refused: bool,
     },
-    /// A node says that this one was removed from the cluster (shard 0 only).
+    /// Another node reports that this node was removed from the cluster (shard 0 only).
     Expelled {
-        /// The node.
+        /// The reporting node.
         by: NodeId,
     },
-    /// A message of Raft found no room on the link to its node.
+    /// A Raft message was dropped because the peer connection could not queue it.
     Unsent {
-        /// The group.
+        /// The Raft group.
         group: RaftGroupId,
-        /// The replica that it was for.
+        /// The destination replica.
         to: PeerId,
-        /// What it was.
+        /// The message type.
         kind: MessageType,
     },
-    /// Stop: refuse what is new, answer what is in flight, write everything out.
+    /// Shut down: reject new requests, complete those in flight, and flush everything to disk.
     Stop,
 }
 
-/// Names a job of a shard; never used twice.
+/// Identifies a job within a shard. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobId(pub u64);
 
 /// Blocking work for a helper thread.
 #[derive(Debug)]
 pub enum Job {
-    /// On a partition's files.
+    /// Works on a partition's files.
     File(FileJob),
-    /// On the WAL's segments.
+    /// Works on the WAL's segments.
     Wal(WalJob),
     /// Creates the write cache.
     Cache(CacheJob),
-    /// On batches that have just come.
+    /// Decompresses and validates newly produced batches.
     Open(OpenJob),
     /// Measures the free space of a directory's file system.
     FreeSpace(PathBuf),
 }
 
 impl Job {
-    /// Does it. Blocks.
+    /// Runs the job. Blocks the calling thread.
     #[must_use]
     pub fn run(self, disk: &dyn Disk) -> JobDone {
         match self {
@@ -127,86 +127,92 @@ impl Job {
     }
 }
 
-/// What came of a [`Job`].
+/// The result of a [`Job`].
 #[derive(Debug)]
 pub enum JobDone {
-    /// Of a partition's files.
+    /// The result of a job on a partition's files.
     File(FileDone),
-    /// Of the WAL.
+    /// The result of a job on the WAL.
     Wal(std::io::Result<()>),
     /// The new write cache.
     Cache(std::io::Result<CacheFile>),
-    /// The batches, judged.
+    /// The batches with their validation results.
     Opened(Vec<Opened>),
     /// Free bytes, if the file system reports them.
     FreeSpace(Option<u64>),
 }
 
-/// What a shard wants done. Drained after each turn.
+/// The actions that the runtime must execute for a shard. Drained after each step.
 #[derive(Debug, Default)]
 pub struct Outputs {
-    /// Answers, to the shard of the connection that asked.
+    /// Replies, each for the shard whose connection sent the request.
     pub replies: Vec<(Call, Reply)>,
-    /// What other shards of this node (or this one) are to take in.
+    /// Events for shards of this node, possibly including this shard.
     pub messages: Vec<(ShardId, Event)>,
     /// Messages to other nodes, in order.
     pub peer: Vec<PeerOut>,
-    /// The WAL turn to write and sync. At most one is in flight.
+    /// The next WAL write. At most one is in flight.
     pub turn: Option<TurnWrite>,
     /// Jobs for the helper threads.
     pub jobs: Vec<(JobId, Job)>,
     /// A new metadata snapshot for all shards, and what changed (shard 0 only).
     pub publish: Option<(Arc<Snapshot>, Arc<[Change]>)>,
-    /// The node cannot go on: the process must end at once, without another write.
+    /// A fatal error. The process must exit immediately, without another write.
     pub fatal: Option<String>,
-    /// Evidence that the data directory is an outdated copy. The process must record it and end at once.
+    /// Evidence that the data directory is an outdated copy. The process must record it and exit immediately.
     pub outdated: Option<String>,
 }
 
-/// The bounds of a shard.
+/// The resource limits of a shard.
 #[derive(Clone, Debug)]
 pub struct ShardLimits {
     /// Election timeout and heartbeat interval.
     pub timing: RaftTiming,
-    /// Bytes of entries in memory (uncommitted, not yet written, and cached): the budget of rule 7. Neither
-    /// what this node leads nor what it follows takes more than three quarters (`memory.rs`).
+    /// Memory budget for entries (uncommitted, not yet written, and cached), in bytes: see rule 7. Leader
+    /// replicas and follower replicas may each use at most three quarters of it (`memory.rs`).
     pub tail_bytes_max: u64,
     /// Bytes of a partition that are written to its files in one job.
     pub write_behind_bytes: u64,
-    /// Applied entries reach the files at the latest after this time.
+    /// Maximum time before applied entries are written to the partition files.
     pub write_behind_age_ms: u64,
-    /// Most space that is preallocated in a file that large batches go to directly: a fraction of a second at
-    /// the disk's full speed.
+    /// Maximum space preallocated in a file for direct writes of large batches. The disk fills it in a
+    /// fraction of a second at full speed.
     pub ahead_bytes: u64,
     /// Limits of the node's pool of deleted segment files.
     pub segment_pool: PoolLimits,
-    /// After a fetch has read this many bytes of a segment, and as many follow, the next ones are read ahead.
+    /// Read-ahead starts after a fetch has read this many bytes of a segment, if at least as many remain.
     pub read_ahead_from_bytes: u64,
-    /// Free disk space of the whole node at which produce is rejected (`space.rs`); 0 for none.
+    /// Free disk space of the whole node at which produce requests are rejected (`space.rs`); 0 disables the
+    /// reserve.
     pub disk_reserve_bytes: u64,
-    /// Bytes of records in the fetches that wait or are being read; beyond it fetches return less.
+    /// Maximum record bytes in fetches that are waiting or being read. Above it, fetches return less data.
     pub fetch_bytes_max: u64,
-    /// Most memory for the keys of a round of compaction, whatever `log.cleaner.dedupe.buffer.size` allows.
+    /// Maximum memory for the keys of a compaction round, even if `log.cleaner.dedupe.buffer.size` allows
+    /// more.
     pub compaction_bytes_max: u64,
-    /// Bytes of WAL entries that a start keeps in memory; further committed ones go to partition files first.
+    /// Maximum bytes of WAL entries kept in memory during recovery. Committed entries beyond it are first
+    /// written to partition files.
     pub recovery_bytes_max: u64,
-    /// Requests that wait for something (produce, fetch, offsets); more are answered as unavailable.
+    /// Maximum number of pending requests (produce, fetch, offsets). Further requests are answered as
+    /// unavailable.
     pub pending_max: usize,
-    /// A coordinator writes its live state again when its partition has grown by this much, and by four times
-    /// that state.
+    /// A coordinator rewrites its live state when its partition has grown by this many bytes and by four
+    /// times the size of that state.
     pub coordinator_log_bytes: u64,
-    /// The metadata are written as an image, and the log before it is dropped, when the log has grown by this
-    /// much.
+    /// When the metadata log has grown by this many bytes, a metadata image is written and the log before it
+    /// is dropped.
     pub metadata_log_bytes: u64,
-    /// Size of the cluster metadata at which changes that add to it are rejected. A frame holds 102 MiB.
+    /// Size of the cluster metadata at which changes that enlarge it are rejected. A frame holds 102 MiB.
     pub metadata_bytes_max: u64,
-    /// Producers of all partitions together, at which new ones are rejected: about 3 GB of memory.
+    /// Total number of producers across all partitions at which new ones are rejected: about 3 GB of memory.
     pub producers_max: u64,
-    /// Aborted transactions in the retained log of a partition, at which new transactions are rejected: 96 MB.
+    /// Number of aborted transactions in a partition's retained log at which new transactions are rejected:
+    /// 96 MB.
     pub aborted_max: usize,
     /// A partition's producer state above this size is kept in a snapshot file instead of the WAL.
     pub producer_state_bytes_max: usize,
-    /// Bytes of batches after which a partition writes a producer snapshot: about what a restart replays.
+    /// Bytes of batches after which a partition writes a producer snapshot. A restart replays roughly this
+    /// much.
     pub producer_replay_bytes: u64,
 }
 
@@ -236,42 +242,42 @@ impl Default for ShardLimits {
     }
 }
 
-/// What a job is for.
+/// The purpose of a job, which determines the handler of its result.
 #[derive(Debug)]
 pub(crate) enum JobOwner {
     /// An append or sync of the partition's files.
     Files(RaftGroupId),
     /// A read for a fetch item.
     Fetch { fetch: u64, item: usize },
-    /// A search by time.
+    /// An offset lookup by timestamp.
     Offsets { request: u64, item: usize },
-    /// Entries in `low..high` for a follower that lags.
+    /// A read of the entries in `low..high` for a lagging follower.
     CatchUp { group: RaftGroupId, low: RaftIndex, high: RaftIndex },
     /// The replay of a coordinator's partition, from this offset on.
     Load(RaftGroupId, KafkaOffset),
-    /// A share group's window, by its number.
+    /// A read for the share group window with this number.
     Share(u64),
-    /// The WAL itself.
+    /// Work on the WAL or its write cache.
     Wal,
     /// A measurement of free disk space.
     Space,
-    /// Batches that are opened before they are proposed.
+    /// Decompression and validation of batches before they are proposed.
     Opening,
-    /// A read for the next fetch of a consumer, by its number.
+    /// The read-ahead with this number, for a consumer's next fetch.
     ReadAhead(u64),
-    /// Files that were dropped.
+    /// Deletion of dropped segment files.
     Deleted,
-    /// A step of the compaction of a partition.
+    /// One step of a partition's compaction.
     Compaction(RaftGroupId),
-    /// All files of a removed replica.
+    /// Deletion of all files of a removed replica.
     RemovedFiles(RaftGroupId),
 }
 
-/// A time at which something is due.
+/// The action to take when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     Produce(u64),
-    /// A coordinator has had its time to let a producer into a transaction.
+    /// The coordinator did not verify a producer's transaction in time.
     Admission(RaftGroupId, i64),
     Fetch(u64),
     /// A request has waited too long for the commit of batches that were acknowledged early.
@@ -282,24 +288,24 @@ pub(crate) enum Timer {
     /// Shard 0 runs its periodic tasks.
     Controller,
     Coordinator(RaftGroupId),
-    /// A share group's window, or a request that waits for some, by its number.
+    /// A deadline of the share group window or pending share request with this number.
     Share(u64),
-    /// Other nodes have had their time to tell high watermarks.
+    /// Other nodes did not report their high watermarks in time.
     Watermarks(u32),
-    /// Time to give leaderships back to the preferred replicas.
+    /// Transfer leaderships back to the preferred replicas.
     Balance,
-    /// Time for the next steps towards other placements.
+    /// Take the next steps of ongoing replica reassignments.
     Membership,
-    /// Time to read on for followers.
+    /// Continue reading entries for lagging followers.
     CatchUp,
-    /// Leaders that a client wants are asked for again, or given up.
+    /// Retry or time out the leader elections that a client requested.
     Election(u64),
-    /// Time to look at transfers of leadership.
+    /// Check the leadership transfers in progress.
     Transfers,
-    /// Time to look at which replicas are in sync.
+    /// Recheck which replicas are in sync.
     InSync,
-    /// A replica that is throttled may catch up further.
+    /// A throttled replica may continue to catch up.
     Throttle,
-    /// Time to look at what only time changes: expired segments, producers, renamed files.
+    /// Run time-based cleanup: expired segments, expired producers, renamed files.
     Periodic,
 }

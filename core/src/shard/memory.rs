@@ -1,50 +1,52 @@
-//! How much may come in: what clients produce here, and what leaders on other nodes send
-//! (core/docs/safety.md, rules 4, 5 and 7).
+//! Admission control for memory: limits the batches that clients produce here and the entries that leaders on
+//! other nodes send (core/docs/safety.md, rules 4, 5 and 7).
 //!
-//! Both share one budget, [`super::ShardLimits::tail_bytes_max`], of which neither takes more than three
-//! quarters: a node whose clients fill its memory still follows the leaders on other nodes, which wait for
-//! its acknowledgements, and the other way round. What does not fit waits with the client (produce), or with
+//! Both share one budget, [`super::ShardLimits::tail_bytes_max`], and neither may use more than three
+//! quarters of it. A node whose clients fill its memory therefore still follows leaders on other nodes, which
+//! wait for its acknowledgements, and vice versa. Data that does not fit waits at the client (produce) or at
 //! the leader (`chronik_raft::driver::Room`), which sends it again.
 //!
-//! A batch larger than half the budget may exceed it, one at a time (`passes_beyond`).
+//! A batch larger than half the budget may exceed the budget, one batch at a time (`passes_beyond`).
 //!
-//! Never refused: entries of the metadata group from its leader, heartbeats, votes, snapshots. All are small.
-//! What coordinators and the controller write needs room like a produced batch, but see `has_room_for_plan`.
+//! Entries from the leader of the metadata quorum, heartbeats, votes and snapshots are small and are never
+//! rejected. Writes by coordinators and the controller count against the budget like produced batches, but
+//! see `has_room_for_plan`.
 //!
-//! **Nothing gets stuck.** What is in memory waits either for this node's disk, or for others to commit it.
-//! As long as anything waits for the disk there is no more than the budget; when the disk has done its part,
-//! memory is freed. When nothing does, memory is full of entries that lack a quorum, which may be lacking
-//! just because other nodes are full likewise: then one entry is let in beyond the budget, whatever its
-//! group; when that one is on disk, and no sooner, another.
+//! **No deadlock.** An entry in memory waits either for this node's disk or for other replicas to commit it.
+//! While any entry waits for the disk, the budget is enforced, because memory is freed when the disk catches
+//! up. Otherwise memory is full of entries that lack a quorum, possibly only because the other nodes are full
+//! too. In that case one entry of any Raft group is accepted beyond the budget. The next one is accepted only
+//! after that entry is on disk.
 
 use chronik_raft::driver::Room;
 
 use super::context::ShardContext;
 
-/// Leaders are told that there is room again when it is this part of the budget: not for every batch written.
+/// Leaders are told to resume sending when the budget divided by this number is free, rather than after every
+/// batch written.
 const ROOM_AGAIN_PART: u64 = 8;
 
-/// What the parts of the shard have in memory beside the logs' tails, and how the disk keeps up. Each part
-/// notes its own.
+/// Memory that the shard's components hold outside the partition tails, and the state of partition file
+/// writes. Each component updates its own fields.
 #[derive(Debug, Default)]
 pub(super) struct MemoryUse {
-    /// Bytes proposed since Raft was last asked what is ready: neither the WAL nor the tails count them yet.
+    /// Bytes proposed since Raft's ready state was last polled. Neither the WAL nor the tails count them yet.
     pub(super) proposed_bytes: u64,
     /// Bytes of produced batches that wait before they are proposed (`clients/waiting_batches.rs`).
     pub(super) held_bytes: u64,
-    /// Bytes of produced batches that a helper thread reads first, and of those behind them
+    /// Bytes of produced batches that a helper thread is validating, and of the batches queued behind them
     /// (`clients/opening.rs`).
     pub(super) opening_bytes: u64,
-    /// Bytes of entries that came for groups still to be made (`replication/messages.rs`).
+    /// Bytes of entries received for Raft groups that have not been created yet (`replication/messages.rs`).
     pub(super) early_bytes: u64,
-    /// Partition files are written, or are to be (`storage/write_behind.rs`).
+    /// Whether writes to partition files are in progress or due (`storage/write_behind.rs`).
     pub(super) files_are_busy: bool,
-    /// The disk had no room for a partition's files.
+    /// Whether a write to a partition's files found the disk full.
     pub(super) files_are_full: bool,
 }
 
 impl ShardContext {
-    /// Whether so many bytes may be proposed.
+    /// Returns whether `bytes` more bytes may be proposed.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
         let led = self.driver.led_bytes() as u64 + self.unfollowed_bytes();
@@ -56,8 +58,8 @@ impl ShardContext {
         (fits || self.passes_beyond(bytes, in_memory)) && has_wal_room
     }
 
-    /// Whether the controller may propose so many bytes. A WAL that is pinned by damage gets no room but by a plan of
-    /// the controller, so none waits for that.
+    /// Returns whether the controller may propose `bytes` more bytes. A WAL that is retained after corruption
+    /// can be freed only by a metadata change, so the controller does not wait for space in that case.
     pub(super) fn has_room_for_plan(&self, bytes: u64) -> bool {
         self.has_room(bytes) || (self.wal.is_pinned() && !self.wal.disk_is_full())
     }
@@ -66,7 +68,7 @@ impl ShardContext {
         self.wal.disk_is_full() || self.memory.files_are_full
     }
 
-    /// What may come in from leaders on other nodes, of so many bytes that do.
+    /// Returns how much of `wanted` bytes this shard can accept from leaders on other nodes.
     pub(super) fn room_to_follow(&self, wanted: u64) -> Room {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
         let followed = in_memory - self.driver.led_bytes() as u64 - self.unfollowed_bytes();
@@ -77,26 +79,27 @@ impl ShardContext {
         while bytes > 0 && !self.has_wal_room(bytes) {
             bytes /= 2;
         }
-        // A quiet WAL that cut every append short would never see the load that makes it grow.
+        // If a WAL in low-traffic mode shortened every append, it would never see the load that makes it
+        // grow.
         if (bytes == 0 && wanted > 0 && space > 0) || (bytes < allowed && self.wal.is_quiet()) {
             self.wal.hurry();
         }
-        // Whatever its size, one entry passes where there is room for a large one.
+        // One entry of any size is accepted whenever an oversized batch would be.
         let passes_beyond =
             !self.disk_is_full() && self.passes_beyond(budget, in_memory) && self.has_wal_room(1);
         let takes_one = passes_beyond || !(self.waits_for_disk() || self.wal.is_overdrawn());
         Room { bytes, takes_one: takes_one && space > 0 }
     }
 
-    /// Whether so many bytes may exceed the budget. What is larger than half of it would hardly ever find the
-    /// rest empty: files leave up to a quarter in memory as a cache. So it need not fit, as long as the
-    /// others keep to their half.
+    /// Returns whether a batch of `bytes` bytes may exceed the budget. A batch larger than half the budget
+    /// would rarely fit, because up to a quarter of the budget stays in memory as a cache after it is written
+    /// to files. Such a batch is accepted as long as everything else uses at most half the budget.
     fn passes_beyond(&self, bytes: u64, in_memory: u64) -> bool {
         let half = self.limits.tail_bytes_max / 2;
         bytes > half && in_memory <= half
     }
 
-    /// Tells the leaders that were told to send no more that they may, once there is room worth the while.
+    /// Tells paused leaders to resume sending once enough of the budget is free.
     pub(super) fn let_leaders_send(&mut self) {
         if self.driver.is_short() {
             let wanted = self.limits.tail_bytes_max / ROOM_AGAIN_PART;
@@ -107,7 +110,8 @@ impl ShardContext {
         }
     }
 
-    /// Bytes of entries in memory, those on their way into the log and into groups still to come among them.
+    /// Returns the bytes of entries in memory, including those not yet appended and those for Raft groups not
+    /// yet created.
     fn memory_bytes(&self) -> u64 {
         self.driver.tail_bytes() as u64
             + self.driver.taken_bytes() as u64
@@ -115,7 +119,7 @@ impl ShardContext {
             + self.unfollowed_bytes()
     }
 
-    /// Of these, what clients have sent and no tail counts yet.
+    /// Returns the bytes in memory that clients have sent and that no tail counts yet.
     fn unfollowed_bytes(&self) -> u64 {
         let memory = &self.memory;
         memory.proposed_bytes + memory.held_bytes + memory.opening_bytes
@@ -127,7 +131,7 @@ impl ShardContext {
         self.wal.has_room(usize::try_from(unseen + bytes).unwrap_or(usize::MAX))
     }
 
-    /// Whether there is anything in memory that only this node's disk keeps there.
+    /// Returns whether any data in memory is waiting only for this node's disk.
     fn waits_for_disk(&self) -> bool {
         self.driver.awaits_turn()
             || self.memory.proposed_bytes > 0
@@ -136,7 +140,7 @@ impl ShardContext {
     }
 }
 
-/// What of the budget is for entries that this node leads, or for those that it follows.
+/// Returns the part of the budget that leader replicas, or follower replicas, may use.
 fn share(budget: u64) -> u64 {
     budget - budget / 4
 }

@@ -1,9 +1,9 @@
-//! What travels between shards: requests to the shard that owns a partition, and its replies.
+//! Messages between shards: requests to the shard that owns a partition, and its replies.
 //!
-//! A connection's shard decodes a Kafka request, cuts it into one slice for each owning shard and sends these
-//! by mailbox; the owner answers each slice once. Record bytes travel as `BytesMut`/`Bytes`: a reference
-//! count moves, never the bytes. A slice names partitions by their Raft group, which the sender took from the
-//! metadata snapshot.
+//! A connection's shard decodes a Kafka request, splits it into one part (a "slice") per owning shard, and
+//! sends the parts through the mailboxes. The owner replies to each part once. Record bytes are passed as
+//! `BytesMut`/`Bytes`, so they are reference-counted and never copied. A part identifies partitions by their
+//! Raft group, which the sender looked up in the metadata snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,57 +25,58 @@ use crate::coordinator::share::ShareMessage;
 use crate::coordinator::transaction::{ProducerEpoch, TransactionAnswer, TransactionRequest};
 use crate::coordinator::{GroupRequest, GroupResponse};
 
-/// Where the answer to a request goes: the shard that asked, and its number for the question.
+/// The destination of a reply: the requesting shard and its id for the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Call {
-    /// The shard that waits.
+    /// The shard that waits for the reply.
     pub origin: ShardId,
-    /// Its own number for this question, never used twice.
+    /// That shard's id for the request. Never reused.
     pub id: u64,
 }
 
 /// A message in a shard's mailbox, from a shard of this node.
 #[derive(Debug)]
 pub enum Message {
-    /// Something happened to the shard.
+    /// An event for the shard.
     Event(Event),
-    /// The answer to a question that this shard's connections asked.
+    /// The reply to a request from one of this shard's connections.
     Reply {
-        /// The number that this shard gave the question.
+        /// The id that this shard gave the request.
         id: u64,
-        /// The answer.
+        /// The reply.
         reply: Reply,
     },
 }
 
-/// What shards of different nodes say to each other. Lost with the link that carries it, never reordered on
-/// one.
+/// A message between shards of different nodes. It can be lost if its peer connection fails, but is never
+/// reordered within a connection.
 #[derive(Clone, Debug)]
 pub enum PeerMessage {
-    /// A message of a Raft group, to the shard that owns the group there.
+    /// A Raft message, for the shard that owns the Raft group on the receiving node.
     Raft {
-        /// The group.
+        /// The Raft group.
         group: RaftGroupId,
         /// The message, from one peer id to another.
         message: chronik_raft::eraftpb::Message,
     },
-    /// Heartbeats and their answers, of many groups at once; the edge cuts them by owning shard of the
-    /// receiver.
+    /// Heartbeats and heartbeat responses of many Raft groups. The runtime splits the list by the receiver's
+    /// owning shard.
     Heartbeats(Vec<(RaftGroupId, chronik_raft::eraftpb::Message)>),
-    /// Leaders, told by the node that leads (shard 0 to shard 0).
+    /// Leader changes, reported by the leader's node (shard 0 to shard 0).
     Leaders(Vec<LeaderEvent>),
     /// A replica of a compacted partition tells its leader that it is compacted up to an offset.
     Compacted {
-        /// The group.
+        /// The Raft group.
         group: RaftGroupId,
         /// The replica.
         peer: PeerId,
         /// Below this offset each key has one record at most.
         up_to: KafkaOffset,
     },
-    /// Followers' reports to their leaders; the edge cuts them by owning shard of the receiver.
+    /// Followers' write cache reports to their leaders. The runtime splits the list by the receiver's owning
+    /// shard.
     Cached(Vec<CacheReport>),
-    /// The sender's disk is low on space; to every shard, and repeated while it lasts.
+    /// The sender's disk is low on space. Sent to every shard, and repeated while the condition lasts.
     DiskLow,
     /// A leader's committed log start, to a follower that lags and is low on disk space.
     LogStart {
@@ -84,37 +85,38 @@ pub enum PeerMessage {
         /// Records below this offset are deleted.
         offset: KafkaOffset,
     },
-    /// What a partition's leader and the coordinator of a transaction say to each other.
+    /// A message between a partition leader and a transaction coordinator.
     Transaction {
-        /// The partition that it is for: a coordinator's, or one that takes part.
+        /// The target partition: the coordinator's partition, or one that is part of the transaction.
         group: RaftGroupId,
-        /// What is said.
+        /// The message.
         message: TransactionMessage,
     },
-    /// About the state of a share group.
+    /// A message about the state of a share group.
     Share {
-        /// The partition that it is for.
+        /// The target partition.
         group: RaftGroupId,
-        /// The question or the answer.
+        /// The request or the response.
         message: ShareMessage,
     },
-    /// A question to the other node's shard 0, in the form of `metadata::forward`.
+    /// A request to the other node's shard 0, encoded as defined in `metadata::forward`.
     Ask {
-        /// The asking node's number for it.
+        /// The sender's id for the request.
         id: u64,
-        /// The question.
+        /// The encoded request.
         body: Bytes,
     },
-    /// The answer to an [`PeerMessage::Ask`].
+    /// The response to a [`PeerMessage::Ask`].
     Answer {
-        /// The number that the asking node gave.
+        /// The id from the request.
         id: u64,
-        /// The answer.
+        /// The encoded response.
         body: Bytes,
     },
 }
 
-/// A follower holds its log up to an entry on disk or in its write cache (core/docs/safety.md, rule 33).
+/// A follower's report that it has its log up to an entry, on disk or in its write cache
+/// (core/docs/safety.md, rule 33).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheReport {
     /// The partition's Raft group.
@@ -127,33 +129,33 @@ pub struct CacheReport {
     pub term: Term,
 }
 
-/// What the leader of a partition and the coordinator of a transaction say to each other. An answer may be
-/// lost; each question may be asked again.
+/// A message between a partition leader and a transaction coordinator. A response may be lost, so every
+/// request is safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionMessage {
-    /// To the coordinator: may the producer write to this partition?
+    /// Asks the coordinator whether the producer may write to this partition (transaction verification).
     MayBegin(Candidate),
-    /// The answer, to the leader.
+    /// The coordinator's response to `MayBegin`.
     Begin {
         /// The producer.
         producer_id: i64,
-        /// The number of the question.
+        /// The id of the request.
         number: u64,
-        /// NONE when it may.
+        /// NONE if the producer may write.
         error: ErrorCode,
     },
-    /// To the leader: write a marker.
+    /// Asks the partition leader to write a transaction marker.
     End {
         /// The partition of the coordinator.
         coordinator: RaftGroupId,
-        /// The marker. Its partition is the one that this message is for.
+        /// The marker. Its partition is the target of this message.
         order: MarkerItem,
-        /// To answer with.
+        /// An opaque value to return in the response.
         token: u64,
     },
-    /// The answer, to the coordinator.
+    /// The partition leader's response to `End`.
     Ended {
-        /// As it was given.
+        /// The token from the request.
         token: u64,
         /// NONE when the marker is committed.
         error: ErrorCode,
@@ -165,7 +167,7 @@ pub enum TransactionMessage {
 pub struct Candidate {
     /// The partition.
     pub group: RaftGroupId,
-    /// The leader's number for the question.
+    /// The leader's id for the request.
     pub number: u64,
     /// The transactional id.
     pub id: Arc<str>,
@@ -173,92 +175,94 @@ pub struct Candidate {
     pub producer: ProducerEpoch,
     /// The partition's topic.
     pub topic: Arc<str>,
-    /// Its number.
+    /// The partition index.
     pub partition: i32,
-    /// Whether the partition is to take part from now on; else it must have been added before.
+    /// Whether to add the partition to the transaction. If false, it must have been added already.
     pub adds: bool,
 }
 
-/// The end of a producer's transaction in one partition.
+/// A marker that ends a producer's transaction in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MarkerItem {
-    /// The partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
     /// The producer.
     pub producer: ProducerEpoch,
-    /// How it ends.
+    /// Commit or abort, with the coordinator epoch.
     pub marker: Marker,
-    /// From 2 on the epoch is above that of the records.
+    /// The transaction version. From version 2, the marker's producer epoch is higher than that of the
+    /// records.
     pub version: i16,
 }
 
-/// A message on its way to another node.
+/// An outgoing message to another node.
 #[derive(Clone, Debug)]
 pub struct PeerOut {
     /// The receiver.
     pub node: NodeId,
-    /// What is said.
+    /// The message.
     pub message: PeerMessage,
 }
 
-/// A partition has a leader.
+/// A report of a partition's current leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderEvent {
     /// The topic's id.
     pub topic_id: Uuid,
-    /// The partition's number.
+    /// The partition index.
     pub partition: i32,
-    /// The term in which it leads.
+    /// The leader's term.
     pub term: Term,
     /// The leader.
     pub leader: NodeId,
-    /// The replicas in sync, where the leader itself says so.
+    /// The ISR. Present only if the report comes from the leader itself.
     pub in_sync: Option<Arc<[NodeId]>>,
 }
 
-/// A question to the shard that owns what it is about.
+/// A request to the shard that owns the partitions or state concerned.
 #[derive(Debug)]
 pub enum Request {
     /// Append batches.
     Produce(ProduceSlice),
     /// Read batches, waiting for them if there are too few.
     Fetch(FetchSlice),
-    /// As [`Request::Fetch`], by a client that says where it is (KIP-392): it may be sent to a replica
-    /// nearby, and a replica that does not lead serves it as well.
+    /// Like [`Request::Fetch`], from a client that sends its rack (KIP-392). The client may be redirected to
+    /// a nearby replica, and followers serve the request too.
     FetchFrom {
-        /// What is read.
+        /// The partitions to read.
         slice: FetchSlice,
         /// The client's rack; not empty.
         rack: Arc<str>,
     },
-    /// Answer the fetch with this number now, with whatever there is.
+    /// Complete a waiting fetch immediately, with the data that is available.
     FetchNow {
         /// The call of the fetch.
         fetch: Call,
     },
-    /// Look up offsets by time or by name.
+    /// Look up offsets by timestamp, or special offsets such as earliest and latest.
     ListOffsets(Vec<OffsetQuery>),
-    /// Where an epoch ended (KIP-320).
+    /// Look up the end offsets of leader epochs (KIP-320).
     EpochEnd(Vec<EpochQuery>),
-    /// Who writes to these partitions.
+    /// Describe the producers of these partitions.
     Producers(Vec<RaftGroupId>),
     /// Move log starts forward.
     DeleteRecords {
-        /// What to delete up to where.
+        /// The partitions, each with the offset to delete up to.
         items: Vec<DeleteItem>,
         /// How long to wait for the commit.
         timeout_ms: u32,
     },
-    /// Hand a group's leadership over, to this node or to the preferred replica; to the shard that leads it.
+    /// Transfer a Raft group's leadership to a given node or to the preferred replica. Sent to the shard that
+    /// leads the group.
     TransferLeader {
-        /// The group.
+        /// The Raft group.
         group: RaftGroupId,
-        /// The new leader; none for the replica that placement names first.
+        /// The new leader; `None` for the first replica in the assignment.
         to: Option<NodeId>,
     },
-    /// Bring these leaders about, wherever the partitions are led now; shard 0 only.
+    /// Elect these leaders, whichever nodes currently lead the partitions; shard 0 only.
     Elect {
-        /// The leaders wanted.
+        /// The requested leaders.
         elections: Vec<Election>,
         /// How long the client waits.
         timeout_ms: u32,
@@ -272,9 +276,9 @@ pub enum Request {
         /// The request.
         request: Box<GroupRequest>,
     },
-    /// The same for every coordinator of the shard (ListGroups).
+    /// A group request for every group coordinator of the shard (ListGroups).
     GroupAll(Box<GroupRequest>),
-    /// Of a member of a share group, to the leaders of its partitions.
+    /// A request from a share group member to the leaders of its partitions.
     Share(Box<ShareRequest>),
     /// A request to the transaction coordinator of this `__transaction_state` partition.
     Transaction {
@@ -283,9 +287,9 @@ pub enum Request {
         /// The request.
         request: Box<TransactionRequest>,
     },
-    /// The same for every transaction coordinator of the shard (ListTransactions).
+    /// A request for every transaction coordinator of the shard (ListTransactions).
     TransactionAll(Box<TransactionRequest>),
-    /// Write markers.
+    /// Write transaction markers.
     Markers(Vec<MarkerItem>),
     /// A change of metadata; shard 0 only.
     Controller {
@@ -296,66 +300,67 @@ pub enum Request {
     },
     /// A new producer id; shard 0 only.
     ProducerId,
-    /// The high watermarks of partitions that other nodes lead, by topic id and number; shard 0 only.
+    /// The high watermarks of partitions that other nodes lead, by topic id and partition index; shard 0
+    /// only.
     Watermarks(Vec<(Uuid, i32)>),
 }
 
 impl Request {
-    /// Whether only shard 0 can serve it.
+    /// Returns whether only shard 0 can serve this request.
     #[must_use]
     pub fn is_for_controller(&self) -> bool {
         matches!(self, Self::Elect { .. } | Self::Controller { .. } | Self::ProducerId | Self::Watermarks(_))
     }
 }
 
-/// The answer to a [`Request`].
+/// The reply to a [`Request`].
 #[derive(Debug)]
 pub enum Reply {
     /// One outcome for each item of the slice, in the slice's order.
     Produce(Vec<ProduceOutcome>),
     /// One outcome for each item of the slice, in the slice's order.
     Fetch(Vec<FetchOutcome>),
-    /// In the order of the questions.
+    /// One offset for each query, in request order.
     Offsets(Vec<OffsetAnswer>),
-    /// In the order of the questions.
+    /// One epoch end offset for each query, in request order.
     EpochEnds(Vec<EpochAnswer>),
-    /// In the order of the groups.
+    /// The producers of each partition, in request order.
     Producers(Vec<Result<Vec<ProducerView>, ErrorCode>>),
-    /// In the order of the items: the low watermark, or why not.
+    /// The low watermark or an error for each item, in request order.
     Deleted(Vec<Result<KafkaOffset, ErrorCode>>),
-    /// The other replica leads now, or why it does not: NOT_LEADER_OR_FOLLOWER, ELECTION_NOT_NEEDED,
+    /// The result of a leadership transfer. Possible errors: NOT_LEADER_OR_FOLLOWER, ELECTION_NOT_NEEDED,
     /// PREFERRED_LEADER_NOT_AVAILABLE.
     Transferred(Result<(), ErrorCode>),
-    /// The elections that have not come about in time.
+    /// The elections that did not complete in time.
     Elected(Vec<Election>),
-    /// Every partition of the shard.
+    /// The size of every partition of the shard.
     Sizes(Vec<PartitionSize>),
-    /// A coordinator's answer.
+    /// A group coordinator's response.
     Group(Box<GroupResponse>),
-    /// Every coordinator's answer.
+    /// The responses of all group coordinators of the shard.
     GroupAll(Vec<GroupResponse>),
-    /// To [`Request::Share`]: one for each item.
+    /// The reply to [`Request::Share`]: one delivery for each item.
     Share(Vec<Delivery>),
-    /// A transaction coordinator's answer.
+    /// A transaction coordinator's response.
     Transaction(Box<TransactionAnswer>),
-    /// Every transaction coordinator's answer.
+    /// The responses of all transaction coordinators of the shard.
     TransactionAll(Vec<TransactionAnswer>),
-    /// In the order of the markers.
+    /// One error code for each marker, in request order.
     Markers(Vec<ErrorCode>),
-    /// The metadata leader's answer.
+    /// The active controller's response.
     Controller(Box<ControllerReply>),
-    /// A producer id that was never given before.
+    /// A producer id that has never been assigned before.
     ProducerId(Result<i64, ErrorCode>),
-    /// In the order of the partitions; none where no leader has told it in time.
+    /// The high watermark of each partition, in request order; `None` if no leader reported it in time.
     Watermarks(Vec<Option<KafkaOffset>>),
-    /// The shard cannot answer: it is full or stopping. Retriable.
+    /// The shard cannot serve the request because it is overloaded or shutting down. Retriable.
     Unavailable,
 }
 
-/// What a produce request asks for before it is answered.
+/// The durability that a produce request requires before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
-    /// No answer at all.
+    /// No response is sent.
     None,
     /// On the leader's disk.
     Leader,
@@ -366,22 +371,22 @@ pub enum Acks {
 /// The batches of one produce request that one shard owns.
 #[derive(Debug)]
 pub struct ProduceSlice {
-    /// When the outcomes are due.
+    /// The required acknowledgement level.
     pub acks: Acks,
-    /// Kafka's `timeout.ms`: after it, whatever is not committed is answered REQUEST_TIMED_OUT.
+    /// Kafka's `timeout.ms`. Batches that are not committed by then get REQUEST_TIMED_OUT.
     pub timeout_ms: u32,
-    /// At most one for each partition.
+    /// At most one item per partition.
     pub items: Vec<ProduceItem>,
 }
 
 /// One batch for one partition.
 #[derive(Debug)]
 pub struct ProduceItem {
-    /// The partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
     /// The batch as it came from the client.
     pub records: BytesMut,
-    /// How far its header can be believed.
+    /// Whether the batch header's maximum timestamp can be trusted.
     pub header: HeaderTrust,
     /// The transaction that the batch is in.
     pub transaction: Option<Arc<ProduceTransaction>>,
@@ -392,27 +397,27 @@ pub struct ProduceItem {
 pub struct ProduceTransaction {
     /// The transactional id.
     pub id: Arc<str>,
-    /// The client leaves it to the partition's leader to add the partition (KIP-890).
+    /// Whether the client relies on the partition leader to add the partition to the transaction (KIP-890).
     pub adds: bool,
-    /// The client knows TRANSACTION_ABORTABLE.
+    /// Whether the client supports TRANSACTION_ABORTABLE.
     pub knows_abortable: bool,
 }
 
-/// Whether the greatest timestamp that a batch's header names is that of its records.
+/// Whether the maximum timestamp in a batch's header is known to match its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderTrust {
-    /// Not known: the client may write another one.
+    /// Unknown: the client may write a wrong value.
     Claimed,
-    /// The client is one that writes the right one.
+    /// The client is known to write the correct value.
     Known,
-    /// The batch has been opened, and its header put right.
+    /// The batch has been decompressed and validated, and its header corrected.
     Checked,
 }
 
-/// What became of a [`ProduceItem`].
+/// The result of a [`ProduceItem`].
 #[derive(Clone, Debug)]
 pub struct ProduceOutcome {
-    /// NONE when the batch is as durable as was asked.
+    /// NONE when the batch is as durable as requested.
     pub error: ErrorCode,
     /// The first record's offset; −1 with an error.
     pub base_offset: KafkaOffset,
@@ -420,18 +425,18 @@ pub struct ProduceOutcome {
     pub log_append_time_ms: i64,
     /// The log start offset; −1 where not known.
     pub log_start_offset: KafkaOffset,
-    /// Indexes of the records that were refused, with the reason (INVALID_RECORD).
+    /// Indexes of the rejected records, with the reason (INVALID_RECORD).
     pub record_errors: Vec<(i32, String)>,
-    /// For people: why it was refused.
+    /// A human-readable reason for the rejection.
     pub message: Option<String>,
     /// With NOT_LEADER_OR_FOLLOWER: the leader, as far as this node knows (KIP-951).
     pub leader: Option<LeaderHint>,
-    /// With NOT_LEADER_OR_FOLLOWER: this node has known of no leader for a while.
+    /// With NOT_LEADER_OR_FOLLOWER: whether this node has not known any leader for a while.
     pub is_orphaned: bool,
 }
 
 impl ProduceOutcome {
-    /// A refusal.
+    /// Creates an outcome that rejects the batch with `error`.
     #[must_use]
     pub fn refused(error: ErrorCode) -> Self {
         Self {
@@ -447,12 +452,12 @@ impl ProduceOutcome {
     }
 }
 
-/// The leader of a partition, as a client is told.
+/// A partition's leader, as reported to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderHint {
     /// The leader's node; −1 for none.
     pub node: NodeId,
-    /// Its epoch; −1 when not known.
+    /// The leader epoch; −1 if unknown.
     pub epoch: LeaderEpoch,
 }
 
@@ -465,14 +470,14 @@ pub enum Isolation {
     ReadCommitted,
 }
 
-/// What the shards of one fetch request have found for it together, so that a request over several shards is
-/// answered when a request over one would be. Each shard adds its own part only; the one that sees enough
-/// answers.
+/// The total bytes that all shards have found for one fetch request, so that a request that spans several
+/// shards completes at the same point as a request on one shard. Each shard updates only its own
+/// contribution, and the shard that sees the total reach the minimum replies.
 #[derive(Clone, Debug, Default)]
 pub struct FoundElsewhere(Arc<AtomicU64>);
 
 impl FoundElsewhere {
-    /// One shard has found `after` bytes where it had `before`. Gives what all have.
+    /// Changes one shard's contribution from `before` to `after` bytes, and returns the new total.
     pub(crate) fn change(&self, before: u64, after: u64) -> u64 {
         let change = after.wrapping_sub(before);
         self.0.fetch_add(change, Ordering::AcqRel).wrapping_add(change)
@@ -482,39 +487,40 @@ impl FoundElsewhere {
 /// The partitions of one fetch request that one shard owns.
 #[derive(Clone, Debug)]
 pub struct FetchSlice {
-    /// Answer once this many bytes are there to be read (or an error, or the deadline).
+    /// Reply once this many bytes are available, on an error, or at the deadline.
     pub min_bytes: u32,
-    /// At most this many bytes in all; the first batch of the first non-empty partition always fits.
+    /// Maximum total bytes. The first batch of the first non-empty partition is returned even if it is
+    /// larger.
     pub max_bytes: u32,
     /// How long to wait for `min_bytes`.
     pub max_wait_ms: u32,
-    /// Which records may be seen.
+    /// The isolation level.
     pub isolation: Isolation,
-    /// In the request's order.
+    /// The partitions, in request order.
     pub items: Vec<FetchItem>,
-    /// Where other shards read for the same request.
+    /// The shared byte count, if other shards read for the same request.
     pub elsewhere: Option<FoundElsewhere>,
 }
 
 /// One partition of a fetch.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchItem {
-    /// The partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// Where to read from.
+    /// The offset to read from.
     pub offset: KafkaOffset,
-    /// At most this many bytes of this partition.
+    /// Maximum bytes to return for this partition.
     pub max_bytes: u32,
-    /// The epoch that the client believes in; −1 for none (KIP-320).
+    /// The leader epoch known to the client; −1 for none (KIP-320).
     pub current_epoch: LeaderEpoch,
     /// The epoch of the last record that the client has; −1 for none (KIP-595).
     pub last_fetched_epoch: LeaderEpoch,
 }
 
-/// What a fetch of one partition gives.
+/// The result of fetching one partition.
 #[derive(Clone, Debug)]
 pub struct FetchOutcome {
-    /// NONE, or why there is nothing.
+    /// NONE, or the reason that no records are returned.
     pub error: ErrorCode,
     /// The high watermark; −1 with an error.
     pub high_watermark: KafkaOffset,
@@ -524,20 +530,21 @@ pub struct FetchOutcome {
     pub log_start_offset: KafkaOffset,
     /// Whole batches, uncopied.
     pub records: Vec<Bytes>,
-    /// For a reader of committed records: the aborted transactions among them.
+    /// For `read_committed` consumers: the aborted transactions that overlap the records.
     pub aborted: Vec<AbortedTransaction>,
-    /// Where the client's log left this one (KIP-320): the epoch and its end offset here.
+    /// The point where the client's log diverges from this one (KIP-320): the epoch and its end offset in
+    /// this log.
     pub diverging: Option<(LeaderEpoch, KafkaOffset)>,
-    /// With NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH.
+    /// With NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH: the leader, if known.
     pub leader: Option<LeaderHint>,
-    /// With NOT_LEADER_OR_FOLLOWER: this node has known of no leader for a while.
+    /// With NOT_LEADER_OR_FOLLOWER: whether this node has not known any leader for a while.
     pub is_orphaned: bool,
-    /// Where this client had better read from (KIP-392).
+    /// The preferred read replica for this client (KIP-392).
     pub preferred: Option<NodeId>,
 }
 
 impl FetchOutcome {
-    /// A refusal.
+    /// Creates an outcome that rejects the fetch with `error`.
     #[must_use]
     pub fn refused(error: ErrorCode) -> Self {
         let none = KafkaOffset(-1);
@@ -555,13 +562,13 @@ impl FetchOutcome {
         }
     }
 
-    /// Bytes of records in it.
+    /// Returns the size of the records, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
     }
 
-    /// Leaves out aborted transactions that begin behind the records.
+    /// Removes the aborted transactions that begin after the last returned record.
     pub fn leave_later_aborted(&mut self) {
         if self.aborted.is_empty() {
             return;
@@ -572,67 +579,67 @@ impl FetchOutcome {
     }
 }
 
-/// A ListOffsets question.
+/// One partition of a ListOffsets request.
 #[derive(Clone, Copy, Debug)]
 pub struct OffsetQuery {
-    /// The partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
     /// A Unix time in ms, or one of Kafka's special negative values.
     pub timestamp: i64,
-    /// The epoch that the client believes in; −1 for none.
+    /// The leader epoch known to the client; −1 for none.
     pub current_epoch: LeaderEpoch,
-    /// Which end is asked for.
+    /// The isolation level, which selects the high watermark or the last stable offset as the end.
     pub isolation: Isolation,
 }
 
-/// The answer to an [`OffsetQuery`]; offset and timestamp are −1 when nothing matches.
+/// The result of an [`OffsetQuery`]; offset and timestamp are −1 when nothing matches.
 #[derive(Clone, Copy, Debug)]
 pub struct OffsetAnswer {
-    /// NONE, or why there is no answer.
+    /// NONE, or the reason that the lookup failed.
     pub error: ErrorCode,
     /// The offset found.
     pub offset: KafkaOffset,
-    /// The timestamp of the record there, where one was looked for.
+    /// The timestamp of the record at `offset`, for lookups by timestamp.
     pub timestamp: i64,
-    /// The epoch of the record there; −1 where not known.
+    /// The leader epoch of the record at `offset`; −1 if unknown.
     pub epoch: LeaderEpoch,
 }
 
-/// An OffsetForLeaderEpoch question.
+/// One partition of an OffsetForLeaderEpoch request.
 #[derive(Clone, Copy, Debug)]
 pub struct EpochQuery {
-    /// The partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// The epoch that the client believes in; −1 for none.
+    /// The leader epoch known to the client; −1 for none.
     pub current_epoch: LeaderEpoch,
-    /// The epoch whose end is asked for.
+    /// The epoch whose end offset is requested.
     pub epoch: LeaderEpoch,
 }
 
-/// The answer to an [`EpochQuery`].
+/// The result of an [`EpochQuery`].
 #[derive(Clone, Copy, Debug)]
 pub struct EpochAnswer {
-    /// NONE, or why there is no answer.
+    /// NONE, or the reason that the lookup failed.
     pub error: ErrorCode,
-    /// The largest epoch at or below the one asked for; −1 for none.
+    /// The largest epoch at or below the requested one; −1 for none.
     pub epoch: LeaderEpoch,
-    /// Where it ended; −1 for none.
+    /// The end offset of that epoch; −1 for none.
     pub end_offset: KafkaOffset,
 }
 
 /// One partition of DeleteRecords.
 #[derive(Clone, Copy, Debug)]
 pub struct DeleteItem {
-    /// The partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// Delete what lies below; −1 for the high watermark.
+    /// Delete the records below this offset; −1 for the high watermark.
     pub before: KafkaOffset,
 }
 
-/// How much a partition holds.
+/// The size and offsets of a partition.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionSize {
-    /// The partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
     /// Bytes of its log, in files and in memory.
     pub bytes: u64,
@@ -642,6 +649,6 @@ pub struct PartitionSize {
     pub log_start_offset: KafkaOffset,
     /// Its high watermark.
     pub high_watermark: KafkaOffset,
-    /// Segment files.
+    /// Number of segments.
     pub segment_count: u32,
 }

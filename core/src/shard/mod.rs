@@ -1,33 +1,34 @@
 //! One shard: a set of partitions with their Raft groups and one WAL, as a pure state machine.
 //!
-//! `(event, now) → outputs`. A [`Shard`] reads no clock, opens no file and knows no socket: `crate::runtime`
-//! feeds it events and carries out what it puts into [`Outputs`]. The simulator under `tests/` runs the very
-//! same struct.
+//! `(event, now) → outputs`. A [`Shard`] reads no clock and uses no files or sockets: `crate::runtime` feeds
+//! it events and executes its [`Outputs`]. The simulator under `tests/` runs the same struct.
 //!
-//! # Its parts
-//! | part | what it keeps |
+//! # Components
+//! | component | responsibility |
 //! |---|---|
-//! | `clients/` | requests under way: produce, fetch, offsets |
-//! | `replication/` | messages, members, in-sync sets, leader transfers |
-//! | `storage/` | partition files, retention, the end of the WAL |
-//! | `coordinators/` | consumer groups and transactions on the partitions that are led here |
-//! | `shares/` | which member of a share group has which records of the partitions that are led here |
-//! | `creation.rs` | new partitions, a few at a time |
-//! | `watermarks.rs` | shard 0 only: questions to leaders on other nodes, for the lag of groups |
-//! | `controller/` | shard 0 only: the metadata group |
+//! | `clients/` | pending requests: produce, fetch, offsets |
+//! | `replication/` | Raft messages, membership, ISRs, leadership transfers |
+//! | `storage/` | partition files, retention, WAL recycling |
+//! | `coordinators/` | consumer groups and transactions on the partitions that this shard leads |
+//! | `shares/` | records acquired by share group members on the partitions that this shard leads |
+//! | `creation.rs` | creating new partitions, a few at a time |
+//! | `watermarks.rs` | shard 0 only: high watermark requests to leaders on other nodes, for group lag |
+//! | `controller/` | shard 0 only: the metadata quorum |
 //!
-//! 1. The fields of a part are private to its folder.
-//! 2. A part does not call another part. It returns what others have to do, or notes what they have to know
-//!    in the [`context`](context::ShardContext), which all share.
-//! 3. Only [`Shard`] calls parts: in this file, one event after the other; in `turn.rs`, in the order of a
-//!    turn; in `topics.rs`, where partitions come and go; in `caching.rs` and `stop.rs`.
+//! 1. The fields of a component are private to its folder.
+//! 2. A component never calls another. It returns the work that others must do, or records what they need to
+//!    know in the shared [`context`](context::ShardContext).
+//! 3. Only [`Shard`] calls components: in this file for each event, in `turn.rs` in the fixed order of a
+//!    shard step, in `topics.rs` when partitions are created or deleted, and in `caching.rs` and `stop.rs`.
 //!
-//! `partition/` is one replica above Raft and beside its files, `open/` the way from a crash to a running
-//! shard, `message.rs` what shards say to each other, `report.rs` what the admin endpoint is told.
+//! `partition/` holds the state of one replica, between Raft and the partition's files. `open/` recovers a
+//! shard at startup. `message.rs` defines the messages between shards, and `report.rs` the reports for the
+//! admin endpoint.
 //!
 //! # Invariants
-//! Every change of a partition happens here, on its owner; no batch is acknowledged before the WAL write
-//! that holds it is durable, except on topics with `write.caching` (rule 33); every pending request has a deadline.
+//! A partition changes only on the shard that owns it. No batch is acknowledged before the WAL write that
+//! holds it is durable, except on topics with `write.caching` (rule 33). Every pending request has a
+//! deadline.
 
 mod caching;
 pub(crate) mod clients;
@@ -90,19 +91,21 @@ pub struct Shard {
     watermarks: WatermarkQueries,
     creation: PartitionCreation,
     caching: Caching,
-    /// On shard 0: the metadata group.
+    /// The controller, which runs the metadata quorum. Shard 0 only.
     controller: Option<ControllerHost>,
-    /// For member ids: another one at each start.
+    /// Seed for member ids. Different at each startup.
     start_seed: u64,
-    /// Closing marks that the stop has put.
+    /// Number of closing marks written to the WAL during shutdown.
     closings: u32,
 }
 
 impl Shard {
-    /// Takes in one event. What it leads to is in [`Shard::take_outputs`] after the next [`Shard::turn`].
+    /// Handles one event. Its effects are available from [`Shard::take_outputs`] after the next
+    /// [`Shard::turn`].
     pub fn handle(&mut self, event: Event, now: Now) {
         self.context.now = now;
-        // Before anything is served: a leader that has slept steps down first (core/docs/safety.md, rule 22).
+        // Tick before serving anything, so that a leader that was suspended steps down first
+        // (core/docs/safety.md, rule 22).
         self.context.driver.tick(now.mono_ms);
         match event {
             Event::Request { call, request } => self.request(call, request),
@@ -141,15 +144,16 @@ impl Shard {
         }
     }
 
-    /// Answers a heartbeat at rest between two turns, and needs none for it. Without an answer nothing has changed, and
-    /// the heartbeat is to come as an event.
+    /// Answers the heartbeat of a stable group between two shard steps, without running a step. If this
+    /// returns `None`, nothing has changed and the caller must submit the heartbeat as an event.
     pub fn renew(
         &mut self,
         partition: RaftGroupId,
         renewal: &Renewal<'_>,
         now_ms: u64,
     ) -> Option<ModernResponse> {
-        // No tick is made up for here, but a leader that has slept has no contact (core/docs/safety.md, rule 22).
+        // Missed ticks are not replayed here, but a leader that was suspended has no quorum contact
+        // (core/docs/safety.md, rule 22).
         let is_sure = self.context.driver.has_quorum_contact(partition, now_ms);
         if !self.context.serves() || !is_sure {
             return None;
@@ -226,7 +230,7 @@ impl Shard {
         }
     }
 
-    /// Hands a request to the coordinator of its group, once its transaction is known there.
+    /// Passes a request to its group coordinator, after its transaction, if any, has been verified.
     fn group_request(&mut self, call: Call, partition: RaftGroupId, request: Box<GroupRequest>) {
         let admitted = self.clients.admit_offsets(&mut self.context, call, partition, request);
         if let Some(request) = admitted {
@@ -240,14 +244,14 @@ impl Shard {
         self.ask_for(wait);
     }
 
-    /// A coordinator waits for newer metadata.
+    /// Requests newer metadata if a coordinator is waiting for it.
     fn ask_for(&mut self, wait: Option<MetadataWait>) {
         if let Some(wait) = wait {
             self.ask_for_metadata(wait);
         }
     }
 
-    /// The leader of a partition and the coordinator of a transaction talk.
+    /// Handles a message between a partition leader and a transaction coordinator.
     fn transaction_message(&mut self, from: NodeId, group: RaftGroupId, message: TransactionMessage) {
         match message {
             TransactionMessage::MayBegin(candidate) => {
@@ -272,7 +276,8 @@ impl Shard {
         }
     }
 
-    /// The coordinator of a share group, that of one of its states, and the leader of its partition talk.
+    /// Handles a message between a share group's coordinator, its share state coordinator and the partition
+    /// leader.
     fn share_message(&mut self, from: NodeId, group: RaftGroupId, message: ShareMessage) {
         let context = &mut self.context;
         match (message.is_answer, message.operation) {
@@ -287,7 +292,7 @@ impl Shard {
         }
     }
 
-    /// A shard of another node has sent a message.
+    /// Handles a message from a shard of another node.
     fn peer_message(&mut self, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Raft { group, message } => self.raft_message(from, group, message),
@@ -333,21 +338,22 @@ impl Shard {
         self.replication.step(&mut self.context, from, group, message);
     }
 
-    /// The metadata have named all groups up to `newest`: takes in what came for them before.
+    /// Called when the metadata contains all Raft groups up to `newest`. Delivers the messages that arrived
+    /// for them earlier.
     pub(super) fn groups_known(&mut self, newest: RaftGroupId) {
         for (from, group, message) in self.replication.take_early(&mut self.context, newest) {
             self.raft_message(from, group, message);
         }
     }
 
-    /// A node can be reached now.
+    /// Handles a node becoming reachable.
     fn node_up(&mut self, node: NodeId) {
         self.replication.node_up(&mut self.context, node);
         self.storage.tell_compacted_again();
         self.on_controller(|controller, context| controller.reachable_changed(context, node, true, false));
     }
 
-    /// A node cannot be reached any more. `refused` says that its process is known to be gone.
+    /// Handles a node becoming unreachable. `refused` means that its process is known to be down.
     fn node_down(&mut self, node: NodeId, refused: bool) {
         self.replication.node_down(&mut self.context, node, refused);
         self.on_controller(|controller, context| controller.reachable_changed(context, node, false, refused));
@@ -384,11 +390,11 @@ impl Shard {
                 self.storage.compaction_stepped(&mut self.context, group, done);
             }
             (JobOwner::RemovedFiles(group), JobDone::File(done)) => self.removed_files_done(group, done),
-            (owner, done) => unreachable!("a job of {owner:?} ended as {done:?}"),
+            (owner, done) => unreachable!("a job of {owner:?} returned the mismatched result {done:?}"),
         }
     }
 
-    /// What the shard wants done since the last call.
+    /// Takes the outputs produced since the last call.
     pub fn take_outputs(&mut self) -> Outputs {
         std::mem::take(&mut self.context.out)
     }
@@ -405,36 +411,37 @@ impl Shard {
         self.context.store.cache.clone()
     }
 
-    /// Bytes of entries in memory: what [`ShardLimits::tail_bytes_max`] bounds.
+    /// Returns the bytes of entries in memory, which [`ShardLimits::tail_bytes_max`] limits.
     #[must_use]
     pub fn tail_bytes(&self) -> usize {
         self.context.driver.tail_bytes()
     }
 
-    /// Its Raft groups, for the simulator to watch.
+    /// Returns the Raft driver, for inspection by the simulator.
     #[must_use]
     pub fn driver(&self) -> &Driver {
         &self.context.driver
     }
 
-    /// Where it counts.
+    /// Returns the shard's metrics.
     #[must_use]
     pub fn metrics(&self) -> &Arc<ShardMetrics> {
         &self.context.metrics
     }
 
-    /// Whether requests are served as ever; not so once a stop has handed over what is led here.
+    /// Returns whether requests are served normally. False once a shutdown has transferred this shard's
+    /// leaderships.
     #[must_use]
     pub fn serves(&self) -> bool {
         self.context.serves()
     }
 
-    /// How many groups a turn may visit.
+    /// Sets the maximum number of Raft groups that a step may visit.
     pub fn set_visits_max(&mut self, visits_max: usize) {
         self.context.driver.set_visits_max(visits_max);
     }
 
-    /// Its replicas, for the simulator to watch.
+    /// Returns the shard's replicas, for inspection by the simulator.
     #[must_use]
     pub fn partitions(&self) -> &BTreeMap<RaftGroupId, Partition> {
         &self.context.partitions

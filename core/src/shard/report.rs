@@ -1,8 +1,8 @@
-//! What a shard tells the admin endpoint: figures copied out between two turns, bounded by what was asked
-//! for.
+//! Shard reports for the admin endpoint: values copied out between two shard steps, limited to the requested
+//! scope.
 //!
-//! Pure: [`Shard::report`] only reads. The admin thread asks by mailbox (`Mail::Inspect`) and waits; the
-//! shard never does.
+//! [`Shard::report`] only reads. The admin thread sends its request through the mailbox (`Mail::Inspect`) and
+//! waits. The shard never waits.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -18,97 +18,98 @@ use crate::coordinator::report::GroupReport;
 use crate::coordinator::transaction::{TransactionFigures, TransactionView};
 use crate::shard::partition::{Partition, PartitionName};
 
-/// A question of the admin endpoint, and where its answer goes.
+/// The admin endpoint's request for a shard report.
 #[derive(Debug)]
 pub struct Inquiry {
-    /// What is asked for beside the totals.
+    /// The details requested in addition to the totals.
     pub scope: ReportScope,
-    /// Where the report goes; sending to it never blocks.
+    /// The channel for the report. Sending never blocks.
     pub answer: mpsc::Sender<ShardReport>,
 }
 
-/// What a report holds beside the totals.
+/// The details that a report includes in addition to the totals.
 #[derive(Clone, Debug, Default)]
 pub struct ReportScope {
-    /// Which partitions.
+    /// The page of partitions to include.
     pub partitions: Option<PartitionPage>,
-    /// Which consumer groups.
+    /// The page of consumer groups to include.
     pub groups: Option<GroupPage>,
-    /// Which transactional ids.
+    /// The page of transactional ids to include.
     pub transactions: Option<TransactionPage>,
 }
 
-/// Transactional ids in their order.
+/// A page of transactional ids, in sorted order.
 #[derive(Clone, Debug)]
 pub struct TransactionPage {
-    /// Only those after this one.
+    /// The page starts after this transactional id.
     pub after: Option<String>,
-    /// At most so many.
+    /// Maximum number of transactional ids.
     pub limit: usize,
 }
 
-/// Partitions in the order of their Raft groups.
+/// A page of partitions, ordered by Raft group id.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionPage {
-    /// Only those after this one.
+    /// The page starts after this Raft group.
     pub after: Option<RaftGroupId>,
-    /// At most so many.
+    /// Maximum number of partitions.
     pub limit: usize,
 }
 
-/// Consumer groups in the order of their ids.
+/// A page of consumer groups, ordered by group id.
 #[derive(Clone, Debug)]
 pub struct GroupPage {
-    /// Only those after this one.
+    /// The page starts after this group id.
     pub after: Option<String>,
-    /// At most so many.
+    /// Maximum number of consumer groups.
     pub limit: usize,
-    /// At most so many committed offsets, over all of them.
+    /// Maximum total number of committed offsets across the page.
     pub offsets_max: usize,
 }
 
-/// The answer to an [`Inquiry`].
+/// The reply to an [`Inquiry`].
 #[derive(Clone, Debug)]
 pub struct ShardReport {
     /// The shard.
     pub shard: ShardId,
-    /// The figures of the whole shard.
+    /// Totals for the whole shard.
     pub totals: Totals,
-    /// On shard 0, why this node has no part in a cluster, or none any more.
+    /// Shard 0 only: the reason that this node cannot join a cluster or is no longer a member.
     pub obstacle: Option<String>,
-    /// Partitions whose log has lost something, with the reason.
+    /// Partitions whose log is corrupt, with the reason.
     pub damaged: Vec<(RaftGroupId, String)>,
-    /// Shard 0 only: the metadata group, and the nodes that can be reached.
+    /// Shard 0 only: the state of the metadata quorum, and the reachable nodes.
     pub metadata: Option<MetadataReport>,
-    /// The links that this shard has dialled. The pump fills them in: they are not the shard's.
+    /// This shard's outgoing peer connections. Filled in by the pump, which owns them.
     pub links: Vec<LinkReport>,
-    /// What came in from other nodes. The pump's, too.
+    /// Frame counts for traffic from other nodes. Also filled in by the pump.
     pub incoming: IncomingReport,
-    /// The page of partitions that was asked for.
+    /// The requested page of partitions.
     pub partitions: Vec<PartitionReport>,
-    /// The page of groups that was asked for, in no order across coordinators.
+    /// The requested page of consumer groups, not sorted across coordinators.
     pub groups: Vec<GroupReport>,
-    /// The page of transactional ids that was asked for, in no order across coordinators.
+    /// The requested page of transactional ids, not sorted across coordinators.
     pub transactions: Vec<TransactionView>,
-    /// Every partition's high watermark, by group; only when groups were asked for: their lag needs it.
+    /// Every partition's high watermark, by Raft group. Included only with consumer groups, to compute their
+    /// lag.
     pub high_watermarks: Vec<(RaftGroupId, KafkaOffset)>,
 }
 
-/// The metadata group as this node sees it.
+/// The metadata quorum as this node sees it.
 #[derive(Clone, Debug)]
 pub struct MetadataReport {
-    /// Its standing here.
+    /// The Raft state of this node's replica.
     pub raft: RaftReport,
     /// The nodes that this one can reach.
     pub nodes_up: Vec<NodeId>,
-    /// This node does not vote yet, or the member that it replaces still counts.
+    /// Whether this node is not yet a voter, or the member that it replaces is still in the quorum.
     pub is_joining: bool,
 }
 
-/// How one replica of a Raft group stands.
+/// The state of one replica of a Raft group.
 #[derive(Clone, Debug)]
 pub struct RaftReport {
-    /// `leader`, `elected`, `follower`, `unknown`; `absent` where the group is not here.
+    /// `leader`, `elected`, `follower` or `unknown`; `absent` if this shard does not have the Raft group.
     pub role: &'static str,
     /// The leader, as far as this replica knows.
     pub leader: Option<NodeId>,
@@ -120,74 +121,74 @@ pub struct RaftReport {
     pub applied: RaftIndex,
     /// The last entry of the log.
     pub last: RaftIndex,
-    /// At rest: nothing is in flight and no clock runs.
+    /// Whether the Raft group is quiescent: nothing is in flight and no timer runs.
     pub is_resting: bool,
-    /// The members as the leader sees them; empty where this replica does not lead.
+    /// The members as the leader sees them; empty unless this replica is the leader.
     pub members: Vec<MemberReport>,
 }
 
-/// One member of a group as its leader sees it.
+/// One member of a Raft group as its leader sees it.
 #[derive(Clone, Debug)]
 pub struct MemberReport {
     /// Its node, if known.
     pub node: Option<NodeId>,
     /// Its Raft id.
     pub peer: PeerId,
-    /// It votes; else it is being filled.
+    /// Whether the member is a voter. Otherwise it is a learner that is catching up.
     pub is_voter: bool,
-    /// Entries that it is behind.
+    /// Number of entries by which the member lags.
     pub lag: u64,
 }
 
-/// A link to another node.
+/// The state of a peer connection to another node.
 #[derive(Clone, Debug)]
 pub struct LinkReport {
     /// The node.
     pub node: NodeId,
-    /// It is up.
+    /// Whether the connection is up.
     pub is_up: bool,
     /// Frames and bytes that wait to be sent.
     pub waiting: (usize, usize),
-    /// Frames handed to the socket since the start.
+    /// Frames written to the socket since startup.
     pub sent_frames: u64,
-    /// Frames lost or refused since the start.
+    /// Frames lost or rejected since startup.
     pub dropped_frames: u64,
-    /// Times that it came up.
+    /// Number of times the connection was established.
     pub connections: u64,
 }
 
-/// What came in from other nodes.
+/// Frame counts for traffic from other nodes, and for unsent frames.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IncomingReport {
-    /// Frames delivered since the start.
+    /// Frames delivered since startup.
     pub frames: u64,
-    /// Frames dropped since the start: malformed, or for a shard that is not here.
+    /// Frames dropped since startup because they were malformed or addressed to a shard that does not exist.
     pub dropped_frames: u64,
-    /// Frames that had no link to go by since the start.
+    /// Frames not sent since startup because the peer connection was down or full.
     pub unsent_frames: u64,
 }
 
-/// Figures of a whole shard.
+/// Totals for a whole shard.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
-    /// Replicas here, the metadata group's excepted.
+    /// Replicas on this shard, excluding that of the metadata quorum.
     pub partitions: usize,
-    /// Of these, led here.
+    /// Partitions that this shard leads.
     pub leaders: usize,
-    /// Of these, without a leader, and the damaged ones.
+    /// Partitions on this shard that have no leader or are corrupt.
     pub offline: usize,
-    /// Led here with fewer members in sync than there are replicas.
+    /// Partitions led by this shard whose ISR is smaller than their replica count.
     pub under_replicated: usize,
-    /// Led here with fewer members in sync than acks=all wants: `min.insync.replicas`, or all where there are
-    /// fewer.
+    /// Partitions led by this shard whose ISR is smaller than acks=all requires: `min.insync.replicas`, or
+    /// all replicas if there are fewer.
     pub under_min_isr: usize,
-    /// Led here with just as many members in sync as acks=all wants.
+    /// Partitions led by this shard whose ISR is exactly as large as acks=all requires.
     pub at_min_isr: usize,
-    /// Replicas here that are being moved, as far as their leader is here.
+    /// Partitions led by this shard that are being reassigned.
     pub moving: usize,
-    /// Replicas here whose groups are at rest.
+    /// Replicas on this shard whose Raft groups are quiescent.
     pub resting: usize,
-    /// Of all groups, since the start.
+    /// Counters of all Raft groups since startup.
     pub raft: DriverCounters,
     /// Bytes of entries in memory.
     pub tail_bytes: u64,
@@ -195,25 +196,25 @@ pub struct Totals {
     pub log_bytes: u64,
     /// Bytes of the WAL that a restart would read.
     pub wal_used_bytes: u64,
-    /// Bytes of frames that no WAL turn has taken yet.
+    /// Bytes of frames that are not yet part of a WAL write.
     pub wal_pending_bytes: u64,
-    /// Produce slices whose batches are on their way.
+    /// Pending produce requests (this shard's parts of them).
     pub produces: usize,
-    /// Produce slices that wait for room.
+    /// Pending produce requests that wait for memory or WAL space.
     pub stalled: usize,
     /// Fetches that wait for records or are being read.
     pub fetches: usize,
-    /// Jobs with the helper threads.
+    /// Jobs queued for or running on the helper threads.
     pub jobs: usize,
     /// Consumer groups by state.
     pub group_states: BTreeMap<&'static str, usize>,
     /// Coordinators that are still reading their partition.
     pub coordinators_loading: usize,
-    /// Share groups in the partitions that are led here.
+    /// Share group statistics for the partitions that this shard leads.
     pub shares: ShareFigures,
-    /// Transactions whose coordinator is here.
+    /// Statistics of the transactions that this shard coordinates.
     pub transactions: TransactionFigures,
-    /// Open transactions in partitions led here, counted once for each.
+    /// Open transactions in the partitions that this shard leads, counted once per partition.
     pub open_in_partitions: usize,
 }
 
@@ -226,9 +227,9 @@ pub struct PartitionReport {
     pub group: RaftGroupId,
     /// The shard that owns it.
     pub shard: ShardId,
-    /// Its Raft group here.
+    /// The Raft state of this replica.
     pub raft: RaftReport,
-    /// Where its log starts for clients.
+    /// The log start offset visible to clients.
     pub log_start: KafkaOffset,
     /// End of the committed log.
     pub high_watermark: KafkaOffset,
@@ -236,22 +237,22 @@ pub struct PartitionReport {
     pub log_end: KafkaOffset,
     /// Bytes of its log, in files and not yet in files.
     pub bytes: u64,
-    /// Segment files.
+    /// Number of segments.
     pub segment_count: usize,
-    /// How many replicas it has.
+    /// Number of replicas.
     pub replica_count: usize,
-    /// Which are in sync, as the leader knows; empty where this replica does not lead.
+    /// The ISR; empty unless this replica is the leader.
     pub in_sync: Vec<NodeId>,
 }
 
-/// How well a partition that is led here is replicated.
+/// The replica count and ISR of a partition that this shard leads.
 struct InSync {
     replica_count: usize,
     nodes: Vec<NodeId>,
 }
 
 impl Shard {
-    /// The figures of now.
+    /// Returns a report of the shard's current state.
     #[must_use]
     pub fn report(&self, scope: &ReportScope) -> ShardReport {
         let page = scope.partitions.iter().flat_map(|page| {
@@ -392,11 +393,11 @@ impl Shard {
         view.is_some_and(crate::metadata::snapshot::PartitionView::is_reassigning)
     }
 
-    /// The members in sync of a partition that is led here.
+    /// Returns the ISR of a partition that this shard leads.
     fn in_sync_of(&self, partition: &Partition) -> InSync {
         let Some(view) = self.context.snapshot.partition(&partition.name.topic_id, partition.name.index)
         else {
-            // The metadata group, or a topic that is going away: this replica is all that is known.
+            // For the metadata Raft group or a topic that is being deleted, this is the only known replica.
             return InSync { replica_count: 1, nodes: vec![self.context.node] };
         };
         if let [only] = &*view.replicas {

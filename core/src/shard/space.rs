@@ -1,17 +1,18 @@
-//! Free disk space, as one shard knows it: stops produce while deletions still fit (core/docs/safety.md, rule 5).
-//! Part of the [`ShardContext`].
+//! Tracks free disk space for one shard, and stops produce requests while there is still space for deletions
+//! (core/docs/safety.md, rule 5). Part of the [`ShardContext`].
 //!
 //! | free space | this node |
 //! |---|---|
 //! | above the reserve | accepts records; each shard up to its share of the space above the reserve |
 //! | within the reserve | rejects produce, reports `DiskLow` to the other nodes, and still follows its leaders |
-//! | within the last quarter of the reserve | as a follower takes no batch, only the entries that are not batches |
+//! | within the last quarter of the reserve | as a follower, accepts only entries that are not batches |
 //!
-//! A leader rejects produce for a partition whose quorum needs a follower that is low on space. Its uncommitted
-//! bytes are limited to a part of the reserve, so they fit on that follower, and so does a log start behind them.
-//! A follower that the quorum does not need may run out and lag. It gets the committed log start by a message.
+//! A leader rejects produce requests for a partition whose quorum needs a follower that is low on space. The
+//! leader's uncommitted bytes are limited to a fraction of the reserve, so they fit on that follower, as does
+//! a log start entry after them. A follower that the quorum does not need may run out of space and lag. It
+//! receives the committed log start in a separate message.
 //!
-//! A reserve of zero turns all of this off.
+//! A reserve of zero disables all of this.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ use super::context::ShardContext;
 use super::message::PeerMessage;
 use super::{Event, Job, JobOwner};
 
-/// Free space is measured this often by a shard that writes or is low on space.
+/// Interval of free space measurements on a shard that is writing or is low on space.
 const MEASURE_EVERY_MS: u64 = 1_000;
 
 /// Interval of the measurements while a shard has used up its share and waits for its writes to finish.
@@ -35,13 +36,13 @@ const REPORT_HOLDS_MS: u64 = 2_500;
 /// Measurements of this node's disk, and the reports of other nodes.
 #[derive(Debug, Default)]
 pub(super) struct DiskSpace {
-    /// The newest measurement; none before the first.
+    /// The latest measurement; `None` before the first.
     free_bytes: Option<u64>,
     /// Bytes that this shard had yet to write to partition files when that measurement began.
     unwritten_bytes: u64,
     /// Bytes of entries accepted since then.
     taken_bytes: u64,
-    /// The unwritten and the taken bytes at the start of the measurement that is running.
+    /// The unwritten and the accepted bytes at the start of the running measurement.
     measuring: Option<(u64, u64)>,
     measured_at_ms: Option<u64>,
     is_low: bool,
@@ -72,7 +73,8 @@ impl ShardContext {
         self.limits.disk_reserve_bytes / u64::from(self.shard_count)
     }
 
-    /// This shard's part of the free space above `floor_bytes`, without the bytes that it has yet to write.
+    /// Returns this shard's share of the free space above `floor_bytes`, minus the bytes that it has yet to
+    /// write.
     fn space_above(&self, floor_bytes: u64) -> u64 {
         let Some(free_bytes) = self.space.free_bytes else { return u64::MAX };
         let share = free_bytes.saturating_sub(floor_bytes) / u64::from(self.shard_count);
@@ -84,7 +86,7 @@ impl ShardContext {
         self.space_above(self.limits.disk_reserve_bytes)
     }
 
-    /// Bytes of batches that this shard may take from leaders.
+    /// Bytes of batches that this shard may accept from leaders.
     pub(super) fn space_to_follow(&self) -> u64 {
         self.space_above(self.limits.disk_reserve_bytes / 4)
     }
@@ -98,8 +100,8 @@ impl ShardContext {
         fits_followers && self.spare_space() > 0
     }
 
-    /// Whether produce to a partition that is led here is rejected: this disk is low on space, or one that its
-    /// acknowledgements need.
+    /// Returns whether produce requests for a partition that this shard leads are rejected, because this
+    /// node, or a follower needed for acknowledgement, is low on disk space.
     pub(super) fn lacks_space_for(&self, group: RaftGroupId) -> bool {
         if !self.is_any_disk_low() || self.led(group).is_err() {
             return false;
@@ -121,7 +123,7 @@ impl ShardContext {
         if self.limits.disk_reserve_bytes == 0 || space.measuring.is_some() || !self.serves() {
             return None;
         }
-        // The other shards use the same disk, so a share is not relied on for long.
+        // The other shards use the same disk, so this shard's share soon becomes outdated.
         let Some(at_ms) = space.measured_at_ms.filter(|_| space.taken_bytes <= self.reserve_share() / 8)
         else {
             return Some(0);
@@ -143,7 +145,8 @@ impl ShardContext {
         }
     }
 
-    /// Bytes of entries that no partition file has yet. With plenty of space an upper bound is enough.
+    /// Returns the bytes of entries not yet written to partition files, or an upper bound if there is plenty
+    /// of space.
     fn unwritten_bytes(&self) -> u64 {
         let most = self.limits.tail_bytes_max;
         if self.space.free_bytes.is_some() && self.spare_space() > 4 * most {
@@ -162,11 +165,12 @@ impl ShardContext {
         self.partitions.iter().map(of_partition).sum()
     }
 
-    /// A measurement has ended. A file system that does not report its free space has no reserve.
+    /// Applies a finished measurement. The reserve does not apply if the file system does not report its free
+    /// space.
     pub(super) fn space_measured(&mut self, free_bytes: Option<u64>) {
         let Some((unwritten_bytes, taken_before)) = self.space.measuring.take() else { return };
         let reserve_bytes = self.limits.disk_reserve_bytes;
-        // The margin ends the wait for a share that only ever gets smaller.
+        // Without the margin, batches could wait indefinitely for a share that keeps shrinking towards zero.
         let is_low = free_bytes.is_some_and(|free_bytes| free_bytes <= reserve_bytes + reserve_bytes / 16);
         let has_changed = std::mem::replace(&mut self.space.is_low, is_low) != is_low;
         self.space.taken_bytes -= taken_before;
@@ -184,7 +188,7 @@ impl ShardContext {
             _ => {}
         }
         if is_low && has_changed && self.id.0 != 0 {
-            // Shard 0 logs it and repeats the report, but may be idle.
+            // Notify shard 0, which logs the condition and repeats the report, but may be idle.
             self.out
                 .messages
                 .push((ShardId(0), Event::Peer { from: self.node, message: PeerMessage::DiskLow }));
@@ -198,8 +202,9 @@ impl ShardContext {
         }
     }
 
-    /// Another node is low on space. Its replicas that lag get the log start, which frees space without entries.
-    /// A report from another shard of this node causes a measurement.
+    /// Handles a report that a node is low on space. Its lagging replicas are sent the log start, which lets
+    /// them free space without accepting entries. A report from another shard of this node triggers a
+    /// measurement.
     pub(super) fn disk_low_reported(&mut self, node: NodeId) {
         if node == self.node {
             self.space.measured_at_ms = None;
@@ -225,7 +230,7 @@ impl ShardContext {
         }
     }
 
-    /// A leader has committed this log start. Returns the new log start here, if it has moved.
+    /// Applies a log start that the leader has committed. Returns this replica's new log start if it moved.
     pub(super) fn log_start_reported(
         &mut self,
         from: NodeId,

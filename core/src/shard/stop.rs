@@ -1,30 +1,30 @@
-//! The clean stop of a shard, step by step: other nodes take over, requests in flight are answered, the WAL
-//! gets its closing mark.
+//! Clean shutdown of a shard: transfers leaderships to other nodes, completes the requests in flight, and
+//! writes the WAL's closing mark.
 
 use super::Shard;
 use super::events::JobOwner;
 
-/// A stop puts so many closing marks at most, should other nodes go on sending.
+/// Maximum number of closing marks written during a shutdown if other nodes keep sending entries.
 const CLOSINGS_MAX: u32 = 50;
 
-/// How far a clean stop has come.
+/// The phase of a clean shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Stopping {
-    /// The shard runs.
+    /// The shard is running.
     #[default]
     No,
-    /// Other nodes take over what is led here; everything is served meanwhile.
+    /// Leaderships are being transferred to other nodes. Requests are still served.
     HandingOver,
-    /// What is in flight is answered.
+    /// Requests in flight are being completed.
     Draining,
-    /// The last turn is on its way.
+    /// The final WAL write is in progress.
     Closing,
-    /// Nothing is left to do.
+    /// The shutdown is complete.
     Stopped,
 }
 
 impl Shard {
-    /// Begins a clean stop.
+    /// Begins a clean shutdown.
     pub(crate) fn stop(&mut self) {
         if self.context.stopping == Stopping::No {
             match self.replication.begin_stop(&mut self.context) {
@@ -40,8 +40,9 @@ impl Shard {
         self.shares.stop(&mut self.context);
     }
 
-    /// The next step of a clean stop, once the one before is done. Partition files are not flushed: the WAL
-    /// has everything, and thousands of fsyncs would hold up the stop. The closing turn comes last.
+    /// Advances a clean shutdown to its next phase once the current one is complete. The closing mark is
+    /// written last. Partition files are not flushed, because the WAL has all the data and thousands of
+    /// fsyncs would delay the shutdown.
     pub(crate) fn proceed_stop(&mut self) {
         if self.context.stopping == Stopping::HandingOver && self.replication.proceed_stop(&mut self.context)
         {
@@ -71,9 +72,9 @@ impl Shard {
         }
     }
 
-    /// ORDER: the mark follows all that is durable, in a turn of its own. Leaders on other nodes may still
-    /// send entries; these are acknowledged, and without a mark after them damage to them would be taken for
-    /// a torn tail (core/docs/safety.md, rule 3).
+    /// ORDER: the closing mark gets its own WAL write, after everything else is durable. Leaders on other
+    /// nodes may still send entries, which are acknowledged. Without a mark after those entries, corruption
+    /// in them would be mistaken for a torn tail (core/docs/safety.md, rule 3).
     fn close_wal(&mut self) {
         let is_done = self.context.wal.is_closed() || self.closings >= CLOSINGS_MAX;
         if is_done {
@@ -92,7 +93,7 @@ impl Shard {
     }
 
     fn jobs_are_done(&self) -> bool {
-        // What is deleted or compacted goes on at the next start.
+        // Unfinished deletions and compactions resume at the next startup.
         self.context.jobs.values().all(|owner| {
             matches!(
                 owner,
@@ -105,7 +106,7 @@ impl Shard {
         })
     }
 
-    /// Whether a clean stop has ended.
+    /// Returns whether a clean shutdown has completed.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
         self.context.stopping == Stopping::Stopped
@@ -113,13 +114,13 @@ impl Shard {
             && self.context.wal.in_flight().is_none()
     }
 
-    /// Whether partition files are written. In a stop they are only where the WAL needs a segment back, or
-    /// requests in flight wait for memory.
+    /// Returns whether partition files are written. During shutdown they are written only if the WAL needs to
+    /// recycle a segment, or requests in flight wait for memory.
     pub(crate) fn writes_files(&self) -> bool {
         self.context.serves() || self.context.wal.waits_for_release() || self.clients.waits_for_room()
     }
 
-    /// Whether anything is under way that a client, a job or the WAL waits for.
+    /// Returns whether a client request, a job or a WAL write is in flight.
     #[must_use]
     pub fn has_work_in_flight(&self) -> bool {
         self.context.wal.in_flight().is_some()
@@ -127,7 +128,7 @@ impl Shard {
             || self.clients.pending_count() > 0
     }
 
-    /// Whether clients or leaders on other nodes wait for room in memory.
+    /// Returns whether clients or leaders on other nodes are waiting for memory.
     pub(super) fn waits_for_room(&self) -> bool {
         self.clients.waits_for_room() || self.context.driver.is_short()
     }

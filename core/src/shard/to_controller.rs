@@ -1,4 +1,4 @@
-//! What a shard has for the controller: a call on shard 0, a message to it on every other shard.
+//! A shard's interface to the controller: direct calls on shard 0, cross-shard messages on every other shard.
 
 use chronik_wal::identity::shard_of;
 use chronik_wal::types::{NodeId, RaftGroupId, ShardId, Term};
@@ -23,11 +23,11 @@ impl Shard {
         }
     }
 
-    /// Makes this node part of a cluster, if it is not. Called once, after the shard was opened; of no effect
-    /// on others than shard 0.
+    /// Forms or joins a cluster, unless this node is already a member of one. Called once, after the shard is
+    /// opened. Has no effect except on shard 0.
     ///
     /// # Errors
-    /// When the first configuration makes no sense.
+    /// If the initial Raft configuration is invalid.
     pub fn begin_cluster(&mut self, peers: &[NodeId]) -> Result<(), OpenError> {
         match &mut self.controller {
             Some(controller) => controller.begin_cluster(&mut self.context, peers),
@@ -35,7 +35,7 @@ impl Shard {
         }
     }
 
-    /// Asks for a change of metadata. Whether it comes shows in the metadata.
+    /// Requests a metadata change without waiting for a reply. Success is visible only in the metadata.
     pub(super) fn ask_controller(&mut self, request: ControllerRequest, timeout_ms: u32) {
         let call = Call { origin: self.context.id, id: 0 };
         if let Some(controller) = &mut self.controller {
@@ -45,7 +45,7 @@ impl Shard {
         self.context.out.messages.push((ShardId(0), Event::Request { call, request }));
     }
 
-    /// Asks for the newest metadata: a coordinator of this shard waits for them.
+    /// Requests the latest metadata for a waiting coordinator of this shard.
     pub(super) fn ask_for_metadata(&mut self, wait: MetadataWait) {
         match &mut self.controller {
             Some(controller) => controller.metadata_asked(&mut self.context, wait),
@@ -53,7 +53,8 @@ impl Shard {
         }
     }
 
-    /// A group of this shard has a leader: the controller hears of it at the end of the turn.
+    /// Records the leader of one of this shard's Raft groups. The controller is notified at the end of the
+    /// step.
     pub(super) fn leader_known(&mut self, group: RaftGroupId, term: Term, leader: NodeId) {
         let Some(partition) = self.context.partitions.get(&group) else { return };
         if group == RaftGroupId::METADATA {
@@ -71,7 +72,7 @@ impl Shard {
         });
     }
 
-    /// Tells the leaders that were gathered.
+    /// Reports the collected leader changes to the controller.
     pub(super) fn tell_leaders(&mut self) {
         if self.context.changed.leaders.is_empty() {
             return;
@@ -83,11 +84,11 @@ impl Shard {
         }
     }
 
-    /// The controller wants leaderships handed over: passes each on to the shard that owns the group. One
-    /// that does not lead it, or cannot hand it over, does nothing.
+    /// Forwards each leadership transfer that the controller requests to the shard that owns the Raft group.
+    /// A shard that does not lead the group, or cannot transfer it, does nothing.
     pub(super) fn hand_over(&mut self, transfers: &[(RaftGroupId, NodeId)]) {
         for (group, to) in transfers {
-            // Number 0: the answer is not waited for.
+            // Id 0 means that no caller waits for the reply.
             let call = Call { origin: self.context.id, id: 0 };
             let owner = shard_of(*group, self.context.shard_count);
             if owner == self.context.id {

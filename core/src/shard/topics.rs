@@ -1,9 +1,9 @@
-//! Following the metadata: partitions of this shard are made, configured and deleted as the committed log
-//! says.
+//! Applies metadata changes: creates, configures and deletes this shard's partitions according to the
+//! committed metadata log.
 //!
-//! Shard 0 sends each published snapshot with what changed since the last one; a shard acts on what concerns
-//! its own groups. Making a partition costs no file and no fsync of its own (core/docs/safety.md, rule 21):
-//! one frame in the next turn.
+//! Shard 0 sends each published snapshot with the changes since the previous one, and a shard acts on those
+//! that affect its own Raft groups. Creating a partition needs no file and no separate fsync
+//! (core/docs/safety.md, rule 21), only one frame in the next WAL write.
 
 use std::sync::Arc;
 
@@ -25,17 +25,18 @@ use crate::metadata::state::{Change, Topic};
 use crate::shard::partition::{Partition, PartitionName, is_compacted, producer_limits};
 
 impl Shard {
-    /// Takes over a newer snapshot.
+    /// Applies a newer metadata snapshot.
     pub(crate) fn adopt(&mut self, snapshot: Arc<Snapshot>, changes: &[Change]) {
         let (node, known) = (self.context.node, snapshot.brokers.contains_key(&self.context.node));
         if known
             && self.context.is_registered(&self.context.snapshot)
             && !self.context.is_registered(&snapshot)
         {
-            // Its replicas have other ids now, which belong to the other directory.
+            // The node's replicas have new peer ids, which belong to the other directory.
             return self.context.fail(format!(
-                "node {node} was registered with another data directory: what is here counts no more; should this be the \
-                 node to go on, stop the other one and start this one with an empty data directory"
+                "node {node} was registered with another data directory, so the data in this one is \
+                 obsolete; to keep using this process, stop the other one and start this one with an empty \
+                 data directory"
             ));
         }
         let before = self.context.config.clone();
@@ -85,7 +86,7 @@ impl Shard {
     }
 
     fn add_partitions(&mut self, topic: &Topic, first: usize) {
-        // The topic may be gone again by the time this snapshot was published.
+        // The topic may have been deleted before this snapshot was published.
         let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
         for (number, partition) in (0i32..).zip(&view.partitions).skip(first) {
             if self.context.own_replica(partition).is_none() {
@@ -97,7 +98,7 @@ impl Shard {
         }
     }
 
-    /// Makes as many of the queued partitions as a turn may. True when others may be made at once.
+    /// Creates as many queued partitions as one step allows. Returns true if more may be created immediately.
     pub(super) fn make_partitions(&mut self) -> bool {
         if !self.creation.begin_turn(&self.context) {
             return false;
@@ -109,7 +110,7 @@ impl Shard {
         true
     }
 
-    /// Makes a partition that is queued.
+    /// Creates a queued partition.
     pub(super) fn make_partition(&mut self, group: RaftGroupId) {
         let Some(waiting) = self.creation.take(group) else { return };
         let Some(view) = self.context.snapshot.topic_by_id(&waiting.topic).cloned() else { return };
@@ -124,15 +125,16 @@ impl Shard {
         }
     }
 
-    /// The replicas of a partition are others than before: one here may come, go, or know of others.
+    /// Applies a changed replica assignment: the local replica is added, removed, or updated with the new
+    /// members.
     fn replicas_placed(&mut self, topic: &Topic, number: i32) {
         let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
         let Ok(at) = usize::try_from(number) else { return };
         let Some(partition) = view.partitions.get(at) else { return };
         let (group, own) = (partition.group, self.context.own_replica(partition));
         if own.is_some() && self.context.damaged.get(&group).map(|damaged| damaged.peer) == own {
-            // Others come or go. This one waits for a fresh id: with its log and its vote gone it must not
-            // begin under the old one.
+            // Only other replicas changed. This corrupt replica waits for a new peer id: it has lost its log
+            // and its vote, so it must not restart under the old id.
             return;
         }
         let held = self.context.driver.state(group).map(|state| state.peer);
@@ -142,7 +144,7 @@ impl Shard {
             self.replication.preference_changed(&self.context, group);
             return self.replication.refresh_in_sync(&mut self.context, group);
         }
-        // What is here belongs to a replica that is none any more, or to one that has lost its log.
+        // Any local data belongs to a replica that was removed or has lost its log.
         self.remove_partition(group);
         self.add_partition(&view, at);
     }
@@ -153,11 +155,12 @@ impl Shard {
         if self.context.damaged.contains_key(&partition.group) {
             return;
         }
-        // Where old files are still on their way out, this comes once they are.
+        // If old files are still being deleted, the replica is created when the deletion finishes.
         if self.context.driver.contains(partition.group) || self.storage.is_being_removed(partition.group) {
             return;
         }
-        // A joiner is not among them: it waits for the log, or a snapshot, to make it a voter.
+        // A joining replica is not among the initial voters. It waits for a log entry or a snapshot to
+        // promote it.
         let voters: Vec<PeerId> = partition.base.iter().map(|replica| replica.peer).collect();
         let new = NewGroup {
             group: partition.group,
@@ -209,13 +212,14 @@ impl Shard {
         self.shares.partition_touched(group);
     }
 
-    /// Tells the WAL and Raft how a partition is configured.
+    /// Applies a partition's configuration to the WAL and to Raft.
     pub(super) fn configure_replica(&mut self, group: RaftGroupId) {
         let context = &mut self.context;
         if let Some((partition, state)) = context.partitions.get(&group).zip(context.driver.state(group)) {
             context.wal.set_cached(group, state.peer, partition.write_caching_ms().is_some());
         }
-        // Only these followers serve their high watermark. For others it would double the messages.
+        // Only these followers serve reads up to their high watermark. For others, announcing commits would
+        // needlessly double the messages.
         let is_served = group == RaftGroupId::METADATA || context.config.rack_aware_replica_selector;
         context.driver.set_announces_commits(group, is_served);
     }
@@ -244,8 +248,8 @@ impl Shard {
         self.coordinators.topic_deleted(&self.context, &topic.name, topic.id);
     }
 
-    /// A step of deleting a removed replica's files has ended. A new replica of the same partition may begin
-    /// after the last one.
+    /// Handles a finished step of deleting a removed replica's files. After the last step, a new replica of
+    /// the same partition may be created.
     pub(super) fn removed_files_done(&mut self, group: RaftGroupId, done: FileDone) {
         let Some((topic, number)) = self.storage.removed_files_done(&mut self.context, group, done) else {
             return;
@@ -285,12 +289,12 @@ impl Shard {
     }
 }
 
-/// How a partition's files name it.
+/// Returns the identity stored in a partition's files.
 pub(crate) fn identity(topic: &TopicView, partition: i32, group: RaftGroupId) -> PartitionIdentity {
     PartitionIdentity { topic: topic.name.to_string(), partition, topic_id: *topic.id.as_bytes(), group }
 }
 
-/// How the files of the metadata log name it.
+/// Returns the identity stored in the files of the metadata log.
 pub(crate) fn metadata_identity() -> PartitionIdentity {
     PartitionIdentity {
         topic: CLUSTER_METADATA.to_owned(),
@@ -304,8 +308,9 @@ pub(crate) fn partition_name(topic: &TopicView, index: i32) -> PartitionName {
     PartitionName { topic: topic.name.clone(), topic_id: topic.id, index }
 }
 
-/// When the segments of a topic end. Records that have to be compacted by some time need a closed one by
-/// then. While a node of the cluster does not read the logs of compacted topics, none is written.
+/// Returns the policy for rolling a topic's segments. Records with a compaction deadline must be in a closed
+/// segment by that deadline. The compacted log format is not written while any node of the cluster cannot
+/// read it.
 pub(crate) fn roll_policy(snapshot: &Snapshot, config: &TopicConfig, topic: &str) -> RollPolicy {
     let is_compacted = snapshot.compacts && is_compacted(config, topic);
     let segment_ms = i64::try_from(config.segment_ms).unwrap_or(i64::MAX);

@@ -1,11 +1,11 @@
-//! One turn of a shard: everything that happened becomes one ready pass, one WAL write and one batch of
-//! answers.
+//! One shard step (a "turn"): processes all pending events into one round of Raft ready handling, one WAL
+//! write and one batch of replies.
 //!
 //! ```text
-//! timers, stalled produce ─▶ Raft ready ─▶ apply committed ─▶ coordinators, fetches ─▶ write-behind, recycling ─▶ WAL turn
-//!                               ▲──────────── proposals made on the way ─────┘
+//! timers, stalled produce ─▶ Raft ready ─▶ apply committed ─▶ coordinators, fetches ─▶ write-behind, recycling ─▶ WAL write
+//!                               ▲────────────── new proposals ───────────────┘
 //! ```
-//! Group commit arises by itself: while one WAL turn is on its way to the disk, the next one fills.
+//! Group commit needs no timer: while one WAL write is in flight, the next one accumulates.
 
 use chronik_raft::driver::{DriverOutput, Installed, Outgoing};
 use chronik_raft::leadership::Leadership;
@@ -20,18 +20,21 @@ use crate::shard::partition::early_acks::EarlyAcks;
 use crate::shard::partition::{Waiter, Waiting, producer_limits};
 use crate::shard::storage::complete_snapshot;
 
-/// Ready passes in one turn. More is left for the next turn, so that no turn keeps the executor for long.
+/// Maximum number of Raft ready passes per step. Remaining work waits for the next step, so that no step
+/// blocks the executor for long.
 const PASSES_MAX: usize = 8;
 
-/// How often periodic tasks run: a renamed file is unlinked at most so much later than its delay says.
+/// Interval of the periodic tasks. A renamed file is unlinked at most this long after its deletion delay
+/// expires.
 const PERIODIC_TASKS_EVERY_MS: u64 = 1_000;
 
 impl Shard {
-    /// Does everything that events have set in motion. True when there is more to do at once.
+    /// Runs one shard step, which does the work that earlier events have triggered. Returns true if more work
+    /// is ready immediately.
     pub fn turn(&mut self, now: Now) -> bool {
         self.context.now = now;
-        // ORDER: missed ticks are made up for before anything is answered or expires, so that a leader that
-        // has slept steps down (core/docs/safety.md, rule 22).
+        // ORDER: replay missed ticks before anything is answered or expires, so that a leader that was
+        // suspended steps down (core/docs/safety.md, rule 22).
         self.context.driver.tick(now.mono_ms);
         self.clients.answer_local(&mut self.context);
         self.fire_timers();
@@ -54,8 +57,8 @@ impl Shard {
             }
             let is_image_under_way = self.storage.begins_anew(RaftGroupId::METADATA);
             self.on_controller(|controller, context| controller.run(context, is_image_under_way));
-            // What coordinators and the controller have just proposed belongs into this very turn: nothing
-            // else would wake the shard for it.
+            // New proposals from coordinators and the controller must be handled in this step, because
+            // nothing else would wake the shard for them.
             more |= self.context.driver.has_work() || self.coordinators.has_work();
             let is_full = self.context.driver.counters().visits - visits_before
                 >= self.context.driver.visits_max() as u64;
@@ -70,7 +73,7 @@ impl Shard {
         self.fill_cache();
         self.wake_touched();
         if self.context.works_on_files() {
-            // Before the next append of the same partition, for which it would have to wait.
+            // Run compaction first, or it would have to wait for the partition's next append.
             self.storage.proceed_compaction(&mut self.context);
             if self.writes_files() {
                 let is_short = self.waits_for_room();
@@ -100,7 +103,7 @@ impl Shard {
         more || (waits_for_commits && self.context.has_space_to_produce())
     }
 
-    /// When the next timer is due, in monotonic ms.
+    /// Returns when the next timer is due, in monotonic ms.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let timer = self.context.timers.first().map(|(at, _)| *at);
@@ -124,7 +127,8 @@ impl Shard {
         .min()
     }
 
-    /// When the WAL may need its next closing mark; none while nothing was written since the last one.
+    /// Returns when the WAL may need its next closing mark, or `None` if nothing was written since the last
+    /// one.
     fn wal_idle_ms(&self) -> Option<u64> {
         const LOOK_AGAIN_MS: u64 = 100;
         (!self.context.wal.is_closed()).then_some(self.context.now.mono_ms + LOOK_AGAIN_MS)
@@ -165,8 +169,8 @@ impl Shard {
                 Timer::Share(number) => self.shares.timer_due(&mut self.context, number),
                 Timer::Watermarks(number) => self.watermarks.finish(&mut self.context, number),
                 Timer::Balance => self.replication.balance(&mut self.context),
-                // A stop goes on in this very turn; requests for a transfer are answered when their time is
-                // up.
+                // A shutdown advances later in this step. Transfer requests that have timed out are answered
+                // here.
                 Timer::Transfers => self.replication.transfers_due(&mut self.context),
                 Timer::Membership => {
                     let mut round = self.replication.begin_round(&self.context);
@@ -191,8 +195,8 @@ impl Shard {
         for committed in output.committed {
             self.apply(committed.group, &committed.entries);
         }
-        // ORDER: a replica leads only once it has applied what its term opened with (core/docs/safety.md,
-        // rule 11).
+        // ORDER: a replica acts as leader only after it has applied the first entry of its term
+        // (core/docs/safety.md, rule 11).
         for (group, leadership) in output.leadership {
             self.leadership_changed(group, leadership);
         }
@@ -219,13 +223,13 @@ impl Shard {
         }
     }
 
-    /// Gives the coordinators that have something to do their turn.
+    /// Runs the coordinators that have pending work.
     pub(super) fn run_coordinators(&mut self) {
         let waits = self.coordinators.run(&mut self.context);
         waits.into_iter().for_each(|wait| self.ask_for_metadata(wait));
     }
 
-    /// Runs what is due every second, whatever happens.
+    /// Runs the tasks that are due every second, regardless of activity.
     fn run_periodic_tasks(&mut self) {
         let now_ms = self.context.now.mono_ms;
         self.context.set_timer(now_ms + PERIODIC_TASKS_EVERY_MS, Timer::Periodic);
@@ -236,14 +240,14 @@ impl Shard {
         self.storage.check_retention(&mut self.context);
     }
 
-    /// A snapshot took the place of a replica's whole log.
+    /// Handles a Raft snapshot that replaced a replica's entire log.
     fn snapshot_installed(&mut self, installed: &Installed) {
         let Installed { group, log_start, data, .. } = installed;
         let mut decided = Vec::new();
         let limits = producer_limits(&self.context.config);
         let wall_ms = self.context.now.wall_ms;
         let Some(partition) = self.context.partitions.get_mut(group) else { return };
-        tracing::info!(group = group.0, start = log_start.offset.0, "a snapshot takes the place of the log");
+        tracing::info!(group = group.0, start = log_start.offset.0, "installed a Raft snapshot, which replaces this replica's log");
         partition.fail_waiters(&mut decided);
         partition.install(*log_start, data, limits, wall_ms);
         partition.logged_start = (log_start.offset, installed.turn);
@@ -257,10 +261,11 @@ impl Shard {
         self.decide(*group, decided);
     }
 
-    /// The metadata log starts at `offset` now: an image takes the place of all before the entry at `at`.
+    /// Moves the start of the metadata log to `offset`. A metadata image replaces everything before the entry
+    /// at `at`.
     fn replace_metadata_log(&mut self, offset: KafkaOffset, at: RaftIndex) {
         if self.controller.as_ref().is_some_and(|host| host.is_ahead_of(at)) {
-            // At a start the state has come further than the log that is applied again: no image is of this
+            // During startup the state can be ahead of the replayed log, so no image corresponds to this
             // entry.
             return;
         }
@@ -275,7 +280,7 @@ impl Shard {
             let applied = partition.apply(entry, self.context.now.mono_ms, self.context.now.wall_ms);
             partition.take_waiters(entry.index, entry.term, &mut decided);
             if let Applied::Marker { producer_id, commits } = applied {
-                // ORDER: a coordinator hears of appends and markers as they stand in the log.
+                // ORDER: a coordinator must see appends and markers in log order.
                 self.decide(group, std::mem::take(&mut decided));
                 self.coordinators.groups.marker_applied(group, producer_id, commits);
             }
@@ -306,8 +311,8 @@ impl Shard {
         self.decide(group, decided);
     }
 
-    /// The group's quorum was heard, or this replica does not lead it any more: whatever waited for that goes
-    /// on.
+    /// Resumes everything that waited for quorum contact. Called when the Raft group's quorum has responded
+    /// or this replica has lost leadership.
     pub(super) fn quorum_heard(&mut self, group: RaftGroupId) {
         self.clients.settle_doubted(&mut self.context, group);
         if group == RaftGroupId::METADATA
@@ -383,7 +388,8 @@ impl Shard {
         self.report_leader(group, leadership);
     }
 
-    /// This replica leads. Batches that were sent to the leader before it may still be on their way.
+    /// Called when this replica becomes leader. Batches that were sent to the previous leader may still be in
+    /// transit.
     fn became_leader(&mut self, group: RaftGroupId) {
         let is_empty = self.context.driver.log_end_offset(group).unwrap_or_default().0 == 0;
         let Some(partition) = self.context.partitions.get_mut(&group) else { return };
@@ -393,19 +399,19 @@ impl Shard {
         partition.has_been_led = true;
     }
 
-    /// Tells shard 0 the leader, so that every snapshot of this node names the Raft leader.
+    /// Reports the leader to shard 0, so that this node's metadata snapshots show the current Raft leader.
     fn report_leader(&mut self, group: RaftGroupId, leadership: Leadership) {
         let (term, leader) = match leadership {
             Leadership::Leader { term } => (term, Some(self.context.node)),
             Leadership::Follower { leader, term } => (term, self.context.node_of(group, leader)),
-            // A group without a leader keeps the last one as a hint.
+            // A Raft group without a leader keeps its last leader as a hint.
             Leadership::Elected { .. } | Leadership::Unknown { .. } => return,
         };
         let Some(leader) = leader else { return };
         self.leader_known(group, term, leader);
     }
 
-    /// Tells the requests that waited for an entry whether it is applied.
+    /// Notifies the requests that waited for an entry whether it was applied.
     pub(crate) fn decide(&mut self, group: RaftGroupId, decided: Vec<(Waiter, bool)>) {
         for (waiter, applied) in decided {
             match waiter.who {

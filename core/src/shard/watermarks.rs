@@ -1,11 +1,13 @@
-//! Asks the leaders on other nodes where their partitions end: a group's lag is counted on the node of its
-//! coordinator, which need not have a replica of what the group reads.
+//! Requests high watermarks from leaders on other nodes. A consumer group's lag is computed on its
+//! coordinator's node, which may have no replica of the partitions that the group reads.
 //!
-//! On shard 0, for the admin endpoint; pure. Leaders take the question for that of a share group's coordinator
-//! ([`Operation::End`]), and answer to the metadata group, hence to this shard.
+//! Runs on shard 0 for the admin endpoint, and does no I/O. It reuses the request that a share group's
+//! coordinator sends ([`Operation::End`]). Leaders address their responses to the metadata Raft group, so the
+//! responses reach this shard.
 //!
-//! Invariants: a query is answered within [`WAIT_MS`], with what is known by then; a node has [`UNDER_WAY_MAX`]
-//! questions of it at most, so that they crowd no frames of Raft out of a link, and a silent node holds up no other.
+//! Invariants: a query is answered within [`WAIT_MS`], with the results known by then. Each query has at most
+//! [`UNDER_WAY_MAX`] requests in flight per node, so that they do not crowd Raft frames out of a peer
+//! connection, and an unresponsive node does not delay the others.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +20,11 @@ use super::context::ShardContext;
 use super::message::{Call, PeerMessage, Reply};
 use crate::coordinator::share::{Operation, ShareKey, ShareMessage};
 
-/// So long a query waits for a leader that says nothing.
+/// Maximum time that a query waits for an unresponsive leader.
 const WAIT_MS: u64 = 500;
-/// Questions of one query that one node has not answered yet.
+/// Maximum number of unanswered requests per query and node.
 const UNDER_WAY_MAX: usize = 64;
-/// Queries at a time.
+/// Maximum number of concurrent queries.
 const QUERIES_MAX: usize = 64;
 
 /// The queries of one shard.
@@ -36,11 +38,11 @@ struct Query {
     call: Call,
     number: u32,
     ends_ms: u64,
-    /// In the order of the request.
+    /// The high watermarks received so far, in request order.
     found: Vec<Option<KafkaOffset>>,
-    /// By the node that leads.
+    /// Requests not yet sent, by leader node.
     unsent: BTreeMap<NodeId, Vec<Question>>,
-    /// By their places in the request.
+    /// Requests in flight, by the partition's index in the query.
     under_way: BTreeMap<u32, ShareKey>,
 }
 
@@ -51,7 +53,7 @@ struct Question {
 }
 
 impl WatermarkQueries {
-    /// Begins a query for these partitions, each by its topic's id and its number.
+    /// Starts a query for these partitions, each given by topic id and partition index.
     pub(super) fn request(&mut self, context: &mut ShardContext, call: Call, partitions: &[(Uuid, i32)]) {
         if self.open.len() >= QUERIES_MAX {
             return context.reply(call, Reply::Unavailable);
@@ -84,10 +86,11 @@ impl WatermarkQueries {
         self.open.insert(query.number, query);
     }
 
-    /// A node answers one question, and gets the next.
+    /// Handles one response from a node, and sends that node the next request.
     pub(super) fn answered(&mut self, context: &mut ShardContext, from: NodeId, answer: &ShareMessage) {
         let (number, place) = ((answer.number >> 32) as u32, answer.number as u32);
-        // Numbers begin again when this node does: an answer to a former one is about another partition.
+        // Query numbers restart when this node restarts, so check the key: a response to an earlier process
+        // may be about another partition.
         let is_awaited = |query: &&mut Query| query.under_way.get(&place) == Some(&answer.key);
         let Some(query) = self.open.get_mut(&number).filter(is_awaited) else { return };
         query.under_way.remove(&place);
@@ -99,7 +102,7 @@ impl WatermarkQueries {
         }
     }
 
-    /// Answers a query with what it has found.
+    /// Replies to a query with the results received so far.
     pub(super) fn finish(&mut self, context: &mut ShardContext, number: u32) {
         let Some(query) = self.open.remove(&number) else { return };
         context.timers.remove(&(query.ends_ms, Timer::Watermarks(number)));
@@ -108,7 +111,7 @@ impl WatermarkQueries {
 }
 
 impl Query {
-    /// Sends up to so many of the questions for a node.
+    /// Sends up to `count` of the unsent requests for a node.
     fn ask(&mut self, context: &mut ShardContext, node: NodeId, count: usize) {
         let Some(unsent) = self.unsent.get_mut(&node) else { return };
         for Question { place, group, key } in unsent.drain(unsent.len().saturating_sub(count)..) {

@@ -1,16 +1,19 @@
-//! The edge between a shard and the other nodes: [`PeerOut`]s become frames on links, frames become
-//! [`Event::Peer`].
+//! Connects a shard to the other nodes: encodes [`PeerOut`]s as frames on peer connections ("links"), and
+//! decodes incoming frames into [`Event::Peer`].
 //!
-//! One [`PeerNetwork`] a node, one [`Peers`] a shard: a link to each other node, and the incoming links that
-//! the acceptor gave to this shard. A frame names the shard that it is for; the shard that received it
-//! decodes it and passes it on by mailbox. Whether a node is up is told to each shard by its own link to it.
+//! There is one [`PeerNetwork`] per node and one [`Peers`] per shard. [`Peers`] holds an outgoing connection
+//! to each other node, and the incoming connections that the acceptor assigned to this shard. Each frame
+//! names its target shard. The shard that receives a frame decodes it and forwards it through the target's
+//! mailbox. Each shard learns whether a node is up from its own connection to that node.
 //!
-//! Reading order: `wire/mod.rs` (the contents of frames), `members/mod.rs` (the nodes to link with), this
-//! file, `presence.rs` (whether a node is there at this moment).
+//! Reading order: `wire/mod.rs` (frame contents), `members/mod.rs` (which nodes to connect to), this file,
+//! `presence.rs` (whether a node is currently alive).
 //!
-//! Invariants: sending never waits: a frame that finds no room on a link is dropped and counted, and Raft
-//! sends it again; a frame that finds no room in a mailbox stays on its connection, in order; a body that
-//! cannot be understood does no harm.
+//! Invariants:
+//! - Sending never waits. If a connection's send queue is full, the frame is dropped and counted, and Raft
+//!   sends it again.
+//! - If the target mailbox is full, an incoming frame stays on its connection, in order.
+//! - A malformed frame body is harmless.
 
 pub(crate) use members::address;
 pub use presence::NodeProbe;
@@ -56,33 +59,33 @@ thread_local! {
     static QUEUE_FULL: Seldom = Seldom::default();
 }
 
-/// What the main thread of a running node is told.
+/// A notification for the main thread of a running node.
 #[derive(Debug)]
 pub enum Notice {
-    /// The cluster has this id, as is committed.
+    /// The committed cluster id.
     Cluster(Arc<str>),
-    /// The certificates are to be loaded again.
+    /// Reload the certificates.
     Reload,
-    /// A signal asks for the end.
+    /// A signal requested shutdown.
     Stop(&'static str),
 }
 
-/// What the shards of a node share of its links.
+/// Peer connection state shared by all shards of a node.
 #[derive(Debug)]
 pub struct PeerNetwork {
     node: NodeId,
-    /// What this start of the node registers with.
+    /// The incarnation with which this process registers.
     incarnation: Uuid,
     registry: Arc<Registry>,
     config: PeerConfig,
-    /// The raft addresses of the file's peers, this node's own among them.
+    /// The Raft addresses of the peers in the node file, including this node's own.
     configured: BTreeMap<NodeId, Endpoint>,
-    /// A frame that could not be understood has been logged.
+    /// Whether a malformed frame has already been logged.
     malformed_said: AtomicBool,
 }
 
 impl PeerNetwork {
-    /// The network of a node that is about to start.
+    /// Creates the peer network of a node that is about to start.
     #[must_use]
     pub fn new(
         incarnation: Uuid,
@@ -92,7 +95,8 @@ impl PeerNetwork {
         security: LinkSecurity,
         timing: RaftTiming,
     ) -> Arc<Self> {
-        // Keepalives stay as they are, so that a node with a shorter timeout still hears this one.
+        // The keepalive interval is not scaled, so that a node with a shorter timeout still receives
+        // keepalives in time.
         let mut config = PeerConfig::default();
         for ms in [&mut config.liveness.timeout_ms, &mut config.connect_ms, &mut config.handshake_ms] {
             *ms = timing.scaled(*ms);
@@ -109,15 +113,15 @@ impl PeerNetwork {
         })
     }
 
-    /// The cluster is known, and durably so: later greetings name it.
+    /// Sets the cluster id once it is durable. Later handshakes include it.
     pub fn set_cluster(&self, id: &str) {
         match ClusterId::new(id) {
             Some(id) => self.registry.set_cluster(id),
-            None => tracing::error!(id, "this cluster id cannot be told to other nodes"),
+            None => tracing::error!(id, "this cluster id is not valid in a handshake with other nodes"),
         }
     }
 
-    /// This node has a new certificate: connections that are made from now on show it.
+    /// Installs this node's new certificate. New connections present it.
     pub fn renew(&self, tls: LinkTls) {
         self.registry.security().replace(tls);
     }
@@ -127,23 +131,23 @@ impl PeerNetwork {
     }
 }
 
-/// What was lost on the way.
+/// Counts of lost frames.
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerStats {
-    /// Frames that were not sent: the link was down or full.
+    /// Frames that were not sent because the connection was down or its send queue was full.
     unsent_frames: u64,
-    /// Frames received that could not be understood.
+    /// Received frames that could not be decoded.
     malformed_frames: u64,
 }
 
-/// What this shard has been told of a node.
+/// The state of a node as last reported to this shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Told {
-    /// That it can be reached.
+    /// The node is reachable.
     Up,
-    /// Nothing yet, or that it cannot be reached.
+    /// The node is unreachable, or nothing has been reported yet.
     Down,
-    /// That its process is gone.
+    /// The node's process is not running.
     Gone,
 }
 
@@ -152,9 +156,9 @@ struct Outgoing {
     address: Arc<str>,
 }
 
-/// The links of one shard.
+/// The peer connections of one shard.
 pub struct Peers {
-    /// For tasks that run as long as the executor does.
+    /// A weak reference to `self`, for tasks that run as long as the executor does.
     own: Weak<Self>,
     shard: ShardId,
     router: Rc<Router>,
@@ -162,18 +166,19 @@ pub struct Peers {
     notices: mpsc::Sender<Notice>,
     outgoing: RefCell<BTreeMap<NodeId, Outgoing>>,
     incoming: RefCell<Option<Rc<IncomingLinks<Sink>>>>,
-    /// The mailboxes of all shards, by which incoming connections move.
+    /// The mailboxes of all shards, used to move incoming connections between shards.
     mailboxes: RefCell<Vec<Sender<Mail>>>,
     addresses: RefCell<Addresses>,
-    /// The times at which links that were up went down, by node.
+    /// The time at which an established connection last went down, by node.
     went_ms: RefCell<BTreeMap<NodeId, u64>>,
-    /// The snapshot that the links and members are made from.
+    /// The metadata snapshot from which the connections and members were derived.
     adopted: RefCell<Option<Arc<Snapshot>>>,
     stats: Cell<PeerStats>,
 }
 
 impl Peers {
-    /// The links of the router's shard, as of the first snapshot. Without a network there are none, ever.
+    /// Starts the peer connections of the router's shard from the initial snapshot. Without a `network` there
+    /// are never any connections.
     #[must_use]
     pub fn start(
         router: Rc<Router>,
@@ -204,7 +209,7 @@ impl Peers {
         peers
     }
 
-    /// Takes the sockets that the acceptor gives to this shard, for ever.
+    /// Serves the sockets that the acceptor assigns to this shard, indefinitely.
     pub async fn serve(self: Rc<Self>, sockets: Receiver<Accepted>) {
         let incoming = self.incoming.borrow().clone();
         if let Some(incoming) = incoming {
@@ -212,7 +217,7 @@ impl Peers {
         }
     }
 
-    /// From now on incoming connections move to the shard that their frames are for.
+    /// Enables moving each incoming connection to the shard that its frames are addressed to.
     pub fn move_links_by(&self, mailboxes: &[Sender<Mail>]) {
         *self.mailboxes.borrow_mut() = mailboxes.to_vec();
     }
@@ -224,7 +229,7 @@ impl Peers {
         }
     }
 
-    /// Sends what a turn of the shard wants sent. It leaves when the pump yields.
+    /// Queues the messages from a shard step. They are sent when the pump yields.
     pub fn send(&self, messages: Vec<PeerOut>) {
         if messages.is_empty() {
             return;
@@ -248,7 +253,7 @@ impl Peers {
                 unsent += 1;
                 match refused.reason {
                     NotSentReason::Invalid(error) => {
-                        tracing::error!(node = node.0, %error, "a message is too long for the link");
+                        tracing::error!(node = node.0, %error, "a message is too large for the peer connection");
                     }
                     NotSentReason::Full if QUEUE_FULL.with(Seldom::is_due) => {
                         tracing::warn!(
@@ -266,7 +271,7 @@ impl Peers {
         self.count(|stats| stats.unsent_frames += unsent);
     }
 
-    /// The metadata are these now: nodes may have come, gone or moved.
+    /// Applies new metadata, in which nodes may have joined, left or changed address.
     pub fn metadata(&self, snapshot: &Arc<Snapshot>) {
         let before = self.adopted.borrow().clone();
         let same_nodes = before.as_ref().is_some_and(|before| {
@@ -288,7 +293,7 @@ impl Peers {
             && !same_cluster
             && let Some(id) = &snapshot.cluster_id
         {
-            // The main thread is there until this shard has ended.
+            // The main thread outlives this shard.
             let _ = self.notices.send(Notice::Cluster(id.clone()));
         }
         let Some(network) = &self.network else { return };
@@ -311,7 +316,7 @@ impl Peers {
         self.dial(network);
     }
 
-    /// Brings the links to the nodes and addresses that are known.
+    /// Updates the outgoing connections to match the known nodes and addresses.
     fn dial(&self, network: &PeerNetwork) {
         let addresses = self.addresses.borrow().all();
         let mut outgoing = self.outgoing.borrow_mut();
@@ -363,7 +368,7 @@ impl Peers {
             let now = match event {
                 LinkEvent::Up(_) => Told::Up,
                 LinkEvent::Down { reason: DownReason::ConnectionRefused, .. } => Told::Gone,
-                // Once the process is known to be gone, other failures to reach it say nothing new.
+                // Once the process is known to be down, other connection failures add no information.
                 LinkEvent::Down { .. } if told.get() == Told::Gone => Told::Gone,
                 LinkEvent::Down { .. } => Told::Down,
             };
@@ -384,7 +389,8 @@ impl Peers {
         Link::start(registry, network.config, self.shard.0, node.0, address, rand::random, events)
     }
 
-    /// A node has dialled this one, from this address if it said so: it can be dialled now.
+    /// Called when a node has connected to this one, so it is reachable now. `address` is the address it
+    /// advertised, if any.
     pub fn heard(&self, node: NodeId, address: Option<Arc<str>>) {
         let Some(network) = &self.network else { return };
         let up = self.outgoing.borrow().get(&node).is_some_and(|to| to.link.shard_count().is_some());
@@ -400,7 +406,7 @@ impl Peers {
         }
     }
 
-    /// A node is not, or no longer, at the address that it gave.
+    /// Forgets the address that a node advertised, because the node is not reachable there.
     fn not_there(&self, node: NodeId) {
         if let Some(network) = &self.network
             && self.addresses.borrow_mut().forget_address(node)
@@ -409,7 +415,7 @@ impl Peers {
         }
     }
 
-    /// The shard takes messages again: connections that waited for that go on.
+    /// Resumes paused incoming connections if the shard accepts messages again.
     pub fn resume(&self) {
         if let Some(incoming) = &*self.incoming.borrow()
             && incoming.has_paused()
@@ -419,7 +425,7 @@ impl Peers {
         }
     }
 
-    /// The state of the links, for the admin endpoint.
+    /// Returns the state of the peer connections, for the admin endpoint.
     #[must_use]
     pub fn report(&self) -> (Vec<LinkReport>, IncomingReport) {
         let outgoing = self.outgoing.borrow();
@@ -454,18 +460,18 @@ impl Peers {
         self.count(|stats| stats.malformed_frames += 1);
         let said = self.network.as_ref().is_none_or(|n| n.malformed_said.swap(true, Ordering::Relaxed));
         if !said {
-            tracing::warn!(node = from.node, kind, %error, "a frame of another node is dropped; more of them are only counted");
+            tracing::warn!(node = from.node, kind, %error, "dropped a malformed frame from another node; further ones are counted but not logged");
         }
     }
 }
 
-/// Whether the other node says that this one was removed from the cluster.
+/// Returns whether the other node reports that this node was removed from the cluster.
 fn is_expulsion(event: &LinkEvent) -> bool {
     let LinkEvent::Down { reason: DownReason::RefusedByPeer(refusal), .. } = event else { return false };
     refusal.code == RefusalCode::Removed
 }
 
-/// Where frames of the incoming links go.
+/// Receives the frames of incoming peer connections.
 struct Sink {
     peers: Weak<Peers>,
 }
@@ -505,7 +511,7 @@ impl FrameSink for Sink {
         let Some(peers) = self.peers.upgrade() else { return };
         let node = NodeId(from.node);
         peers.heard(node, from.address.clone());
-        // Each shard has its own link to that node.
+        // Each shard has its own connection to that node.
         peers.router.heard_of(node, from.address.as_ref());
     }
 }

@@ -1,4 +1,4 @@
-//! Whether another node is there at this moment, as far as this shard's link to it can tell: for
+//! Checks whether another node is currently alive, using this shard's peer connection to it. Used by
 //! `handlers::settle`.
 
 use std::pin::Pin;
@@ -9,14 +9,15 @@ use chronik_wal::types::NodeId;
 
 use super::Peers;
 
-/// A node whose link went down less than this long ago counts as just gone: the leaders on it are about to
-/// have successors. After that the link says nothing, since others may reach a node that this one does not.
+/// A node counts as just failed for this long after its connection went down: its partitions are about to
+/// elect new leaders. After that, the connection state proves nothing, because other nodes may reach a node
+/// that this one cannot.
 const JUST_GONE_MS: u64 = 1_000;
 
-/// Tells whether other nodes are there.
+/// Checks whether other nodes are alive.
 pub trait NodeProbe {
-    /// Whether a node is there at this moment; true as well for this node, and for those that could not be
-    /// asked for a while.
+    /// Returns whether a node is currently alive. Also returns true for this node, and for nodes that have
+    /// been impossible to probe for a while.
     fn is_alive(&self, node: NodeId) -> Pin<Box<dyn Future<Output = bool>>>;
 }
 

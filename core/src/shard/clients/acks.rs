@@ -1,14 +1,14 @@
-//! Which disks a producer waits for: acks=1 for the leader's own, acks=all for the quorum's and those of
-//! `min.insync.replicas` voters, or of all where there are fewer.
+//! Decides when a produced batch is acknowledged. acks=1 waits for the leader's disk. acks=all waits for the
+//! disks of a quorum and of `min.insync.replicas` voters (all voters if there are fewer).
 //!
 //! ```text
 //! acks=0, 1:  proposed ─▶ on this disk ─▶ answered
 //! acks=all:   proposed ─▶ applied, that is on a quorum's disks ─▶ on `min.insync.replicas` disks ─▶ answered
 //! ```
-//! acks=1 too wants a word of the quorum within the last election timeout: a leader cut off acknowledges
-//! nothing. With `write.caching` a producer may be acknowledged sooner (`early_acks.rs`).
+//! acks=1 also requires quorum contact within the last election timeout, so an isolated leader acknowledges
+//! nothing. With `write.caching` a batch may be acknowledged sooner (`early_acks.rs`).
 //!
-//! A waiter is keyed by (index, term) all the way, and fails with the leadership (core/docs/safety.md, rules
+//! A waiter is always keyed by (index, term), and fails when leadership is lost (core/docs/safety.md, rules
 //! 12 and 14).
 
 use chronik_net::codec::ErrorCode;
@@ -21,7 +21,7 @@ use crate::shard::message::{Acks, ProduceOutcome};
 use crate::shard::partition::{Waiter, Waiting};
 
 impl ClientRequests {
-    /// Has a produce item wait for what its request asks for.
+    /// Makes a produce item wait for the acknowledgement level of its request.
     pub(crate) fn wait_for_acks(
         &mut self,
         context: &mut ShardContext,
@@ -37,17 +37,19 @@ impl ClientRequests {
         self.local_waits.insert(group);
     }
 
-    /// A turn is durable: producers that wait for this disk alone are to be answered.
+    /// Records that a WAL write is durable, so produce requests that wait only for the local disk must be
+    /// rechecked.
     pub(crate) fn turn_durable(&mut self) {
         self.is_local_due = true;
     }
 
-    /// The group's quorum was heard: producers that wait for this disk alone may have waited for that too.
+    /// Records quorum contact for a Raft group, which produce requests that wait for the local disk may also
+    /// have been waiting for.
     pub(crate) fn contact_heard(&mut self, group: RaftGroupId) {
         self.is_local_due |= self.local_waits.contains(&group);
     }
 
-    /// Answers producers that wait for this disk alone, if that may have changed.
+    /// Acknowledges the produce requests that wait only for the local disk, if any may have become ready.
     pub(crate) fn answer_local(&mut self, context: &mut ShardContext) {
         if !std::mem::take(&mut self.is_local_due) {
             return;
@@ -55,7 +57,8 @@ impl ClientRequests {
         for group in std::mem::take(&mut self.local_waits) {
             let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { continue };
             if context.lacks_contact(group) {
-                // Another may lead since: nothing is acknowledged that it does not have (rule 22).
+                // Another replica may have become leader, and may not have these batches, so do not
+                // acknowledge them (rule 22).
                 self.local_waits.insert(group);
                 context.driver.ask_quorum(group);
                 continue;
@@ -68,14 +71,14 @@ impl ClientRequests {
                 self.local_waits.insert(group);
             }
             for waiter in done {
-                // Losing the leadership has failed those of an earlier term.
+                // Waiters from an earlier term were already failed when leadership was lost.
                 self.produce_decided(context, group, waiter.who, waiter.term == term);
             }
         }
     }
 
-    /// An entry that a produce item waited for is applied, or will never be: answers, unless more disks are
-    /// wanted.
+    /// Called when a produce item's entry is applied or is known to be lost. Completes the item, unless more
+    /// replicas must have the entry.
     pub(crate) fn produce_applied(
         &mut self,
         context: &mut ShardContext,
@@ -94,14 +97,14 @@ impl ClientRequests {
         context.changed.progressed.insert(group);
     }
 
-    /// How many voters have the entry on their disks.
+    /// Returns how many voters have the entry on disk.
     fn holder_count(&self, context: &ShardContext, group: RaftGroupId, index: RaftIndex) -> usize {
         let members = context.driver.progress(group);
         members.iter().filter(|member| member.is_voter && member.matched >= index).count()
     }
 
-    /// Followers have more, or are in sync no longer: looks at the producers that wait for more disks than
-    /// the quorum's.
+    /// Rechecks the produce requests that wait for more replicas than a quorum, after followers have advanced
+    /// or left the ISR.
     pub(crate) fn settle_lagging(&mut self, context: &mut ShardContext) {
         for group in std::mem::take(&mut context.changed.progressed) {
             let Some(partition) = context.partitions.get(&group) else { continue };

@@ -1,14 +1,16 @@
-//! The way into a transaction (KIP-890): what would begin one in a partition waits until the transaction's
-//! coordinator has agreed.
+//! Transaction verification ("admission", KIP-890): a write that would begin a transaction in a partition
+//! waits until the transaction coordinator has approved it.
 //!
 //! ```text
-//! first batch, or first offsets ─▶ MayBegin ─▶ coordinator ─▶ Begin ─▶ proposed, and all that came meanwhile in order
+//! first batch or offsets ─▶ MayBegin ─▶ coordinator ─▶ Begin ─▶ proposed, followed in order by what arrived meanwhile
 //! ```
-//! Otherwise a batch that was delayed past the end of its transaction would open one that nothing ends. What
-//! follows within the transaction asks no more. Owned by the leader of the partition; the word of the
-//! coordinator is worth nothing once a marker of the producer was proposed (`wal::producer_state`).
+//! Otherwise a batch that was delayed past the end of its transaction would open a hanging transaction. Later
+//! writes in the same transaction need no verification. The partition leader owns this state. The
+//! coordinator's approval becomes invalid once a marker for the producer has been proposed
+//! (`wal::producer_state`).
 //!
-//! Bounded: batches count for the shard's budget of memory, and each question ends after [`PATIENCE_MS`].
+//! Bounds: waiting batches count against the shard's memory budget, and each verification times out after
+//! [`PATIENCE_MS`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,14 +30,14 @@ use crate::shard::message::{
     Call, Candidate, PeerMessage, ProduceOutcome, ProduceTransaction, Reply, TransactionMessage,
 };
 
-/// How long the coordinator has for its answer. It may wait for the end of the transaction before. Clients
-/// come again.
+/// Timeout for the coordinator's response. The coordinator may first have to wait for the previous
+/// transaction to end. Clients retry after a timeout.
 const PATIENCE_MS: u64 = 2_000;
 
-/// First version of TxnOffsetCommit whose client leaves it to the coordinators to add the partition.
+/// First TxnOffsetCommit version in which the client relies on the coordinators to add the partition.
 const OFFSETS_ADDED_FROM: i16 = 5;
 
-/// What waits for a coordinator.
+/// A write that waits for verification.
 #[derive(Debug)]
 enum Waiting {
     Batch(WaitingBatch),
@@ -43,7 +45,7 @@ enum Waiting {
     Offsets(Call, Box<GroupRequest>),
 }
 
-/// A question to a coordinator, and what waits for the answer.
+/// A pending verification request, and the writes that wait for its response.
 #[derive(Debug)]
 struct Asked {
     number: u64,
@@ -52,7 +54,7 @@ struct Asked {
     waiting: VecDeque<Waiting>,
 }
 
-/// The questions to coordinators, by partition and producer.
+/// The pending verification requests, by partition and producer.
 #[derive(Debug, Default)]
 pub(super) struct Admissions {
     asked: BTreeMap<(RaftGroupId, i64), Asked>,
@@ -64,16 +66,17 @@ impl Admissions {
     }
 }
 
-/// A request that its group's coordinator may have now.
+/// A verified request that can now be passed to its group coordinator.
 pub(crate) type AdmittedOffsets = (Call, RaftGroupId, Box<GroupRequest>);
 
 impl ClientRequests {
-    /// Whether earlier batches of the producer wait for their transaction's coordinator: then this one does.
+    /// Returns whether earlier batches of the producer are waiting for verification, in which case a new
+    /// batch must wait too.
     pub(super) fn must_wait_for_admission(&self, group: RaftGroupId, producer_id: i64) -> bool {
         self.admissions.asked.contains_key(&(group, producer_id))
     }
 
-    /// Has a batch wait for the word of its transaction's coordinator.
+    /// Makes a batch wait for its transaction to be verified.
     pub(super) fn await_admission(
         &mut self,
         context: &mut ShardContext,
@@ -85,7 +88,8 @@ impl ClientRequests {
         self.ask_coordinator(context, batch.item.group, producer, transaction, Waiting::Batch(batch));
     }
 
-    /// Gives a group request back, unless it commits offsets in a transaction that has to be asked for first.
+    /// Returns a group request to the caller, unless it commits offsets in a transaction that must be
+    /// verified first.
     pub(crate) fn admit_offsets(
         &mut self,
         context: &mut ShardContext,
@@ -131,7 +135,7 @@ impl ClientRequests {
         };
         let coordinator = context.snapshot.coordinator_partition(TRANSACTION_STATE, &candidate.id);
         let coordinator = coordinator.and_then(|(_, view)| Some((view.group, view.leader?.node)));
-        // Without a coordinator it is due at once: the client comes again when there may be one.
+        // Without a coordinator the verification times out immediately, and the client retries later.
         let deadline_ms = context.now.mono_ms + coordinator.map_or(0, |_| PATIENCE_MS);
         let asked = Asked { number, transaction, deadline_ms, waiting: VecDeque::from([waiting]) };
         self.admissions.asked.insert((group, producer.id), asked);
@@ -142,7 +146,7 @@ impl ClientRequests {
         }
     }
 
-    /// The coordinator has answered. Gives the offsets that may be committed now.
+    /// Handles the coordinator's response. Returns the offset commits that may proceed now.
     pub(crate) fn admission_answered(
         &mut self,
         context: &mut ShardContext,
@@ -160,7 +164,7 @@ impl ClientRequests {
         let Some(partition) = context.partitions.get_mut(&group) else { return Vec::new() };
         let mut error = error;
         if error == ErrorCode::None && !partition.producers.grant_admission(producer_id, number) {
-            // The transaction that was asked for has ended meanwhile.
+            // The transaction ended while it was being verified.
             error = ErrorCode::InvalidTxnState;
         }
         if error != ErrorCode::None {
@@ -181,7 +185,7 @@ impl ClientRequests {
         admitted
     }
 
-    /// The coordinator has not answered in time.
+    /// Handles a verification that has timed out.
     pub(crate) fn admission_due(&mut self, context: &mut ShardContext, group: RaftGroupId, producer_id: i64) {
         let Some(asked) = self.admissions.asked.remove(&(group, producer_id)) else { return };
         if let Some(partition) = context.partitions.get_mut(&group) {
@@ -190,7 +194,8 @@ impl ClientRequests {
         self.refuse_waiting(context, asked, ErrorCode::CoordinatorNotAvailable);
     }
 
-    /// Rejects everything that waits for a coordinator. A stop does not wait: the coordinator may have stopped.
+    /// Rejects all writes that wait for verification. Shutdown does not wait for them, because the
+    /// coordinator may have stopped.
     pub(crate) fn reject_unverified(&mut self, context: &mut ShardContext) {
         while let Some((&(group, producer_id), asked)) = self.admissions.asked.first_key_value() {
             context.timers.remove(&(asked.deadline_ms, Timer::Admission(group, producer_id)));
@@ -198,7 +203,8 @@ impl ClientRequests {
         }
     }
 
-    /// This replica no longer leads the partition, or the partition is deleted.
+    /// Rejects a partition's pending verifications because this replica lost leadership or the partition was
+    /// deleted.
     pub(crate) fn end_admissions(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let of_group = self.admissions.asked.range((group, i64::MIN)..=(group, i64::MAX));
         let producers: Vec<i64> = of_group.map(|((_, producer_id), _)| *producer_id).collect();
@@ -231,8 +237,8 @@ impl ClientRequests {
     }
 }
 
-/// What a producer is told. Older clients do not come again by themselves on what coordinators say; they do
-/// on NOT_ENOUGH_REPLICAS.
+/// Maps a verification error to the error for the producer. Older clients do not retry on coordinator errors,
+/// but do on NOT_ENOUGH_REPLICAS.
 fn for_producer(error: ErrorCode, transaction: &ProduceTransaction) -> ErrorCode {
     match error {
         ErrorCode::CoordinatorLoadInProgress

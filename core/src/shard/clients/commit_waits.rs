@@ -1,8 +1,8 @@
-//! Holds back requests for the end of a log until it includes the batches that were acknowledged early before they
-//! arrived (core/docs/safety.md, rule 33). Runs on the shard of the partition's leader.
+//! Delays requests that depend on the end of a partition log until the batches acknowledged early before
+//! their arrival are committed (core/docs/safety.md, rule 33). Runs on the shard of the partition's leader.
 //!
-//! Invariant: a request waits for one commit, never for a later one, and fails with a retriable error when that
-//! takes too long.
+//! Invariant: a request waits only for the batches acknowledged before it arrived, and fails with a retriable
+//! error if their commit takes too long.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::shard::clients::ClientRequests;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Call, Reply, Request};
 
-/// A commit takes milliseconds. After this time a disk has stalled, and the client is to retry.
+/// Maximum wait for a commit, which normally takes milliseconds. A longer wait means that a disk has stalled,
+/// and the client should retry.
 const WAIT_MS_MAX: u64 = 1_000;
 
 #[derive(Debug)]
@@ -25,10 +26,10 @@ struct Held {
     missing: Vec<(RaftGroupId, RaftIndex)>,
 }
 
-/// The requests that wait.
+/// The requests that wait for a commit.
 #[derive(Debug, Default)]
 pub(super) struct CommitWaits {
-    /// This shard has acknowledged a batch early since its start.
+    /// Whether this shard has acknowledged any batch early since startup.
     pub(super) is_needed: bool,
     held: BTreeMap<Call, Held>,
 }
@@ -38,7 +39,7 @@ impl CommitWaits {
         self.held.len()
     }
 
-    /// A fetch is to return what there is as soon as it is served.
+    /// Makes a delayed fetch return the available data as soon as it is served.
     pub(super) fn hurry(&mut self, call: Call) {
         if let Some(Request::Fetch(slice) | Request::FetchFrom { slice, .. }) =
             self.held.get_mut(&call).map(|held| &mut held.request)
@@ -49,7 +50,8 @@ impl CommitWaits {
 }
 
 impl ClientRequests {
-    /// Keeps a request until its response would include all acknowledged batches; returns it if that is so now.
+    /// Delays a request until its response would include all acknowledged batches. Returns the request if it
+    /// need not wait.
     pub(crate) fn until_committed(
         &mut self,
         context: &mut ShardContext,
@@ -106,7 +108,7 @@ impl ClientRequests {
     }
 }
 
-/// The acknowledged entries that the response to a request must include, and that are not applied.
+/// Returns the acknowledged but unapplied entries that the response to a request must include.
 fn uncommitted_for(context: &ShardContext, request: &Request) -> Vec<(RaftGroupId, RaftIndex)> {
     let of = |group: RaftGroupId| {
         let partition = context.partitions.get(&group)?;

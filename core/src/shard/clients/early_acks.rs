@@ -1,8 +1,9 @@
-//! Acknowledges batches of topics with `write.caching` before they are committed (core/docs/safety.md, rule 33).
-//! Runs on the shard of the partition's leader.
+//! Acknowledges batches of topics with `write.caching` before they are committed (core/docs/safety.md, rule
+//! 33). Runs on the shard of the partition's leader.
 //!
-//! A producer waits in the same queue as on any other topic, and leaves it here or with the sync, whichever comes
-//! first. Queues are served in order, so a batch behind one that needs the commit waits for the commit too.
+//! A batch waits in the same queue as on any other topic, and is acknowledged either here or after the sync,
+//! whichever comes first. Queues are served in order, so a batch behind one that needs the commit waits for
+//! the commit too.
 
 use std::collections::VecDeque;
 
@@ -17,7 +18,8 @@ use crate::shard::context::ShardContext;
 use crate::shard::partition::{Partition, Waiter, Waiting};
 
 impl ClientRequests {
-    /// A write cache holds more of the group's log: acknowledges the batches that need no more than that.
+    /// Acknowledges the batches that only needed to be cached. Called when a write cache holds more of the
+    /// Raft group's log.
     pub(crate) fn acknowledge_early(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { return };
         let Some(partition) = context.partitions.get_mut(&group) else { return };
@@ -49,7 +51,7 @@ impl ClientRequests {
         let mut due = std::mem::take(&mut self.early_due);
         due.extend(partition.waiters.drain(..all_count));
         due.extend(partition.local_waiters.drain(..own_count));
-        // With one replica, `acks=1` promises as much as `acks=all`.
+        // With one replica, `acks=1` gives the same guarantee as `acks=all`.
         let promised = &due[..if voter_count == 1 { due.len() } else { all_count }];
         if let Some(newest) = promised.iter().map(|waiter| waiter.index).max() {
             partition.early_acks.promise(newest);
@@ -66,7 +68,8 @@ impl ClientRequests {
     }
 }
 
-/// Whether the waiter is a producer's, outside a transaction and within `flush.messages`.
+/// Returns whether the waiter is for a produced batch that is not transactional and is within
+/// `flush.messages`.
 fn may_be_early(partition: &Partition, tail: &Tail, waiter: &Waiter, term: Term) -> bool {
     if waiter.term != term || !matches!(waiter.who, Waiting::Produce { .. }) {
         return false;

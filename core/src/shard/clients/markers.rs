@@ -1,8 +1,8 @@
-//! Markers: the leader of a partition writes the end of a producer's transaction there, for the transaction's
-//! coordinator or for `kafka-transactions.sh abort`.
+//! Transaction markers: the partition leader writes a commit or abort marker at the request of the
+//! transaction coordinator or of `kafka-transactions.sh abort`.
 //!
-//! A marker is a batch like any other and is answered when that very entry is applied. A coordinator that
-//! asks again while it is on its way waits for the same one.
+//! A marker is an ordinary batch, and is acknowledged when its entry is applied. If the coordinator retries
+//! while the marker is in flight, the retry waits for the same entry.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::message::{Call, MarkerItem, PeerMessage, Reply, TransactionMessage};
 use crate::shard::partition::{Waiter, Waiting};
 
-/// Who waits for a marker.
+/// The requester of a marker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MarkerAsker {
     /// The coordinator of the transaction.
@@ -28,10 +28,10 @@ pub(crate) enum MarkerAsker {
         node: NodeId,
         /// Its partition.
         group: RaftGroupId,
-        /// To answer with.
+        /// An opaque value to return in the response.
         token: u64,
     },
-    /// A client: its request's number, and the marker's place in it.
+    /// A client, with the number of its request and the marker's index in that request.
     Client { request: u64, place: usize },
 }
 
@@ -41,14 +41,14 @@ struct Written {
     askers: Vec<MarkerAsker>,
 }
 
-/// A client's request of which not every marker is decided.
+/// A client request in which some markers have no outcome yet.
 #[derive(Debug)]
 struct MarkerRequest {
     call: Call,
     outcomes: Vec<Option<ErrorCode>>,
 }
 
-/// The markers that are on their way.
+/// The markers in flight.
 #[derive(Debug, Default)]
 pub(super) struct Markers {
     /// By partition, producer and number.
@@ -57,7 +57,7 @@ pub(super) struct Markers {
 }
 
 impl ClientRequests {
-    /// A client wants markers written.
+    /// Handles a client's request to write markers.
     pub(crate) fn write_markers(&mut self, context: &mut ShardContext, call: Call, items: &[MarkerItem]) {
         if self.is_full(context) {
             return context.reply(call, Reply::Unavailable);
@@ -73,7 +73,7 @@ impl ClientRequests {
         }
     }
 
-    /// Writes a marker; the asker is answered when it is committed.
+    /// Writes a marker, and answers the requester when it is committed.
     pub(crate) fn write_marker(&mut self, context: &mut ShardContext, item: MarkerItem, asker: MarkerAsker) {
         let (group, producer_id) = (item.group, item.producer.id);
         let of_producer = (group, producer_id, 0)..=(group, producer_id, u64::MAX);
@@ -122,7 +122,7 @@ impl ClientRequests {
         Ok(number)
     }
 
-    /// A marker is committed, or will never be.
+    /// Called when a marker is committed or is known to be lost.
     pub(crate) fn marker_decided(
         &mut self,
         context: &mut ShardContext,

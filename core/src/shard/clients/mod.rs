@@ -1,13 +1,13 @@
-//! What clients wait for: produced batches, fetches, questions about offsets.
+//! Pending client requests: produce, fetch and offset requests.
 //!
 //! ```text
-//! produce ─▶ stalled (no room) ─▶ opening (must be read first) ─▶ held (the group takes none now) ─▶ proposed ─▶ acks ─▶ answered
-//!                                                                    ├─▶ doubted (out of sequence) ─▶ the quorum is heard ─┤
-//!                                                                    └─▶ begins a transaction ─▶ its coordinator agrees ───┘
-//! fetch ─▶ read from memory or files ─▶ enough? answered; else it waits until the high watermark moves or its time is up
+//! produce ─▶ stalled (no capacity) ─▶ opening (being validated) ─▶ held (Raft takes no proposals) ─▶ proposed ─▶ acks ─▶ reply
+//!                                                                    ├─▶ doubted (out of sequence) ─▶ quorum contact ─┤
+//!                                                                    └─▶ begins a transaction ─▶ verification ────────┘
+//! fetch ─▶ read from memory or files ─▶ reply if enough; else wait until the high watermark moves or the fetch times out
 //! ```
-//! Invariants: every request is answered once and has a deadline; what waits in memory counts for the shard's
-//! budget.
+//! Invariants: every request has a deadline and gets exactly one reply. Data that waits in memory counts
+//! against the shard's memory budget.
 
 mod acks;
 mod admissions;
@@ -44,52 +44,52 @@ use super::context::ShardContext;
 use super::message::Call;
 use super::partition::Waiter;
 
-/// The requests of clients that a shard has under way.
+/// The pending client requests of a shard.
 #[derive(Default)]
 pub(super) struct ClientRequests {
     produces: BTreeMap<u64, PendingProduce>,
-    /// Those of them with batches for which there was no room yet, in order of arrival.
+    /// Produce requests with batches that wait for memory or WAL space, in arrival order.
     stalled: VecDeque<Stalled>,
-    /// Since when the first of these has found no room.
+    /// The time since which the first stalled request has been waiting.
     no_room_since_ms: Option<u64>,
     opening: Opening,
     held: HeldBatches,
     doubted: DoubtedBatches,
     admissions: Admissions,
     markers: Markers,
-    /// Groups with producers that wait for this disk alone.
+    /// Raft groups with produce requests that wait only for the local disk.
     local_waits: BTreeSet<RaftGroupId>,
-    /// A turn has become durable since these were looked at.
+    /// Whether a WAL write has become durable since `local_waits` was last checked.
     is_local_due: bool,
     fetches: BTreeMap<u64, PendingFetch>,
-    /// The numbers of these by their calls.
+    /// The keys of `fetches`, by call.
     fetch_calls: BTreeMap<Call, u64>,
-    /// Bytes of records that these hold or are reading.
+    /// Record bytes that the pending fetches hold or are reading.
     fetch_bytes: u64,
     reads_ahead: ReadsAhead,
     offset_requests: BTreeMap<u64, PendingOffsets>,
     deletes: BTreeMap<u64, PendingDelete>,
-    /// Questions that wait until a quorum is heard.
+    /// Requests that wait for quorum contact.
     contacts: Contacts,
     commit_waits: CommitWaits,
     /// Empty between steps; keeps its memory for the next early acknowledgements.
     early_due: Vec<Waiter>,
 }
 
-/// Requests under way, by kind.
+/// Numbers of pending requests, by kind.
 pub(super) struct RequestCounts {
-    /// Produce slices with batches that are not decided.
+    /// Produce requests with batches that have no outcome yet.
     pub(super) produces: usize,
-    /// Of these, the ones that wait for room.
+    /// Produce requests that wait for memory or WAL space; a subset of `produces`.
     pub(super) stalled: usize,
     /// Fetches that wait for records or are being read.
     pub(super) fetches: usize,
 }
 
 impl ClientRequests {
-    /// Requests that wait for something.
+    /// Returns the number of pending requests.
     pub(super) fn pending_count(&self) -> usize {
-        // A stalled slice is among `produces` too.
+        // Stalled requests are included in `produces`.
         self.produces.len()
             + self.fetches.len()
             + self.offset_requests.len()
@@ -98,17 +98,17 @@ impl ClientRequests {
             + self.commit_waits.count()
     }
 
-    /// Whether so many wait that no more are taken.
+    /// Returns whether the limit of pending requests is reached.
     pub(super) fn is_full(&self, context: &ShardContext) -> bool {
         self.pending_count() >= context.limits.pending_max
     }
 
-    /// Whether produced batches wait for room in memory or in the WAL.
+    /// Returns whether produced batches are waiting for memory or WAL space.
     pub(super) fn waits_for_room(&self) -> bool {
         !self.stalled.is_empty()
     }
 
-    /// What the admin endpoint is told.
+    /// Returns the request counts for the admin endpoint.
     pub(super) fn counts(&self) -> RequestCounts {
         let (produces, stalled) = (self.produces.len(), self.stalled.len());
         RequestCounts { produces, stalled, fetches: self.fetches.len() }
@@ -117,7 +117,7 @@ impl ClientRequests {
 
 #[cfg(test)]
 impl ClientRequests {
-    /// Whether nothing is left of any request.
+    /// Returns whether no state remains of any request.
     pub(super) fn is_empty(&self) -> bool {
         self.pending_count() == 0
             && self.stalled.is_empty()

@@ -1,7 +1,7 @@
-//! Questions about offsets: ListOffsets, OffsetForLeaderEpoch, DeleteRecords, sizes.
+//! Offset requests: ListOffsets, OffsetForLeaderEpoch, DeleteRecords and partition sizes.
 //!
-//! Answers come from memory where they can; a search by time below the tail runs on a helper thread.
-//! DeleteRecords proposes a log start entry and is answered when that very entry is applied
+//! Requests are served from memory where possible. A lookup by timestamp below the tail runs on a helper
+//! thread. DeleteRecords proposes a log start entry and is answered when that entry is applied
 //! (core/docs/safety.md, rule 13).
 
 use chronik_net::codec::ErrorCode;
@@ -19,8 +19,8 @@ use crate::shard::partition::read::check_epoch;
 use crate::shard::partition::{Partition, Waiting};
 use crate::shard::{Job, JobOwner, Timer};
 
-/// A new log start has so long to reach the disks of a quorum, whatever time the client gives: Kafka deletes
-/// before it looks at the clock, and its time is for the other replicas alone.
+/// Minimum time allowed for a new log start to reach the disks of a quorum, even if the client's timeout is
+/// shorter. Kafka deletes locally before it checks the timeout, which applies only to the other replicas.
 const QUORUM_MS: u64 = 1_000;
 
 /// Kafka's special timestamps of ListOffsets.
@@ -32,7 +32,7 @@ pub(crate) mod special {
     pub const LATEST_TIERED: i64 = -5;
     pub const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-    /// First version that gives this timestamp its meaning; none for one that has none.
+    /// Returns the first ListOffsets version that supports this timestamp, or `None` if no version does.
     pub fn known_from(timestamp: i64) -> Option<i16> {
         match timestamp {
             LATEST | EARLIEST | 0.. => Some(1),
@@ -45,17 +45,17 @@ pub(crate) mod special {
     }
 }
 
-/// A ListOffsets slice of which some answers are looked for in files.
+/// A ListOffsets request with lookups that are still searching files.
 #[derive(Debug)]
 pub struct PendingOffsets {
     call: Call,
     queries: Vec<OffsetQuery>,
-    /// While a search runs: what holds when it finds nothing.
+    /// The results. While a search runs, its element holds the fallback to use if the search finds nothing.
     answers: Vec<OffsetAnswer>,
     searching: usize,
 }
 
-/// A DeleteRecords slice that waits for its entries.
+/// A DeleteRecords request that waits for its entries to be applied.
 #[derive(Debug)]
 pub struct PendingDelete {
     call: Call,
@@ -66,7 +66,8 @@ pub struct PendingDelete {
 
 enum Lookup {
     Known(OffsetAnswer),
-    /// The first record at or after this time, in the files; if there is none there, the answer.
+    /// Search the files for the first record at or after this timestamp, with a fallback result if there is
+    /// none.
     InFiles(i64, OffsetAnswer),
 }
 
@@ -103,7 +104,7 @@ impl ClientRequests {
         self.offset_requests.insert(number, pending);
     }
 
-    /// The answer, or what holds when the search that was started finds nothing.
+    /// Returns the result and `false`, or starts a file search and returns its fallback result and `true`.
     fn look_up_or_search(
         &mut self,
         context: &mut ShardContext,
@@ -138,7 +139,7 @@ impl ClientRequests {
         match query.timestamp {
             special::LATEST => at(end),
             special::EARLIEST | special::EARLIEST_LOCAL => at(partition.log_start),
-            // No record is ever moved to another storage.
+            // There is no tiered storage.
             special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => {
                 Lookup::Known(OffsetAnswer::nothing())
             }
@@ -188,7 +189,7 @@ impl ClientRequests {
         }
     }
 
-    /// A search by time is back.
+    /// Handles the result of a file search by timestamp.
     pub(crate) fn offset_found(
         &mut self,
         context: &mut ShardContext,
@@ -206,10 +207,9 @@ impl ClientRequests {
                 Some(partition) => Some(found(Some(record), partition)),
                 None => Some(OffsetAnswer::refused(context.absence(query.group))),
             },
-            // What was found in memory when the search began.
+            // Keep the fallback that was found in memory when the search began.
             Ok(None) => None,
-            // The segment was dropped meanwhile: the log start has moved, and the search begins anew above
-            // it.
+            // The segment was deleted meanwhile. Restart the search from the new log start.
             Err(FilesError::Gone { .. }) => match self.look_up_or_search(context, request, item, &query) {
                 (_, true) => return,
                 (answer, false) => Some(answer),
@@ -284,7 +284,7 @@ impl ClientRequests {
         self.finish_delete(context, number, false);
     }
 
-    /// A log start entry that a DeleteRecords request waited for is applied, or will never be.
+    /// Called when the log start entry of a DeleteRecords request is applied or is known to be lost.
     pub(crate) fn delete_decided(&mut self, context: &mut ShardContext, who: Waiting, applied: bool) {
         let Waiting::Delete { request, item } = who else { return };
         let Some(pending) = self.deletes.get_mut(&request) else { return };
@@ -324,7 +324,7 @@ impl ClientRequests {
     }
 }
 
-/// Where the records end that a reader may see.
+/// Returns the end offset of the records visible at an isolation level.
 fn end_of(partition: &Partition, isolation: Isolation) -> KafkaOffset {
     match isolation {
         Isolation::ReadUncommitted => partition.high_watermark,

@@ -1,13 +1,13 @@
-//! Compressed batches whose header does not tell enough are opened by a helper thread, one job at a time,
-//! before they are proposed.
+//! Decompresses and validates ("opens") compressed batches whose header is not sufficient, before they are
+//! proposed. A helper thread does the work, one job at a time.
 //!
-//! Which ones: `chronik_wal::batch::must_open`. The job judges the whole batch and puts the header right, so
-//! that the shard has nothing left to read. What comes for a group while one of its batches is away queues up
-//! behind: order is kept.
+//! `chronik_wal::batch::must_open` selects the batches. The job validates the whole batch and corrects its
+//! header, so the shard does not need to read the records. To preserve order, later batches for a Raft group
+//! queue behind one that is being validated.
 //!
-//! Bounded as `waiting_batches.rs` is: the bytes count for the shard's budget of memory, and each batch is of
-//! a slice that has a deadline. A job needs little more than the batches that it is given, whatever they
-//! decompress to, and leaves the other helper thread free.
+//! Bounded like `waiting_batches.rs`: the bytes count against the shard's memory budget, and each batch
+//! belongs to a request with a deadline. A job needs little memory beyond its input, whatever the
+//! decompressed size, and leaves the other helper thread free.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,20 +22,20 @@ use crate::shard::message::{HeaderTrust, ProduceItem, ProduceOutcome};
 use crate::shard::partition::append::refusal;
 use crate::shard::{Job, JobOwner};
 
-/// A job takes in batches until they have so many bytes.
+/// Batches are added to a job until it has this many bytes.
 const JOB_BYTES: usize = 1 << 20;
 
-/// A job takes at most so many batches.
+/// Maximum number of batches per job.
 const JOB_BATCHES_MAX: usize = 256;
 
-/// The batches that wait to be opened or are being opened, and those behind them.
+/// The batches that are awaiting or undergoing validation, and those queued behind them.
 #[derive(Debug, Default)]
 pub(crate) struct Opening {
-    /// In the order in which they came; with a batch that is to be opened, by what.
+    /// Queued batches in arrival order. Those that need validation carry the limits to check.
     waiting: VecDeque<(WaitingBatch, Option<ProduceLimits>)>,
-    /// The batches of the job under way, without their bytes.
+    /// The batches of the running job, without their bytes.
     away: Vec<WaitingBatch>,
-    /// How many batches of a group there are in both.
+    /// Number of batches per Raft group in `waiting` and `away` together.
     groups: BTreeMap<RaftGroupId, usize>,
 }
 
@@ -45,7 +45,7 @@ impl Opening {
         self.waiting.push_back((held, limits));
     }
 
-    /// What the next job is to do; none while one is under way.
+    /// Returns the next job, or `None` while one is running.
     fn next_job(&mut self) -> Option<OpenJob> {
         if !self.away.is_empty() {
             return None;
@@ -64,7 +64,7 @@ impl Opening {
         (!batches.is_empty()).then_some(OpenJob(batches))
     }
 
-    /// Takes a batch of the job that has ended out of the books.
+    /// Removes one batch of a finished job from its Raft group's count.
     fn is_back(&mut self, group: RaftGroupId) {
         if let Some(count) = self.groups.get_mut(&group) {
             *count -= 1;
@@ -75,20 +75,20 @@ impl Opening {
     }
 }
 
-/// Batches for a helper thread; those without limits only come along.
+/// Batches for a helper thread to validate. Those without limits are included only to preserve order.
 #[derive(Debug)]
 pub struct OpenJob(Vec<(BytesMut, Option<ProduceLimits>)>);
 
-/// A batch that is back.
+/// A batch returned by an [`OpenJob`].
 #[derive(Debug)]
 pub struct Opened {
     records: BytesMut,
-    /// What came of it; none when it only came along.
+    /// The validation result; `None` if the batch needed no validation.
     judged: Option<Result<(), BatchError>>,
 }
 
 impl OpenJob {
-    /// Judges the batches and puts their headers right. Takes long.
+    /// Validates the batches and corrects their headers. Can take a long time.
     #[must_use]
     pub fn run(self) -> Vec<Opened> {
         let open = |(mut records, limits): (BytesMut, Option<ProduceLimits>)| {
@@ -104,7 +104,7 @@ impl OpenJob {
 }
 
 impl ClientRequests {
-    /// Has the batch opened if that is to be, or lets it queue up behind such a one. Gives it back otherwise.
+    /// Queues the batch if it needs validation or is behind one that does. Otherwise returns it.
     pub(crate) fn open_first(
         &mut self,
         context: &mut ShardContext,
@@ -127,7 +127,7 @@ impl ClientRequests {
         None
     }
 
-    /// False where the batch is refused at once, for this replica does not lead.
+    /// Returns false if the batch will be rejected immediately because this replica is not the leader.
     fn may_be_taken(&self, context: &ShardContext, item: &ProduceItem) -> bool {
         context.leading(item.group).is_ok() || self.must_queue(context, item.group, item.records.len())
     }
@@ -138,10 +138,10 @@ impl ClientRequests {
         }
     }
 
-    /// Goes on with the batches of a job that has ended.
+    /// Continues processing the batches of a finished job.
     pub(crate) fn opened(&mut self, context: &mut ShardContext, batches: Vec<Opened>) {
         let away = std::mem::take(&mut self.opening.away);
-        assert_eq!(away.len(), batches.len(), "each batch that was opened comes back");
+        assert_eq!(away.len(), batches.len(), "a validation job returns every batch");
         for (mut held, Opened { records, judged }) in away.into_iter().zip(batches) {
             self.opening.is_back(held.item.group);
             context.memory.opening_bytes -= records.len() as u64;
@@ -166,7 +166,8 @@ impl ClientRequests {
         self.open_next(context);
     }
 
-    /// A replica that does not lead names the leader instead of an error.
+    /// Returns the outcome for an invalid batch. A replica that is not the leader reports the leader instead
+    /// of the validation error.
     fn refused_when_open(
         &self,
         context: &ShardContext,

@@ -1,10 +1,11 @@
-//! Produce on the shard that owns the partitions: checks, proposes, waits for the very entries, answers once.
+//! Produce on the shard that owns the partitions: validates each batch, proposes it, waits for its entry, and
+//! replies once.
 //!
-//! A slice is answered when each of its batches has an outcome: refused at once, applied as proposed, or
-//! timed out. When the WAL or the memory budget has no room, batches wait in `stalled`, in order of arrival,
-//! until there is room or their time is up (`memory.rs`; core/docs/safety.md, rules 4 and 7). When there is
-//! none because a disk is full (`space.rs`), they are refused with KAFKA_STORAGE_ERROR, which clients retry (rule 5).
-//! While a group hands its leadership over, its batches wait too (`waiting_batches.rs`).
+//! A shard's part of a request (a "slice") is answered when each of its batches has an outcome: rejected,
+//! applied as proposed, or timed out. If the WAL or the memory budget is full, batches wait in `stalled`, in
+//! arrival order, until there is capacity or they time out (`memory.rs`; core/docs/safety.md, rules 4 and 7).
+//! If the cause is a full disk (`space.rs`), they are rejected with KAFKA_STORAGE_ERROR, which clients retry
+//! (rule 5). Batches also wait during a leadership transfer (`waiting_batches.rs`).
 
 use std::collections::VecDeque;
 
@@ -28,16 +29,16 @@ use crate::shard::message::{Acks, Call, HeaderTrust, ProduceItem, ProduceOutcome
 use crate::shard::partition::append::{Accepted, Checked};
 use crate::shard::partition::{Waiter, Waiting};
 
-/// What an entry takes in the WAL and in memory beside its bytes, about.
+/// Approximate overhead of an entry in the WAL and in memory.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
-/// How long a batch may take to reach the leader's own disk, where the request asks for no more than that.
+/// Timeout for requests that wait only for the leader's own disk.
 pub(crate) const LOCAL_MS: u64 = 30_000;
 
-/// Even a client that says it does not wait waits for one write of the disk.
+/// Minimum timeout, so that even a request with a timeout of zero waits for one disk write.
 const PATIENCE_MIN_MS: u64 = 100;
 
-/// A slice of which not every batch is decided.
+/// A produce request in which some batches have no outcome yet.
 #[derive(Debug)]
 pub struct PendingProduce {
     call: Call,
@@ -46,7 +47,7 @@ pub struct PendingProduce {
     outcomes: Vec<Option<ProduceOutcome>>,
 }
 
-/// The batches of a slice for which there was no room yet, with their places in it.
+/// The batches of a request that wait for capacity, with their indexes in the request.
 #[derive(Debug)]
 pub struct Stalled {
     slice: u64,
@@ -77,15 +78,15 @@ impl ClientRequests {
         }
     }
 
-    /// This node is about to end: names the new leaders.
+    /// Rejects a request because this node is shutting down, and reports the new leaders.
     fn refuse_produce(&mut self, context: &mut ShardContext, call: Call, slice: &ProduceSlice) {
         let outcomes: Vec<_> = slice.items.iter().map(|item| context.not_leader(item.group)).collect();
         let is_any_led = outcomes.iter().any(|outcome| outcome.leader.is_some());
         context.reply(call, if is_any_led { Reply::Produce(outcomes) } else { Reply::Unavailable });
     }
 
-    /// Proposes the batches that wait for room, oldest first, as far as there is any: batch by batch, because
-    /// a whole request may be larger than what there ever is.
+    /// Proposes stalled batches, oldest first, while there is capacity. Works batch by batch, because a whole
+    /// request may exceed the total capacity.
     pub(crate) fn retry_stalled(&mut self, context: &mut ShardContext) {
         while let Some(first) = self.stalled.front_mut() {
             let (slice, acks) = (first.slice, first.acks);
@@ -93,12 +94,14 @@ impl ClientRequests {
                 self.stalled.pop_front();
                 continue;
             };
-            // Asked first: what fits no common segment of the WAL has one made for it.
+            // `is_ready_for` is checked before `has_room`, because it triggers the creation of a larger WAL
+            // segment for a batch that fits no standard one.
             let lacks_space = context.lacks_space_for(item.group);
             let has_room = !lacks_space
                 && context.wal.is_ready_for(item.records.len())
                 && context.has_room(item.records.len() as u64)
-                // A batch for another node's partition only needs the response that names the leader.
+                // A batch for a partition that another node leads needs no space, only a response with the
+                // leader.
                 && (context.has_space_to_produce() || context.led(item.group).is_err());
             if !has_room && !lacks_space && !context.disk_is_full() {
                 if let Some(first) = self.stalled.front_mut() {
@@ -112,7 +115,7 @@ impl ClientRequests {
             }
             let outcome = match has_room {
                 true => self.propose_item(context, slice, place, acks, item),
-                // Room comes back with space on the disk only: the client is told, and tries again by itself.
+                // Waiting does not help until disk space is freed. Return an error, which the client retries.
                 false => {
                     context.limit_hit(Limit::DiskSpace, lacks_space.into());
                     context.expect_gaps(item.group);
@@ -125,7 +128,8 @@ impl ClientRequests {
         }
     }
 
-    /// Proposes one batch, perhaps after it has been opened. Gives the outcome where it is known already.
+    /// Proposes one batch, after validation on a helper thread if needed. Returns the outcome if it is
+    /// already known.
     fn propose_item(
         &mut self,
         context: &mut ShardContext,
@@ -138,8 +142,8 @@ impl ClientRequests {
         self.hold_or_propose(context, held)
     }
 
-    /// Proposes one batch, or holds it back while its group takes none. Gives the outcome where it is known
-    /// already.
+    /// Proposes one batch, or holds it while its Raft group accepts no proposals. Returns the outcome if it
+    /// is already known.
     pub(crate) fn hold_or_propose(
         &mut self,
         context: &mut ShardContext,
@@ -152,9 +156,9 @@ impl ClientRequests {
         self.propose_now(context, held, false)
     }
 
-    /// Proposes one batch. Gives the outcome where it is known already.
+    /// Proposes one batch. Returns the outcome if it is already known.
     ///
-    /// `is_sure` says that this replica has led at some time since the batch came.
+    /// `is_sure` means that this replica's leadership was confirmed at some time after the batch arrived.
     pub(crate) fn propose_now(
         &mut self,
         context: &mut ShardContext,
@@ -291,7 +295,7 @@ impl ClientRequests {
         outcome
     }
 
-    /// An entry that a produce item waited for is applied, or will never be.
+    /// Called when a produce item's entry is applied or is known to be lost.
     pub(crate) fn produce_decided(
         &mut self,
         context: &mut ShardContext,
@@ -325,8 +329,8 @@ impl ClientRequests {
         }
     }
 
-    /// The slice's time is up: what is not decided is answered REQUEST_TIMED_OUT, and what was not proposed
-    /// never is.
+    /// Handles a request's timeout. Batches without an outcome get REQUEST_TIMED_OUT, and those not yet
+    /// proposed are dropped.
     pub(crate) fn produce_timed_out(&mut self, context: &mut ShardContext, slice: u64) {
         if let Ok(place) = self.stalled.binary_search_by_key(&slice, |stalled| stalled.slice) {
             let stalled = self.stalled.remove(place);
@@ -348,13 +352,14 @@ impl ClientRequests {
     }
 }
 
-/// The producer of a batch that may be in a transaction.
+/// Returns the producer of a batch if the batch is transactional.
 fn producer_of(records: &[u8]) -> Option<ProducerEpoch> {
     let info = batch::peek(records).ok().filter(|info| info.is_transactional())?;
     Some(ProducerEpoch { id: info.producer_id, epoch: info.producer_epoch })
 }
 
-/// How long the slice may take. Kafka's `timeout.ms` is the patience for replicas, hence for acks=all alone.
+/// Returns the timeout of a request. Kafka's `timeout.ms` limits the wait for replicas, so it applies only to
+/// acks=all.
 fn patience_ms(slice: &ProduceSlice) -> u64 {
     match slice.acks {
         Acks::All => u64::from(slice.timeout_ms).max(PATIENCE_MIN_MS),

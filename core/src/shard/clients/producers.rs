@@ -17,8 +17,8 @@ impl ClientRequests {
     }
 }
 
-/// The response to a batch that would grow the producer state beyond a limit. State that exists is never dropped
-/// to make room, so retries stay deduplicated.
+/// Returns the rejection for a batch that would grow the producer state beyond a limit. Existing state is
+/// never evicted for a new producer, so retries stay deduplicated.
 pub(super) fn refusal_at_limit(
     context: &mut ShardContext,
     group: RaftGroupId,

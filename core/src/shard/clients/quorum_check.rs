@@ -1,13 +1,14 @@
-//! Answers that must not be stale wait until the quorum has been heard (core/docs/safety.md, rule 22).
+//! Delays requests whose responses must not be stale until the leader has quorum contact
+//! (core/docs/safety.md, rule 22).
 //!
-//! Latest offsets, ends of epochs and everything that a group coordinator says are true only where this
-//! replica still leads. Between two words of its quorum it cannot know: another may lead since. So such a
-//! question is served at once while a quorum has answered within an election timeout, and otherwise after the
-//! answer to a heartbeat sent for it. A node that slept therefore answers nothing from before its sleep, and
-//! a leader at rest asks first.
+//! Latest offsets, epoch end offsets and all group coordinator responses are correct only if this replica is
+//! still the leader. Between two responses from its quorum, another replica may have taken over. Such a
+//! request is served immediately if a quorum has responded within an election timeout, and otherwise after a
+//! quorum responds to a heartbeat sent for the request. A node that was suspended therefore never answers
+//! from its old state, and a quiescent leader contacts its quorum first.
 //!
-//! Every question comes out again: Raft tells of the contact or of the loss of leadership, whichever comes
-//! first, within two election timeouts. Questions about a group stay in order.
+//! No request waits indefinitely: Raft reports either quorum contact or the loss of leadership within two
+//! election timeouts. Requests for the same Raft group stay in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use crate::shard::clients::ClientRequests;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Call, Reply, Request};
 
-/// A question that waits, and for the quorums of which groups.
+/// A waiting request, and the Raft groups whose quorum contact it still needs.
 #[derive(Debug)]
 struct Waiting {
     call: Call,
@@ -25,7 +26,7 @@ struct Waiting {
     missing: BTreeSet<RaftGroupId>,
 }
 
-/// The questions that wait.
+/// The requests that wait for quorum contact.
 #[derive(Debug, Default)]
 pub struct Contacts {
     waiting: BTreeMap<u64, Waiting>,
@@ -33,14 +34,15 @@ pub struct Contacts {
 }
 
 impl Contacts {
-    /// How many wait.
+    /// Returns the number of waiting requests.
     pub(crate) fn count(&self) -> usize {
         self.waiting.len()
     }
 }
 
 impl ClientRequests {
-    /// Keeps a question until its quorums are heard; gives it back when that is so already.
+    /// Delays a request until all its Raft groups have quorum contact. Returns the request if it need not
+    /// wait.
     pub(crate) fn until_contact(
         &mut self,
         context: &mut ShardContext,
@@ -58,7 +60,7 @@ impl ClientRequests {
         None
     }
 
-    /// Serves the request once the quorums of these groups are heard, or it is known that they will not be.
+    /// Queues the request until each of these Raft groups has quorum contact or has lost leadership.
     pub(crate) fn wait_for_contact(
         &mut self,
         context: &mut ShardContext,
@@ -79,7 +81,7 @@ impl ClientRequests {
             |group: &RaftGroupId| self.contacts.by_group.contains_key(group) || context.lacks_contact(*group);
         match request {
             Request::ListOffsets(queries) => queries.iter().map(|query| query.group).filter(lacks).collect(),
-            // Another leader may have what is to be deleted: out of range is final.
+            // A newer leader may have the records to delete, and clients do not retry OFFSET_OUT_OF_RANGE.
             Request::DeleteRecords { items, .. } => {
                 items.iter().map(|item| item.group).filter(lacks).collect()
             }
@@ -90,12 +92,12 @@ impl ClientRequests {
         }
     }
 
-    /// The numbers of the questions that wait for this group's quorum.
+    /// Takes the numbers of the requests that wait for this Raft group's quorum.
     pub(crate) fn waiting_for(&mut self, group: RaftGroupId) -> BTreeSet<u64> {
         self.contacts.by_group.remove(&group).unwrap_or_default()
     }
 
-    /// Gives a question back when it waits for no other quorum than this one.
+    /// Returns a request if this Raft group was the last one it waited for.
     pub(crate) fn take_heard(&mut self, number: u64, group: RaftGroupId) -> Option<(Call, Request)> {
         let waiting = self.contacts.waiting.get_mut(&number)?;
         waiting.missing.remove(&group);

@@ -1,18 +1,18 @@
-//! Batches that wait before they are proposed, and for what.
+//! Batches that must wait before they are proposed.
 //!
-//! - **Held**: their group takes no proposals now. Its leadership is on its way to another replica, the new
-//!   leader is not known yet, or too much of its log is not committed (core/docs/safety.md, rule 12). The
-//!   other groups of the shard go on.
-//! - **Doubted**: their sequence number does not fit the producer state here. A client takes
-//!   OUT_OF_ORDER_SEQUENCE_NUMBER for lost data: librdkafka ends the producer for good. A leader that was
-//!   deposed and has not heard of it has an old producer state, by which what follows a batch that its
-//!   successor took is out of order. So it asks its quorum first, with a question begun after the batch came:
-//!   contact within an election timeout is not enough. What is decided then is judged by the state of that
-//!   moment.
+//! - **Held**: the batch's Raft group temporarily accepts no proposals, because a leadership transfer is in
+//!   progress, the new leader is not known yet, or too much of the log is uncommitted (core/docs/safety.md,
+//!   rule 12). The shard's other Raft groups are not affected.
+//! - **Doubted**: the batch's sequence number does not match the local producer state. Clients treat
+//!   OUT_OF_ORDER_SEQUENCE_NUMBER as data loss, and librdkafka fails the producer permanently. A leader that
+//!   was replaced without noticing has stale producer state, so a batch that follows one accepted by the new
+//!   leader looks out of order. The leader therefore first confirms its leadership with a quorum check that
+//!   starts after the batch arrived. Earlier contact within an election timeout is not enough. The batch is
+//!   then checked again against the current state.
 //!
-//! Bounded: their bytes count for the shard's budget of memory, and each batch belongs to a slice that has a
-//! deadline. Raft tells of the contact or of the loss of leadership within two election timeouts. Order
-//! within a group is kept; a batch of a slice whose time was up is never proposed.
+//! Bounds: the bytes count against the shard's memory budget, and each batch belongs to a request with a
+//! deadline. Raft reports quorum contact or the loss of leadership within two election timeouts. Order within
+//! a Raft group is preserved. A batch whose request has timed out is never proposed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,7 +22,7 @@ use super::ClientRequests;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Acks, ProduceItem};
 
-/// A batch that waits, and its place in the produce slices of the shard.
+/// A waiting batch, with its produce request and its index in that request.
 #[derive(Debug)]
 pub(crate) struct WaitingBatch {
     pub(super) slice: u64,
@@ -37,7 +37,7 @@ impl WaitingBatch {
     }
 }
 
-/// Batches of groups that take no proposals now, by group.
+/// Batches whose Raft groups currently accept no proposals, by Raft group.
 #[derive(Debug, Default)]
 pub(super) struct HeldBatches {
     groups: BTreeMap<RaftGroupId, VecDeque<WaitingBatch>>,
@@ -58,7 +58,7 @@ impl HeldBatches {
     }
 }
 
-/// Batches that are out of sequence, by group.
+/// Batches that are out of sequence, by Raft group.
 #[derive(Debug, Default)]
 pub(super) struct DoubtedBatches {
     groups: BTreeMap<RaftGroupId, Doubted>,
@@ -66,26 +66,26 @@ pub(super) struct DoubtedBatches {
 
 #[derive(Debug, Default)]
 struct Doubted {
-    /// They came before the question to the quorum that is under way.
+    /// Batches that arrived before the current quorum check started.
     asked: Vec<WaitingBatch>,
-    /// They wait for the next one.
+    /// Batches that wait for the next quorum check.
     later: Vec<WaitingBatch>,
 }
 
 impl ClientRequests {
-    /// Whether a batch of the group must wait: the group takes none now, or earlier batches of it wait
-    /// already.
+    /// Returns whether a batch must wait, because its Raft group accepts no proposals now or earlier batches
+    /// are already waiting.
     pub(super) fn must_queue(&self, context: &ShardContext, group: RaftGroupId, bytes: usize) -> bool {
         self.held.groups.contains_key(&group) || context.takes_no_proposals(group, bytes)
     }
 
-    /// Holds a batch back until its group takes proposals again.
+    /// Holds a batch until its Raft group accepts proposals again.
     pub(super) fn hold(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
         context.memory.held_bytes += batch.bytes();
         self.held.groups.entry(batch.item.group).or_default().push_back(batch);
     }
 
-    /// Once a turn: groups may take proposals again.
+    /// Retries the held batches of all Raft groups. Called once per step.
     pub(crate) fn retry_held(&mut self, context: &mut ShardContext) {
         debug_assert!(
             context.memory.held_bytes == 0
@@ -98,8 +98,8 @@ impl ClientRequests {
         groups.into_iter().for_each(|group| self.retry_held_of(context, group));
     }
 
-    /// Proposes the batches of a group that were held back, oldest first; where this replica leads no more
-    /// they are refused.
+    /// Proposes a Raft group's held batches, oldest first. They are rejected if this replica is no longer the
+    /// leader.
     pub(crate) fn retry_held_of(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         while let Some(bytes) = self.held.next_bytes(group) {
             if context.takes_no_proposals(group, bytes) {
@@ -111,7 +111,7 @@ impl ClientRequests {
         }
     }
 
-    /// Keeps a batch that is out of sequence until the quorum has answered.
+    /// Holds an out-of-sequence batch until the quorum has responded.
     pub(super) fn doubt(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
         let group = batch.item.group;
         context.memory.held_bytes += batch.bytes();
@@ -123,8 +123,8 @@ impl ClientRequests {
         }
     }
 
-    /// The group's quorum has answered, or this replica does not lead it any more: proposes or refuses its
-    /// doubted batches.
+    /// Proposes or rejects a Raft group's out-of-sequence batches, after its quorum has responded or this
+    /// replica has lost leadership.
     pub(crate) fn settle_doubted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(Doubted { asked, later }) = self.doubted.groups.remove(&group) else { return };
         for batch in asked {
@@ -133,12 +133,13 @@ impl ClientRequests {
         }
         for batch in later {
             context.memory.held_bytes -= batch.bytes();
-            // Asks again where this replica leads and still finds the batch out of sequence.
+            // This starts another quorum check if this replica is the leader and the batch is still out of
+            // sequence.
             self.propose_waiting(context, batch, false);
         }
     }
 
-    /// Proposes a batch that has waited for its transaction's coordinator.
+    /// Proposes a batch that has waited for transaction verification.
     pub(super) fn propose_again(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
         match self.must_queue(context, batch.item.group, batch.item.records.len()) {
             true => self.hold(context, batch),
@@ -146,7 +147,7 @@ impl ClientRequests {
         }
     }
 
-    /// Proposes a batch that has waited, unless its slice's time is up.
+    /// Proposes a batch that has waited, unless its request has timed out.
     fn propose_waiting(&mut self, context: &mut ShardContext, batch: WaitingBatch, is_sure: bool) {
         let (slice, place) = (batch.slice, batch.place);
         if !self.produces.contains_key(&slice) {

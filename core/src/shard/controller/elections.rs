@@ -1,10 +1,11 @@
-//! Leaders that a client wants changed (ElectLeaders), on shard 0 of the node that it asked.
+//! Handles ElectLeaders on shard 0 of the node that received the request.
 //!
-//! The leader of a partition is asked to hand it over: a shard of this node, or shard 0 of another one, which
-//! passes the request on. The request has no answer; what counts is the leader in the snapshot. While that is
-//! not the wanted one, the leader of the moment is asked again, until the client's time is up.
+//! The partition's current leader is asked to transfer leadership. The transfer request goes to a shard of
+//! this node, or to shard 0 of another node, which forwards it. It has no response: an election is complete
+//! when the metadata snapshot shows the requested leader. Until then the request is repeated to the current
+//! leader, up to the client's timeout.
 //!
-//! Invariants: the number outstanding is bounded; each ends by its deadline.
+//! Invariants: the number of pending requests is bounded, and each ends by its deadline.
 
 use super::ControllerHost;
 use std::collections::BTreeMap;
@@ -18,21 +19,22 @@ use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Call, PeerMessage, PeerOut, Reply};
 
-/// Requests outstanding on a node; more are answered as if nothing had come of them.
+/// Maximum number of pending requests per node. Further requests are answered as if all their elections had
+/// timed out.
 const ELECTIONS_MAX: usize = 1_000;
 
-/// How long a leader has before it, or the next one, is asked again: a transfer that fails ends with an
-/// election timeout.
+/// Interval at which the transfer request is repeated. A failed transfer is aborted after an election
+/// timeout.
 const ASK_AGAIN_MS: u64 = 1_500;
 
-/// A leader that a client wants.
+/// A leader election that a client requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Election {
     /// The topic.
     pub topic_id: Uuid,
     /// The partition.
     pub partition: i32,
-    /// Its group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
     /// The new leader.
     pub to: NodeId,
@@ -41,7 +43,7 @@ pub struct Election {
 #[derive(Debug)]
 struct Pending {
     call: Call,
-    /// Those still to come.
+    /// The elections that have not completed yet.
     left: Vec<Election>,
     deadline_ms: u64,
 }
@@ -53,8 +55,9 @@ pub struct Elections {
 }
 
 impl ControllerHost {
-    /// A client wants these leaders. Answered when they lead, with those that do not when the time is up.
-    /// Gives the leaderships that this node is to hand over.
+    /// Starts the elections of a client request, and returns the leadership transfers that this node must
+    /// perform. The reply is sent when all elections have completed, or at the timeout with the incomplete
+    /// ones.
     pub(crate) fn elect(
         &mut self,
         context: &mut ShardContext,
@@ -72,7 +75,7 @@ impl ControllerHost {
         self.proceed_election(context, number)
     }
 
-    /// A snapshot has been published: some may lead by now.
+    /// Completes the elections whose requested leader appears in the current snapshot.
     pub(crate) fn look_at_elections(&mut self, context: &mut ShardContext) {
         let snapshot = self.builder.current();
         let mut done = Vec::new();
@@ -85,7 +88,8 @@ impl ControllerHost {
         done.into_iter().for_each(|number| self.end_election(context, number));
     }
 
-    /// Asks the leaders of the moment, or ends it. Gives the leaderships that this node is to hand over.
+    /// Sends the transfer requests to the current leaders, or replies if the request has timed out. Returns
+    /// the leadership transfers that this node must perform.
     pub(crate) fn proceed_election(
         &mut self,
         context: &mut ShardContext,
@@ -110,7 +114,8 @@ impl ControllerHost {
         }
     }
 
-    /// Asks other nodes for the leaderships that they have; gives those of this node.
+    /// Sends transfer requests to leaders on other nodes, and returns the transfers that this node must
+    /// perform.
     fn ask_leaders(&self, context: &mut ShardContext, elections: &[Election]) -> Vec<(RaftGroupId, NodeId)> {
         let mut by_leader: BTreeMap<NodeId, Vec<(RaftGroupId, NodeId)>> = BTreeMap::new();
         for election in elections {
@@ -131,7 +136,7 @@ impl ControllerHost {
     }
 }
 
-/// Whether the wanted one leads, or there is nothing left to lead.
+/// Returns whether the requested node is the leader, or the partition no longer exists.
 fn has_come(snapshot: &Snapshot, election: &Election) -> bool {
     let view = snapshot.partition(&election.topic_id, election.partition);
     view.is_none_or(|view| view.leader.is_some_and(|leader| leader.node == election.to))

@@ -1,8 +1,8 @@
-//! How the metadata group comes to be on this node: formed with others, or joined (`metadata/bootstrap.rs`
-//! decides).
+//! Creates this node's replica of the metadata Raft group, by forming a new cluster or joining an existing
+//! one (`metadata/bootstrap.rs` decides which).
 //!
-//! Shard 0 only. Restarts on the way are harmless: either group 0 is durable and this is over, or nothing has
-//! happened.
+//! Shard 0 only. A restart during this process is harmless: either Raft group 0 is durable and the process is
+//! complete, or nothing has changed.
 
 use super::ControllerHost;
 use bytes::Bytes;
@@ -22,15 +22,16 @@ use crate::shard::context::ShardContext;
 use crate::shard::message::{PeerMessage, PeerOut};
 use crate::shard::open::OpenError;
 
-/// How soon the others are asked again when something new is known.
+/// Delay before the other nodes are polled again after this node has learned something new.
 const SOON_MS: u64 = 20;
 
 impl ControllerHost {
-    /// Makes this node part of a cluster, if it is not: of its own where the list names no other node, at
-    /// once; else with the nodes of the list, once these have been heard.
+    /// Forms or joins a cluster, unless this node is already a member of one. If `peers` lists no other node,
+    /// a single-node cluster is formed immediately. Otherwise the node waits until the listed nodes have
+    /// responded.
     ///
     /// # Errors
-    /// When the first configuration makes no sense.
+    /// If the initial Raft configuration is invalid.
     pub(crate) fn begin_cluster(
         &mut self,
         context: &mut ShardContext,
@@ -50,7 +51,7 @@ impl ControllerHost {
         Ok(())
     }
 
-    /// Asks the others how they stand and acts on what is known.
+    /// Polls the other nodes for their bootstrap state, and acts on the responses so far.
     pub(crate) fn bootstrap(&mut self, context: &mut ShardContext) {
         let Some(bootstrap) = &self.bootstrap else { return };
         let body = encode_ask(&Ask::Hello { raft: self.own.raft.clone() });
@@ -74,12 +75,12 @@ impl ControllerHost {
                 return self.register(context);
             }
             Decision::Form { peer, founders } => {
-                tracing::info!(peer = peer.0, members = founders.len(), "the metadata group is formed");
+                tracing::info!(peer = peer.0, members = founders.len(), "forming the metadata quorum");
                 let replicas = MetadataReplicas { replicas: founders, ..MetadataReplicas::default() };
                 self.make_metadata_group(context, peer, replicas)
             }
             Decision::Join { peer, replicas } => {
-                tracing::info!(peer = peer.0, "the metadata group is joined");
+                tracing::info!(peer = peer.0, "joining the metadata quorum");
                 self.make_metadata_group(context, peer, replicas)
             }
         };
@@ -96,7 +97,7 @@ impl ControllerHost {
         self.run_tasks_within(context, 0);
     }
 
-    /// Makes group 0 with these members and the metadata that say so and nothing else.
+    /// Creates Raft group 0 with these members. The initial metadata contains only the member list.
     fn make_metadata_group(
         &mut self,
         context: &mut ShardContext,
@@ -120,14 +121,15 @@ impl ControllerHost {
             .map_err(|error| OpenError::Group { group, why: error.to_string() })?;
         self.metadata_installed(context, RaftIndex(0), &snapshot_data);
         if campaigns {
-            // Rather than wait until some timer has run out. The others may not have the group yet: then a
-            // timer does.
+            // Campaign without waiting for an election timeout. If the other nodes have not created the Raft
+            // group yet, the timeout starts a later election.
             context.driver.campaign(group);
         }
         Ok(())
     }
 
-    /// Another node asks something of this node's shard 0. Gives the leaderships that it wants handed over.
+    /// Handles a request from another node to this node's shard 0. Returns any leadership transfers that it
+    /// requests.
     pub(crate) fn asked(
         &mut self,
         context: &mut ShardContext,
@@ -155,12 +157,12 @@ impl ControllerHost {
                     self.plan_request(context, asker, id, &request, timeout_ms);
                 }
             }
-            Err(error) => tracing::warn!(node = from.0, %error, "a question cannot be read"),
+            Err(error) => tracing::warn!(node = from.0, %error, "cannot decode a controller request from another node"),
         }
         Vec::new()
     }
 
-    /// How this node stands.
+    /// Returns this node's bootstrap state.
     fn hello(&self, context: &ShardContext) -> Hello {
         if let Some(bootstrap) = &self.bootstrap {
             return bootstrap.hello(context.now.mono_ms);
@@ -177,7 +179,7 @@ impl ControllerHost {
         Hello { node: context.node, directory: Uuid::from_bytes(context.directory), standing }
     }
 
-    /// A node says how it stands.
+    /// Handles another node's report of its bootstrap state.
     pub(crate) fn hello_heard(&mut self, context: &mut ShardContext, from: NodeId, hello: Hello) {
         let now_ms = context.now.mono_ms;
         let Some(bootstrap) = &mut self.bootstrap else { return };
@@ -186,13 +188,14 @@ impl ControllerHost {
         let has_news = bootstrap.hello(now_ms) != before;
         self.decide_bootstrap(context);
         if has_news {
-            // The others are to hear what this node knows now, and it what they do: rather at once than with
-            // the next round.
+            // This node's state has changed, so exchange states again soon instead of at the next regular
+            // poll.
             self.run_tasks_within(context, SOON_MS);
         }
     }
 
-    /// Says what keeps this node from its cluster: in `/health` at once, in the log now and then.
+    /// Reports why this node cannot join its cluster: immediately in `/health`, and rate-limited in the
+    /// server log.
     pub(crate) fn complain(&mut self, context: &mut ShardContext, why: &str, is_error: bool) {
         let now_ms = context.now.mono_ms;
         let is_new = self.obstacle.as_deref() != Some(why);

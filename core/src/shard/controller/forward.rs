@@ -1,15 +1,15 @@
-//! Requests for the metadata leader, from wherever they came in: planned here if this node leads, else sent
-//! to the node that does, and again to the next one when leadership moves or a link breaks, until there is an
-//! answer or the time is up.
+//! Routes requests to the active controller. A request is planned locally if this node is the active
+//! controller, and forwarded otherwise. It is resent when leadership moves or a peer connection fails, until
+//! it is answered or times out.
 //!
 //! ```text
-//! submit ─▶ Waiting ──(this node leads)──▶ Planned ─▶ answer
-//!              ▲  └──(another one does)──▶ Sent ─▶ Answered: once this node has applied as much of the metadata log
-//!              └── leadership or link lost, no answer for a while ──┘
+//! submit ─▶ Waiting ──(this node leads)─────▶ Planned ─▶ reply
+//!              ▲  └──(another node leads)──▶ Sent ─▶ Answered ─▶ reply, once this node has applied the change
+//!              └── leader changed, connection lost, or no response for a while ──┘
 //! ```
-//! Every request carries an id, so that one that was carried out already is not carried out twice
-//! (core/docs/safety.md, rule 21). Shard 0 only. Invariants: a node never sends to itself; the number
-//! outstanding is bounded; each ends by its deadline.
+//! Every request carries an id, so that a resent request is not executed twice (core/docs/safety.md, rule
+//! 21). Shard 0 only. Invariants: a node never sends to itself; the number of pending requests is bounded;
+//! each ends by its deadline.
 
 use super::ControllerHost;
 use chronik_net::peer::handshake::{GROUPS_FROM, SECURITY_FROM};
@@ -30,26 +30,27 @@ use crate::shard::coordinators::MetadataWait;
 use crate::shard::message::{Call, PeerMessage, PeerOut, Reply};
 use crate::shard::{Event, Timer};
 
-/// Requests outstanding on a node; more are answered as unavailable.
+/// Maximum number of pending requests per node. Further requests are rejected with NOT_CONTROLLER.
 const FORWARDS_MAX: usize = 10_000;
 
-/// Without an answer for so long the request is sent again: an answer may be lost with its link.
+/// Time without a response after which a request is resent, because a response can be lost with its peer
+/// connection.
 const RESEND_MS: u64 = 2_000;
 
-/// A request that is not the leader's to answer yet is tried again after this.
+/// Retry delay for a request that no active controller can accept yet.
 const RETRY_MS: u64 = 50;
 
-/// A change that is begun has so long to be committed, whatever time its client gives: with Kafka, too, that
-/// is for the way to the controller alone.
+/// Minimum time allowed for a started change to commit, even if the client's timeout is shorter. In Kafka,
+/// too, the timeout covers only the time until the controller starts the change.
 const CHANGE_MS_MIN: u32 = 1_000;
 
-/// How long a coordinator waits for the newest metadata before it asks again.
+/// Time that a coordinator waits for the latest metadata before it retries.
 const METADATA_MS: u32 = 5_000;
 
-/// What waits for an answer.
+/// The originator of a request, which receives the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asker {
-    /// A connection of this node; none where its id is 0.
+    /// A connection of this node. A call id of 0 means that no reply is wanted.
     Client(Call),
     /// This node needs producer ids.
     ProducerIds,
@@ -61,14 +62,14 @@ pub(crate) enum Asker {
 
 #[derive(Debug)]
 enum Stage {
-    /// It is not with any node.
+    /// The request has not been handed to any node.
     Waiting,
-    /// The controller of this node has it.
+    /// This node's controller is processing the request.
     Planned,
-    /// This node has it. The question has the same number each time: the first answer counts, and a node that
-    /// is asked twice knows it.
+    /// The request was sent to node `to`. Every resend uses the same id, so the first response counts and the
+    /// receiver recognizes duplicates.
     Sent { to: NodeId, at_ms: u64 },
-    /// Here is the answer, for when this node has applied so much.
+    /// The response has arrived. It is delivered once this node has applied the metadata log up to `index`.
     Answered { index: RaftIndex, reply: ControllerReply },
 }
 
@@ -80,46 +81,47 @@ struct Forward {
     stage: Stage,
 }
 
-/// The requests outstanding.
+/// The pending controller requests of this node.
 #[derive(Debug, Default)]
 pub struct Forwards {
     by_sequence: BTreeMap<u64, Forward>,
     sequence: u64,
     incarnation: u64,
-    /// The node to ask while Raft knows of no leader.
+    /// The node to send requests to while Raft knows no leader.
     hint: Option<NodeId>,
 }
 
 impl Forwards {
-    /// None outstanding, on a node of this incarnation.
+    /// Creates an empty set for a node with this incarnation.
     #[must_use]
     pub fn new(incarnation: Uuid) -> Self {
         let (_, low) = incarnation.as_u64_pair();
         Self { incarnation: low, ..Self::default() }
     }
 
-    /// Whether nothing is outstanding.
+    /// Returns whether no request is pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.by_sequence.is_empty()
     }
 
-    /// Another node says that this one leads the metadata group.
+    /// Records the node that another node reports as the active controller.
     pub(crate) fn set_hint(&mut self, leader: Option<NodeId>) {
         self.hint = leader;
     }
 
-    /// A number for a question that is no request.
+    /// Returns a message id for a query that is not a forwarded request.
     pub(super) fn new_question(&mut self) -> u64 {
         self.sequence += 1;
         self.ask_number(self.sequence)
     }
 
-    /// The number of the question that a request goes out as: not that of one from before a restart.
+    /// Returns the message id of a request. It depends on the incarnation, so it differs from the ids used
+    /// before a restart.
     fn ask_number(&self, sequence: u64) -> u64 {
         self.incarnation.wrapping_add(sequence)
     }
 
-    /// The request that went out under this number and has no answer yet.
+    /// Returns the unanswered request that was sent with this message id.
     fn asked_as(&mut self, number: u64) -> Option<&mut Forward> {
         let forward = self.by_sequence.get_mut(&number.wrapping_sub(self.incarnation))?;
         matches!(forward.stage, Stage::Sent { .. } | Stage::Waiting).then_some(forward)
@@ -127,7 +129,7 @@ impl Forwards {
 }
 
 impl ControllerHost {
-    /// A client of this node asks for a change of metadata.
+    /// Handles a metadata change request from a client of this node.
     pub(crate) fn admin_request(
         &mut self,
         context: &mut ShardContext,
@@ -136,16 +138,16 @@ impl ControllerHost {
         timeout_ms: u32,
     ) {
         if timeout_ms == 0 {
-            // Nothing is begun: a request that is said to have timed out is not to be found done, if that can
-            // be helped.
-            let why = "the request leaves no time for it".to_owned();
+            // Do not start the change: where possible, a request that is reported as timed out should have no
+            // effect.
+            let why = "the request was not started because its timeout is 0".to_owned();
             let refused = ControllerReply::Refused(ResponseError::RequestTimedOut, why);
             return self.tell_asker(context, Asker::Client(call), refused);
         }
         self.submit(context, Asker::Client(call), request, timeout_ms.max(CHANGE_MS_MIN));
     }
 
-    /// Takes a request on its way to the metadata leader.
+    /// Submits a request for the active controller.
     pub(crate) fn submit(
         &mut self,
         context: &mut ShardContext,
@@ -155,7 +157,7 @@ impl ControllerHost {
     ) {
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
         if self.forwards.by_sequence.len() >= FORWARDS_MAX {
-            let why = "too many changes of the metadata are waiting on this node".to_owned();
+            let why = "too many metadata changes are pending on this node".to_owned();
             return self.tell_asker(
                 context,
                 asker,
@@ -170,7 +172,7 @@ impl ControllerHost {
         self.proceed(context, sequence);
     }
 
-    /// Has a waiting request planned, or sends it to the leader.
+    /// Plans a waiting request locally, or sends it to the active controller.
     fn proceed(&mut self, context: &mut ShardContext, sequence: u64) {
         let (now_ms, too_many) = (context.now.mono_ms, self.has_too_many_plans());
         let leader = self.metadata_leader(context);
@@ -203,7 +205,7 @@ impl ControllerHost {
         self.run_tasks_within(context, RESEND_MS);
     }
 
-    /// The other node that leads the metadata group, as far as this one knows.
+    /// Returns the active controller if it is known and is another node.
     pub(crate) fn metadata_leader(&self, context: &ShardContext) -> Option<NodeId> {
         let group = RaftGroupId::METADATA;
         let leader = match context.driver.leadership(group) {
@@ -214,7 +216,8 @@ impl ControllerHost {
         leader.filter(|leader| *leader != context.node)
     }
 
-    /// What waits may go on; what was sent to a node that cannot be reached, or long ago, goes again.
+    /// Retries the waiting requests, and resends those whose destination is unreachable, is no longer the
+    /// leader or has not responded in time.
     pub(crate) fn proceed_all(&mut self, context: &mut ShardContext) {
         let (now_ms, leader) = (context.now.mono_ms, self.metadata_leader(context));
         let leads = self.leads();
@@ -236,7 +239,7 @@ impl ControllerHost {
         due.into_iter().for_each(|sequence| self.proceed(context, sequence));
     }
 
-    /// This node does not lead any more: the next leader is to be asked.
+    /// Requeues a request for the next active controller, because this node has lost leadership.
     pub(crate) fn forward_again(&mut self, context: &mut ShardContext, sequence: u64) {
         if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence) {
             forward.stage = Stage::Waiting;
@@ -244,11 +247,11 @@ impl ControllerHost {
         }
     }
 
-    /// Another node has answered.
+    /// Handles a response from another node.
     pub(crate) fn answered(&mut self, context: &mut ShardContext, from: NodeId, number: u64, body: &Bytes) {
         let answer = match decode_answer(body) {
             Ok(answer) => answer,
-            Err(error) => return tracing::warn!(node = from.0, %error, "an answer cannot be read"),
+            Err(error) => return tracing::warn!(node = from.0, %error, "cannot decode a controller response from another node"),
         };
         match answer {
             Answer::Hello(hello) => self.hello_heard(context, from, hello),
@@ -265,13 +268,14 @@ impl ControllerHost {
                 }
                 forward.stage = Stage::Waiting;
                 self.forwards.hint = leader;
-                // At once it would ask the same node again, before either has heard of the new leader.
+                // An immediate retry would go to the same node, before either node has learned of the new
+                // leader.
                 self.run_tasks_within(context, RETRY_MS);
             }
         }
     }
 
-    /// Hands out the answers for which this node has published enough of the metadata log.
+    /// Delivers the responses whose changes this node has published.
     pub(crate) fn forwards_applied(&mut self, context: &mut ShardContext) {
         let joins = !context.driver.contains(RaftGroupId::METADATA);
         let readable = self.readable();
@@ -285,20 +289,21 @@ impl ControllerHost {
         }
     }
 
-    /// The controller of this node has answered.
+    /// Delivers a reply from this node's own controller.
     pub(crate) fn forward_done(&mut self, context: &mut ShardContext, sequence: u64, reply: ControllerReply) {
         self.end_forward(context, sequence, Some(reply));
     }
 
-    /// The asker's time is up.
+    /// Handles a request that has timed out.
     pub(crate) fn forward_timed_out(&mut self, context: &mut ShardContext, sequence: u64) {
-        // A change is done once the controller says so. A catch-up is not: it needs the metadata here.
+        // A change is complete once the controller has confirmed it. A catch-up is complete only when this
+        // node has the metadata.
         if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence)
             && forward.request.is_catch_up()
         {
             forward.stage = Stage::Waiting;
         }
-        let why = "the metadata leader has not answered in time".to_owned();
+        let why = "the active controller did not respond in time".to_owned();
         self.end_forward(
             context,
             sequence,
@@ -306,7 +311,7 @@ impl ControllerHost {
         );
     }
 
-    /// Ends a request with the answer that has come for it, else with this one.
+    /// Completes a request with the response that has arrived for it, or with `reply` if there is none.
     fn end_forward(&mut self, context: &mut ShardContext, sequence: u64, reply: Option<ControllerReply>) {
         let Some(forward) = self.forwards.by_sequence.remove(&sequence) else { return };
         context.timers.remove(&(forward.deadline_ms, Timer::Forward(sequence)));
@@ -326,20 +331,20 @@ impl ControllerHost {
             Asker::ProducerIds => self.producer_ids_asked(context),
             Asker::Registration => self.registration_answered(context, &reply),
             Asker::Coordinator(wait) => {
-                // What is published goes out before this event, so that the coordinator's shard has it by
-                // then.
+                // The published snapshot is sent before this event, so the coordinator's shard already has it
+                // when the event arrives.
                 let is_known = matches!(reply, ControllerReply::AutoCreate(_));
                 context.out.messages.push((wait.shard, Event::MetadataKnown(wait, is_known)));
             }
         }
     }
 
-    /// A coordinator of this node needs the newest metadata (shard 0 only).
+    /// Requests the latest metadata for a coordinator of this node (shard 0 only).
     pub(crate) fn metadata_asked(&mut self, context: &mut ShardContext, wait: MetadataWait) {
         self.submit(context, Asker::Coordinator(wait), ControllerRequest::CATCH_UP, METADATA_MS);
     }
 
-    /// Answers a question of another node.
+    /// Sends the response to another node's request.
     pub(crate) fn answer_node(
         &mut self,
         context: &mut ShardContext,
@@ -350,7 +355,7 @@ impl ControllerHost {
         self.send_answer(context, node, ask, encode_answer(answer));
     }
 
-    /// As [`Self::answer_node`], with the answer's bytes.
+    /// Like [`Self::answer_node`], for a response that is already encoded.
     pub(crate) fn send_answer(&mut self, context: &mut ShardContext, node: NodeId, ask: u64, body: Bytes) {
         context.out.peer.push(PeerOut { node, message: PeerMessage::Answer { id: ask, body } });
     }

@@ -1,17 +1,17 @@
-//! Leaders of partitions, and nodes that can be reached: told to the other nodes at once, told again every
-//! few seconds, and taken from them.
+//! Exchanges partition leaders with the other nodes, and tracks which nodes are reachable. Leader changes are
+//! announced immediately, and all leaders again every few seconds.
 //!
 //! ```text
 //! shards of this node ─LeaderEvent─▶ shard 0 ─▶ snapshot of this node
-//!                                        └──▶ Leaders, to every other node that is up: what has just changed, once a turn;
+//!                                        └──▶ Leaders, to every other node that is up: changes, once per step;
 //!                                             all that this node leads, every few seconds and when a node comes up
 //! ```
-//! Only the leader itself tells other nodes, so that each event has one source; what followers know serves
-//! their own node. Events of topics that the metadata log has not brought yet are kept, within a bound, until
-//! it does.
+//! Only the leader's node announces a partition to other nodes, so each event has one source. A follower's
+//! knowledge is used only on its own node. Events for topics that are not in the local metadata yet are kept,
+//! up to a limit, until the topic appears.
 //!
-//! Shard 0 only. Invariants: an event of an older term changes nothing; the absence of a leader is never
-//! told.
+//! Shard 0 only. Invariants: an event from an older term changes nothing; the absence of a leader is never
+//! announced.
 
 use super::ControllerHost;
 use std::collections::BTreeMap;
@@ -25,43 +25,44 @@ use crate::metadata::state::Change;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{LeaderEvent, PeerMessage, PeerOut};
 
-/// How often everything that this node leads is told again.
+/// Interval at which all partitions that this node leads are announced again.
 const TELL_ALL_EVERY_MS: u64 = 3_000;
-/// Events in one message: some 100 KiB.
+/// Maximum number of events per message: about 100 KiB.
 const EVENTS_PER_MESSAGE_MAX: usize = 2_048;
-/// Events kept for topics that are not known yet; told again every few seconds, so nothing is lost for good.
+/// Maximum number of events kept for unknown topics. Events are repeated every few seconds, so none is lost
+/// permanently.
 const PENDING_MAX: usize = 20_000;
-/// A broker that cannot be reached for so long is left out of Metadata: a restart of its process takes less.
+/// Time after which an unreachable broker is left out of Metadata responses. A process restart takes less.
 const FENCE_AFTER_MS: u64 = 3_000;
 
-/// What is known of leaders and nodes, beside what the snapshot says.
+/// Leader and reachability state that is not part of the metadata snapshot.
 #[derive(Debug, Default)]
 pub struct KnownLeaders {
-    /// What this node leads, as told last.
+    /// The partitions that this node leads, as last announced.
     led: BTreeMap<(Uuid, i32), LeaderEvent>,
-    /// What is to be told with the end of the turn.
+    /// Changes to announce at the end of the step.
     news: Vec<LeaderEvent>,
     /// Events of partitions that are not known yet.
     pending: BTreeMap<(Uuid, i32), LeaderEvent>,
     told_all_at_ms: Option<u64>,
-    /// When each node last told its leaders.
+    /// When each node last announced its leaders.
     heard: BTreeMap<NodeId, u64>,
-    /// Since when brokers cannot be reached.
+    /// The time since which each unreachable broker has been down.
     down_since: BTreeMap<NodeId, u64>,
 }
 
 impl KnownLeaders {
-    /// When a node that has its part in the cluster was last heard of.
+    /// Returns when a node last announced its leaders, which only cluster members do.
     pub(crate) fn heard_at_ms(&self, node: NodeId) -> Option<u64> {
         self.heard.get(&node).copied()
     }
 
-    /// This node has its part in the cluster now: the others are to hear of it soon.
+    /// Makes a full announcement due, because this node has just become a cluster member.
     pub(crate) fn begin(&mut self) {
         self.told_all_at_ms = None;
     }
 
-    /// Takes over an event, or keeps it for later.
+    /// Applies an event, or keeps it until its partition is known.
     fn take(&mut self, event: LeaderEvent, builder: &mut SnapshotBuilder) {
         let key = (event.topic_id, event.partition);
         if builder.has_partition(&event.topic_id, event.partition) {
@@ -80,7 +81,8 @@ impl KnownLeaders {
         self.pending.insert(key, event);
     }
 
-    /// A shard of this node reports a leader. What this node itself leads is told to the other nodes.
+    /// Records a leader reported by a shard of this node. Partitions that this node leads are announced to
+    /// the other nodes.
     fn report(&mut self, event: &LeaderEvent, this_node: NodeId) {
         let key = (event.topic_id, event.partition);
         let known = self.led.get(&key);
@@ -103,7 +105,7 @@ impl KnownLeaders {
         self.news.push(event);
     }
 
-    /// Partitions come and go: what was kept for those that have come is taken over.
+    /// Applies the kept events of newly created partitions, and drops those of deleted topics.
     pub(crate) fn topics_changed(&mut self, change: &Change, builder: &mut SnapshotBuilder) {
         let all_of = |id: Uuid| (id, i32::MIN)..=(id, i32::MAX);
         match change {
@@ -127,13 +129,13 @@ impl KnownLeaders {
 }
 
 impl ControllerHost {
-    /// The metadata group has this leader.
+    /// Records the new active controller.
     pub(crate) fn metadata_leader_known(&mut self, context: &mut ShardContext, leader: NodeId) {
         self.builder.controller_changed(leader);
         self.run_tasks_within(context, 0);
     }
 
-    /// Leaders that shards of this node report.
+    /// Handles the leaders that shards of this node report.
     pub(crate) fn leaders_reported(&mut self, context: &ShardContext, events: Vec<LeaderEvent>) {
         for event in events {
             self.leaders.report(&event, context.node);
@@ -141,7 +143,7 @@ impl ControllerHost {
         }
     }
 
-    /// Another node says which partitions it leads.
+    /// Handles another node's announcement of the partitions it leads.
     pub(crate) fn leaders_told(
         &mut self,
         context: &mut ShardContext,
@@ -155,7 +157,7 @@ impl ControllerHost {
         }
     }
 
-    /// Tells the other nodes what has changed in this turn.
+    /// Announces this step's leader changes to the other nodes.
     pub(crate) fn tell_news(&mut self, context: &mut ShardContext) {
         if self.leaders.news.is_empty() {
             return;
@@ -166,7 +168,7 @@ impl ControllerHost {
     }
 
     fn tell_node(&mut self, context: &mut ShardContext, node: NodeId, events: &[LeaderEvent]) {
-        // With nothing to tell it says that this node is alive.
+        // An empty list is sent too, to show that this node is alive.
         let chunks = events.chunks(EVENTS_PER_MESSAGE_MAX).chain(events.is_empty().then_some(events));
         for chunk in chunks {
             context.out.peer.push(PeerOut { node, message: PeerMessage::Leaders(chunk.to_vec()) });
@@ -175,14 +177,14 @@ impl ControllerHost {
 
     fn tell_all_to(&mut self, context: &mut ShardContext, nodes: &[NodeId]) {
         if self.bootstrap.is_some() {
-            // A node that has no part in the cluster yet gives no sign of life as a member.
+            // A node that has not joined the cluster yet must not appear to be a live member.
             return;
         }
         let led: Vec<LeaderEvent> = self.leaders.led.values().cloned().collect();
         nodes.iter().for_each(|node| self.tell_node(context, *node, &led));
     }
 
-    /// A node's link has come up or gone.
+    /// Handles a peer connection coming up or going down.
     pub(crate) fn reachable_changed(
         &mut self,
         context: &mut ShardContext,
@@ -211,7 +213,8 @@ impl ControllerHost {
         self.builder.shard_count_known(node, count);
     }
 
-    /// Tells everything again when it is time, and fences brokers that have been out of reach for too long.
+    /// Repeats the full announcement when it is due, and fences brokers that have been unreachable for too
+    /// long.
     pub(crate) fn tell_again(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let nodes: Vec<NodeId> = context.nodes_up.iter().copied().collect();
@@ -231,7 +234,7 @@ impl ControllerHost {
                 continue;
             }
             let since_ms = *self.leaders.down_since.entry(node).or_insert(now_ms);
-            // A node that is cut off itself knows nothing of the others: better all of them than none.
+            // An isolated node cannot tell which brokers are up, so it lists all of them rather than none.
             let fenced = in_contact && since_ms + FENCE_AFTER_MS <= now_ms;
             self.builder.broker_reachable(node, !fenced);
         }
@@ -240,7 +243,7 @@ impl ControllerHost {
         }
     }
 
-    /// Whether this node is in contact with the quorum of the metadata group.
+    /// Returns whether this node is the active controller or can reach it.
     fn is_in_contact(&self, context: &ShardContext) -> bool {
         let group = RaftGroupId::METADATA;
         match context.driver.leadership(group) {

@@ -1,8 +1,8 @@
-//! Keeps the cluster metadata within what one WAL frame and one Raft snapshot hold. Runs on shard 0.
+//! Keeps the cluster metadata small enough for one WAL frame and one Raft snapshot. Runs on shard 0.
 //!
-//! The image is written as one frame on every node, so a node that could not write it would stop, and all others
-//! with it. The active controller therefore rejects what would grow the metadata beyond its limit. Deletions and
-//! the cluster's own bookkeeping are accepted at any size of the metadata.
+//! Every node writes the metadata image as one frame, so an oversized image would stop all nodes. The active
+//! controller therefore rejects changes that would grow the metadata beyond its limit. Deletions and the
+//! cluster's own bookkeeping are accepted at any metadata size.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,8 @@ use crate::metadata::state::{Change, DEPARTED_KEPT_MAX, REQUESTS_KEPT_MAX};
 use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 
-/// One change is one batch. It must fit a prepared WAL segment, or all later changes would wait behind it.
+/// Maximum size of one change, which is one batch. It must fit a prepared WAL segment, or all later changes
+/// would wait behind it.
 const CHANGE_BYTES_MAX: u64 = 16 << 20;
 
 /// A node sends a request again after 2 s without a response, or when the controller changes.
@@ -72,7 +73,7 @@ pub(super) fn encoded_bytes(commands: &[Command]) -> u64 {
     command::encode(commands).into_iter().map(|value| value.len() as u64).sum()
 }
 
-/// Whether a command adds what users can ask for without bound.
+/// Returns whether a command adds something that users can create in unbounded numbers.
 fn grows(command: &Command) -> bool {
     match command {
         Command::CreateTopic { name, .. } => !is_internal(name),

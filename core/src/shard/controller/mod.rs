@@ -1,19 +1,26 @@
-//! The metadata group on shard 0: its state, the snapshot for all shards, and changes on request.
+//! The controller on shard 0: runs the metadata quorum, publishes the metadata snapshot to all shards, and
+//! handles change requests.
 //!
-//! The state follows the committed log of group 0 on every node. Where this node leads the group, a
-//! [`Controller`] plans changes ahead of it; a plan is proposed as one batch and answered when that very
-//! entry is applied and the partitions that it made have leaders, or when the asker's time is up.
+//! On every node, the metadata state follows the committed log of Raft group 0. On the active controller, a
+//! [`Controller`] plans changes ahead of that state. A plan is proposed as one batch. It is answered when its
+//! entry is applied and the partitions it created have leaders, or when the request times out.
 //!
-//! Reading order: `forward.rs` (requests, and their way to the node that leads the group), `requests.rs` (a
-//! request becomes a plan), `proposals.rs` (plans on their way through the log), `refusals.rs` (answers
-//! without a change), `state.rs` (the log applied, published, cut), `producer_ids.rs`, `quorum.rs`,
-//! `elections.rs`, `periodic.rs` (what is done unasked), `formation.rs` (how group 0 comes to be here),
-//! `registration.rs`, `leaders.rs` (leaders of partitions, nodes that can be reached), `recency.rs` (whether
-//! changes may be missing here).
+//! Reading order:
+//! - `forward.rs`: forwarding requests to the active controller
+//! - `requests.rs`: turning a request into a plan
+//! - `proposals.rs`: proposing and committing plans
+//! - `refusals.rs`: remembered responses to requests that changed nothing
+//! - `state.rs`: applying, publishing and truncating the metadata log
+//! - `producer_ids.rs`, `quorum.rs`, `elections.rs`
+//! - `periodic.rs`: background tasks
+//! - `formation.rs`: forming or joining Raft group 0
+//! - `registration.rs`: registering this node as a broker
+//! - `leaders.rs`: partition leaders and node reachability
+//! - `recency.rs`: metadata freshness
 //!
-//! Invariants: a snapshot is published at most once a turn, and before the answers that rest on it; no answer
-//! about metadata waits for the group; nothing is planned but by the leader of the group that has applied its
-//! term.
+//! Invariants: a snapshot is published at most once per step, and before the responses that depend on it.
+//! Metadata reads never wait for the quorum. Only a leader that has applied an entry of its own term plans
+//! changes.
 
 pub mod elections;
 pub mod formation;
@@ -59,35 +66,36 @@ use crate::metadata::snapshot::{Snapshot, SnapshotBuilder};
 use crate::metadata::state::{Broker, Change, MetadataState};
 use crate::shard::controller::proposals::PendingPlan;
 
-/// What keeps a node from its cluster is not logged more often.
+/// Minimum interval between log messages about why this node cannot join its cluster.
 const COMPLAIN_EVERY_MS: u64 = 5_000;
 
-/// A snapshot that waits for this disk to know that what it tells is committed.
+/// A snapshot that is published once the commit index that covers it is durable on this node.
 struct Unpublished {
     turn: TurnNumber,
     snapshot: Arc<Snapshot>,
     changes: Arc<[Change]>,
-    /// The last entry in it.
+    /// The last entry that the snapshot includes.
     applied: RaftIndex,
 }
 
-/// What shard 0 keeps beside its partitions.
+/// The controller state of shard 0.
 pub struct ControllerHost {
     pub(super) state: MetadataState,
     pub(super) builder: SnapshotBuilder,
-    /// While this node leads the metadata group.
+    /// Present while this node is the active controller.
     controller: Option<Controller>,
     pub(super) own: Broker,
-    /// Whom a cluster knows that this node names.
+    /// The initial users, created if this node is the one that assigns the cluster id.
     pub(super) first_users: Vec<PasswordChange>,
     changes: Vec<Change>,
     /// Snapshots still to be published, in order.
     unpublished: VecDeque<Unpublished>,
-    /// The last entry in what was published last.
+    /// The last entry in the most recently published snapshot.
     published: RaftIndex,
-    /// The turn that holds the newest commit index of group 0.
+    /// The WAL write that holds the latest commit index of Raft group 0.
     commit_turn: TurnNumber,
-    /// What clients have left of what they may make and delete. A new leader begins with full ones.
+    /// Each client's remaining quota for creations and deletions. A new active controller starts with full
+    /// buckets.
     mutations: Buckets,
     plans: BTreeMap<u64, PendingPlan>,
     /// Plans whose commands are not proposed yet, in order.
@@ -97,34 +105,34 @@ pub struct ControllerHost {
     id_waiters: VecDeque<(Call, u64)>,
     random: SmallRng,
     bytes_since_image: u64,
-    /// A change was rejected by an estimate of the metadata's size that a new image would lower.
+    /// Whether a change was rejected because of a size estimate that a new image would lower.
     wants_image: bool,
     request_times: limits::RequestTimes,
-    /// The last entry in `state`: what start-up has applied already is not applied again.
+    /// The last entry in `state`. Entries applied during startup are not applied again.
     pub(super) applied: RaftIndex,
     elections: Elections,
     pub(super) forwards: Forwards,
     pub(super) registration: Registration,
     pub(super) leaders: KnownLeaders,
-    /// The newest question to the metadata group whether changes are missing here.
+    /// The latest freshness check with the members of the metadata quorum.
     survey: Option<Survey>,
-    /// What has come of that, for all shards.
+    /// The result of the freshness checks, shared with all shards.
     pub(super) recency: Arc<Recency>,
-    /// While there is no metadata group here.
+    /// Present until this node has a replica of the metadata Raft group.
     pub(super) bootstrap: Option<Bootstrap>,
-    /// A node that says that this one was removed from the cluster. It has that from the metadata, so it
-    /// stays so.
+    /// A node that reported that this node was removed from the cluster. Never reset, because the report is
+    /// based on committed metadata.
     pub(super) expelled_by: Option<NodeId>,
-    /// Why this node has no part in a cluster yet, or no more; for people.
+    /// A human-readable reason that this node is not yet, or no longer, a member of a cluster.
     pub(super) obstacle: Option<String>,
-    /// When that was last said.
+    /// When `obstacle` was last logged.
     pub(super) complained_at_ms: Option<u64>,
-    /// When [`super::Timer::Controller`] is set for.
+    /// The time at which [`super::Timer::Controller`] fires.
     pub(super) tasks_at_ms: Option<u64>,
 }
 
 impl ControllerHost {
-    /// A host whose state is as of the last applied entry of group 0.
+    /// Creates a host from the state as of the last applied entry of Raft group 0.
     #[must_use]
     pub fn new(
         state: MetadataState,
@@ -168,7 +176,7 @@ impl ControllerHost {
         }
     }
 
-    /// The users that a cluster begins with, should this node name it.
+    /// Sets the initial users, which are created if this node assigns the cluster id.
     pub fn greet_first(&mut self, users: Vec<PasswordChange>) {
         self.first_users = users;
     }
@@ -178,18 +186,18 @@ impl ControllerHost {
         &self.state
     }
 
-    /// Whether this node leads the metadata group.
+    /// Returns whether this node is the active controller.
     pub(super) fn leads(&self) -> bool {
         self.controller.is_some()
     }
 
-    /// Notes how much of the log was in files at the start.
+    /// Records how many bytes of the metadata log were in files at startup.
     pub(crate) fn found_in_files(&mut self, bytes: u64) {
         self.bytes_since_image = bytes;
     }
 
-    /// The turn with which all that is applied is published; none while the newest changes belong to no
-    /// snapshot yet.
+    /// Returns the WAL write after which all applied changes are published, or `None` if the latest changes
+    /// are not in a snapshot yet.
     fn published_with(&self) -> Option<TurnNumber> {
         let newest = self.unpublished.back().map_or(TurnNumber::default(), |newest| newest.turn);
         self.changes.is_empty().then_some(newest)
@@ -201,22 +209,24 @@ impl ControllerHost {
         if is_published { self.applied } else { self.published }
     }
 
-    /// Whether the state has entries after this one in it.
+    /// Returns whether the state includes entries after `index`.
     pub(crate) fn is_ahead_of(&self, index: RaftIndex) -> bool {
         self.applied > index
     }
 
-    /// Whether this node does not vote in the metadata group yet, or the member that it replaces still counts.
+    /// Returns whether `node` is not yet a voter in the metadata quorum, or the member that it replaces is
+    /// still in the quorum.
     pub(crate) fn is_joining(&self, node: NodeId) -> bool {
         self.state.metadata_replicas().adding.iter().any(|member| member.node == node)
     }
 
-    /// Whether this node is registered as it is now.
+    /// Returns whether this node's registration is up to date.
     pub(super) fn is_registered(&self, node: NodeId) -> bool {
         self.state.brokers().get(&node) == Some(&self.own)
     }
 
-    /// Whether what keeps this node from its cluster may be logged again; if so, it is to be.
+    /// Rate-limits log messages about why this node cannot join its cluster. If this returns true, the caller
+    /// must log.
     pub(super) fn may_complain(&mut self, now_ms: u64) -> bool {
         let rested = self.complained_at_ms.is_none_or(|at_ms| at_ms + COMPLAIN_EVERY_MS <= now_ms);
         if rested {
@@ -225,7 +235,7 @@ impl ControllerHost {
         rested
     }
 
-    /// Whether there are, or are to be, other nodes.
+    /// Returns whether the cluster has, or is about to have, other nodes.
     pub(super) fn has_others(&self) -> bool {
         self.state.brokers().len() > 1
             || self.state.metadata_replicas().replicas.len() > 1

@@ -1,5 +1,5 @@
-//! What shard 0 looks after by itself, now and then: its own part in the cluster, what waits, and, where it
-//! leads the metadata group, the members of that group.
+//! Background tasks of shard 0: this node's cluster membership, retries of pending requests and, on the
+//! active controller, membership changes of the metadata quorum.
 
 use super::ControllerHost;
 use chronik_net::peer::handshake::{GROUPS_FROM, VERSION_MAX};
@@ -14,7 +14,7 @@ use crate::config::topic::is_compacting;
 use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 
-/// How often these tasks run on a node with others.
+/// Interval of these tasks in a cluster with more than one node.
 const RUN_EVERY_MS: u64 = 200;
 
 impl ControllerHost {
@@ -30,13 +30,14 @@ impl ControllerHost {
         context.set_timer(at_ms, Timer::Controller);
     }
 
-    /// Runs everything that is not an answer to something. `is_image_under_way` says that an image is about
-    /// to take the place of the metadata log.
+    /// Runs the background tasks. `is_image_under_way` means that a metadata image is about to replace the
+    /// metadata log.
     pub(crate) fn run_periodic_tasks(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
         if let Some(at_ms) = self.tasks_at_ms.take() {
             context.timers.remove(&(at_ms, Timer::Controller));
         }
-        // ORDER: before members change, which ends that a node alone knows all (`recency.rs`).
+        // ORDER: run before membership changes, because after them a single node can no longer assume that
+        // its metadata is complete (`recency.rs`).
         let may_lag = self.stay_recent(context);
         self.bootstrap(context);
         self.register(context);
@@ -54,7 +55,7 @@ impl ControllerHost {
         }
     }
 
-    /// Gives internal topics the replicas that more brokers allow.
+    /// Adds replicas to internal topics when more brokers are available.
     fn grow_internal_topics(&mut self, context: &mut ShardContext) {
         let Some(controller) = &mut self.controller else { return };
         if !self.unproposed.is_empty() {
@@ -66,7 +67,8 @@ impl ControllerHost {
         }
     }
 
-    /// Allows what an older chronik could not read, once every broker has been seen to run a newer one.
+    /// Enables features that an older chronik could not read, once every broker is known to run a newer
+    /// version.
     fn allow_features(&mut self, context: &mut ShardContext) {
         let Some(controller) = &mut self.controller else { return };
         let (up, older) = (&context.nodes_up, &context.older_nodes);
@@ -87,7 +89,7 @@ impl ControllerHost {
         }
     }
 
-    /// Brings the members of the metadata group to what they are to be, one change at a time.
+    /// Moves the membership of the metadata quorum towards its target, one change at a time.
     fn change_metadata_members(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
         let group = RaftGroupId::METADATA;
         let Some(Leadership::Leader { .. }) = context.driver.leadership(group) else { return };
@@ -111,7 +113,7 @@ impl ControllerHost {
         match next_step(configuration, &target, &members) {
             Step::Wait => {}
             Step::Reached if is_complete => {}
-            // It may bring or take a member for a target that is another by now.
+            // The pending change may add or remove a member for an outdated target.
             Step::Reached if context.driver.is_changing_members(group) => {}
             Step::Reached => {
                 let Some(controller) = &mut self.controller else { return };
@@ -121,8 +123,9 @@ impl ControllerHost {
                 self.carry_plan(context, PlanAsker::Controller, plan, u32::MAX);
             }
             Step::Change(change) => {
-                // A joiner begins with nothing but the list of members: the metadata come as an image, never
-                // as a log from its first entry on, which would not begin with what the founders began with.
+                // A joining node starts with only the member list, which differs from the founding nodes'
+                // initial state. It must therefore receive the metadata as an image, never by replaying the
+                // log from its first entry.
                 if context.driver.log_start(group).unwrap_or_default().index.0 == 0 {
                     if !is_image_under_way {
                         propose_metadata_image(context);
@@ -130,8 +133,8 @@ impl ControllerHost {
                     return;
                 }
                 match context.driver.change_member(group, change) {
-                    Ok(_) => tracing::info!(?change, "the metadata group changes"),
-                    Err(error) => tracing::debug!(%error, "the metadata group cannot change now"),
+                    Ok(_) => tracing::info!(?change, "changing the members of the metadata quorum"),
+                    Err(error) => tracing::debug!(%error, "the members of the metadata quorum cannot be changed now"),
                 }
             }
         }

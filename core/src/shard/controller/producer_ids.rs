@@ -1,5 +1,5 @@
-//! Producer ids: handed out one by one from this node's block; a new block comes from the metadata leader,
-//! through the log.
+//! Assigns producer ids one by one from this node's block. The active controller allocates new blocks through
+//! the metadata log.
 
 use super::ControllerHost;
 use chronik_net::codec::ErrorCode;
@@ -10,10 +10,10 @@ use crate::shard::context::ShardContext;
 use crate::shard::controller::forward::Asker;
 use crate::shard::message::{Call, Reply};
 
-/// Requests for a producer id that may wait for the next block.
+/// Maximum number of producer id requests that may wait for the next block.
 const ID_WAITERS_MAX: usize = 10_000;
 
-/// How long they wait; clients ask again.
+/// Maximum time that a request waits for a block. Clients retry afterwards.
 const ID_WAIT_MS: u64 = 5_000;
 
 impl ControllerHost {
@@ -48,7 +48,8 @@ impl ControllerHost {
         }
     }
 
-    /// The request for a block has ended. If it was granted, the log has brought the block by now.
+    /// Called when the request for a block has finished. If it was granted, the block has already arrived
+    /// through the metadata log.
     pub(crate) fn producer_ids_asked(&mut self, context: &mut ShardContext) {
         self.producer_ids.block_failed();
         self.serve_producer_ids(context);

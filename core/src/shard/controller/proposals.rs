@@ -1,8 +1,8 @@
-//! Plans on their way through the metadata log: proposed in order, each as one batch; answered once.
+//! Commits plans through the metadata log. Plans are proposed in order, each as one batch, and answered once.
 //!
-//! While the WAL has no room, or leadership of the group is handed over, plans wait in the order in which
-//! they were made: each rests on those before. When leadership is lost, those that are not applied come to
-//! nothing here, and their askers turn to the next leader.
+//! While the WAL is full or a leadership transfer is in progress, plans wait in creation order, because each
+//! depends on the earlier ones. When leadership is lost, unapplied plans are dropped here and their requests
+//! are retried with the next leader.
 
 use super::ControllerHost;
 use chronik_raft::driver::Proposal;
@@ -24,61 +24,63 @@ use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 use crate::shard::partition::{Waiter, Waiting};
 
-/// Plans that may be on their way; more are answered as if this node did not lead, and asked again.
+/// Maximum number of pending plans. Further requests are answered as if this node were not the active
+/// controller, and are retried.
 pub(super) const PLANS_MAX: usize = 10_000;
 
-/// How long an answer waits for leaders of what is made already. Kafka waits for none; a client that writes
-/// to a new topic at once is spared a retry, but a topic whose replicas are away has no leader for as long as
-/// they are.
+/// Maximum time that a response waits for newly created partitions to elect leaders. Kafka does not wait.
+/// Waiting saves a retry for a client that writes to a new topic immediately, but it must be limited because
+/// a topic whose replicas are down has no leader until they return.
 const LEADERS_WAIT_MS: u64 = 1_000;
 
-/// How soon plans that could not be proposed are tried again.
+/// Retry delay for plans that could not be proposed.
 const RETRY_MS: u64 = 20;
 
-/// Where the answer to a plan goes.
+/// The recipient of a plan's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PlanAsker {
-    /// Nowhere: the controller made the plan by itself.
+    /// No recipient: the controller created the plan itself.
     Controller,
     /// A request that came in on this node, by its sequence number.
     Own(u64),
-    /// A question of another node, by its number there.
+    /// A request from another node, with that node's id for it.
     Node { node: NodeId, ask: u64 },
 }
 
-/// A plan on its way through the log.
+/// A plan that has not been answered or applied yet.
 pub(super) struct PendingPlan {
     pub(super) asker: PlanAsker,
-    /// Until they are proposed.
+    /// The commands, until they are proposed.
     commands: Vec<Command>,
-    /// Their size in the log.
+    /// The size of the commands in the metadata log.
     pub(super) bytes: u64,
-    /// It never had any.
+    /// Whether the plan never had any commands.
     changes_nothing: bool,
     reply: ControllerReply,
     /// Topics that may have no leaders yet.
     awaited: Vec<Uuid>,
-    /// It is published, and waits for leaders alone.
+    /// Whether the plan is published and waits only for partition leaders.
     awaits_leaders: bool,
     pub(super) applied: bool,
-    /// The newest plan before it that was on its way: what an answer without commands says rests on plans
-    /// that may still be lost.
+    /// For a plan without commands: the latest earlier plan that was still unapplied. The reply depends on
+    /// that plan, which may still be lost.
     rests_on: Option<u64>,
-    /// Its answer says what this node knew when its quorum had not been heard for long: a newer leader may
-    /// know better.
+    /// Whether the reply was computed without recent quorum contact, so that a newer leader may have
+    /// different state.
     is_unsure: bool,
-    /// The snapshot with it in is published once this turn is durable; none while there is no such snapshot.
+    /// The WAL write after which the snapshot that includes this plan is published; `None` until there is
+    /// such a snapshot.
     pub(super) published_with: Option<TurnNumber>,
     deadline_ms: u64,
 }
 
 impl PendingPlan {
-    /// Whether its answer rests on what may be lost, or was overtaken.
+    /// Returns whether the reply depends on state that may be lost or outdated.
     fn may_be_wrong(&self) -> bool {
         self.is_unsure || self.rests_on.is_some()
     }
 
-    /// Whether another node waits for it.
+    /// Returns whether another node waits for the reply.
     pub(super) fn is_for_node(&self) -> bool {
         matches!(self.asker, PlanAsker::Node { .. })
     }
@@ -96,14 +98,14 @@ impl ControllerHost {
         let number = context.number();
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
         let applied = plan.commands.is_empty();
-        // A former leader may answer this one: it says so itself.
+        // A former leader may answer DescribeQuorum, because the response says which leader it is from.
         let asks_who_leads = matches!(plan.response, ControllerReply::DescribeQuorum(_));
         let is_unsure = applied && !asks_who_leads && context.lacks_contact(RaftGroupId::METADATA);
         if is_unsure {
             context.driver.ask_quorum(RaftGroupId::METADATA);
         }
-        // What it rests on may be applied and not published yet: a request carried out already, by an earlier
-        // leader.
+        // The reply may depend on changes that are applied but not yet published, such as a request that an
+        // earlier leader already executed.
         let published = self.published_with();
         let rests_on = self.plans.iter().rev().find(|(_, before)| !before.applied).map(|(before, _)| *before);
         let pending = PendingPlan {
@@ -129,12 +131,12 @@ impl ControllerHost {
         self.finish_plan(context, number);
     }
 
-    /// Whether so many plans are on their way that no more are taken.
+    /// Returns whether the limit of pending plans is reached.
     pub(crate) fn has_too_many_plans(&self) -> bool {
         self.plans.len() >= PLANS_MAX
     }
 
-    /// Proposes what waits, in order, as far as there is room.
+    /// Proposes the waiting plans in order, while there is capacity.
     pub(super) fn propose_plans(&mut self, context: &mut ShardContext) {
         while let Some(number) = self.unproposed.front().copied() {
             let Some(plan) = self.plans.get_mut(&number) else {
@@ -154,7 +156,7 @@ impl ControllerHost {
         }
     }
 
-    /// Proposes commands as one batch. False when that cannot be done now.
+    /// Proposes commands as one batch. Returns false if that is not possible now.
     fn propose_commands(&mut self, context: &mut ShardContext, commands: &[Command], who: Waiting) -> bool {
         let group = RaftGroupId::METADATA;
         let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { return false };
@@ -165,7 +167,7 @@ impl ControllerHost {
         let mut data = match builder.build() {
             Ok(data) => data,
             Err(error) => {
-                context.fail(format!("commands of the metadata log that make no batch: {error}"));
+                context.fail(format!("cannot build a batch from metadata log commands: {error}"));
                 return false;
             }
         };
@@ -182,17 +184,17 @@ impl ControllerHost {
                 context.wait_for(group, Waiter { index, term, who });
                 true
             }
-            // Both pass within an election timeout: a transfer succeeds, and the plans are another leader's,
-            // or is given up.
+            // Both conditions end within an election timeout. A transfer either succeeds, and the new leader
+            // takes over the requests, or is aborted.
             Err(ProposeError::Full | ProposeError::Transferring) => false,
             Err(error) => {
-                tracing::debug!(%error, "a change of the metadata waits");
+                tracing::debug!(%error, "a metadata change cannot be proposed yet");
                 false
             }
         }
     }
 
-    /// The entry of a plan is applied, or will never be.
+    /// Called when a plan's entry is applied or is known to be lost.
     pub(crate) fn plan_committed(&mut self, context: &mut ShardContext, number: u64, applied: bool) {
         if !applied {
             return self.plan_lost(context, number);
@@ -205,8 +207,8 @@ impl ControllerHost {
         }
     }
 
-    /// This node does not lead any more: what is not proposed never will be, and what rests on others may be
-    /// wrong.
+    /// Called when this node loses leadership. Drops the plans that were not proposed, and those whose reply
+    /// may be wrong.
     pub(super) fn drop_unproposed(&mut self, context: &mut ShardContext) {
         let resting = self.plans.iter().filter(|(_, plan)| plan.may_be_wrong()).map(|(number, _)| *number);
         let resting: Vec<u64> = resting.collect();
@@ -216,7 +218,7 @@ impl ControllerHost {
         }
     }
 
-    /// A plan has come to nothing here: its asker turns to the next leader.
+    /// Drops a plan, so that its request is retried with the next leader.
     fn plan_lost(&mut self, context: &mut ShardContext, number: u64) {
         let Some(plan) = self.plans.remove(&number) else { return };
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
@@ -229,8 +231,8 @@ impl ControllerHost {
         }
     }
 
-    /// The quorum of the metadata group was heard: what this node said is as true as if it had been asked
-    /// now.
+    /// Called when the metadata quorum has confirmed this node's leadership, which validates the replies
+    /// computed without quorum contact.
     pub(crate) fn plans_are_sure(&mut self, context: &mut ShardContext) {
         let mut sure = Vec::new();
         for (number, plan) in self.plans.iter_mut().filter(|(_, plan)| plan.is_unsure) {
@@ -255,13 +257,13 @@ impl ControllerHost {
         let published = self.published_with();
         let Some(plan) = self.plans.get_mut(&number) else { return };
         if plan.rests_on.take().is_some() {
-            // What it rests on is applied now.
+            // The plans that this one depends on are applied now.
             plan.published_with = published;
         }
         if !plan.applied || plan.published_with.is_none_or(|turn| turn > durable) {
             return;
         }
-        // A leader that is known once is known for good: each topic is looked at until then.
+        // A known leader is never forgotten, so each topic is checked only until it is ready.
         let snapshot = self.builder.current();
         while plan.awaited.last().is_some_and(|topic| is_ready(snapshot, topic)) {
             plan.awaited.pop();
@@ -277,7 +279,7 @@ impl ControllerHost {
         }
     }
 
-    /// Answers a plan, which is done.
+    /// Sends the reply of a completed plan.
     fn end_plan(&mut self, context: &mut ShardContext, number: u64) {
         let Some(plan) = self.plans.remove(&number) else { return };
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
@@ -301,11 +303,11 @@ impl ControllerHost {
         let mut reply = match plan.may_be_wrong() {
             true => ControllerReply::Refused(
                 ResponseError::RequestTimedOut,
-                "the quorum of the metadata group was not heard in time".to_owned(),
+                "the metadata quorum did not respond in time".to_owned(),
             ),
             false => plan.reply.clone(),
         };
-        // What is not applied yet stays: later plans rest on it.
+        // Keep a plan that is not applied yet, because later plans depend on it.
         if plan.applied {
             self.plans.remove(&number);
         }

@@ -1,4 +1,4 @@
-//! DescribeQuorum 0 to 2, on shard 0 of the node that leads the metadata group. Reads only.
+//! DescribeQuorum versions 0 to 2, served on shard 0 of the active controller. Read-only.
 
 use super::ControllerHost;
 use chronik_net::codec::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
@@ -18,10 +18,10 @@ use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::MetadataReplicas;
 use crate::shard::context::ShardContext;
 
-/// What DescribeQuorum calls the address by which nodes reach each other.
+/// The listener name that DescribeQuorum reports for the inter-node address.
 const RAFT_LISTENER: &str = "RAFT";
 
-/// What the leader of the metadata group knows of its members.
+/// The active controller's view of the metadata quorum.
 #[derive(Clone, Debug, PartialEq)]
 pub struct QuorumView {
     /// The leader.
@@ -30,29 +30,29 @@ pub struct QuorumView {
     pub term: Term,
     /// The last entry that is committed.
     pub commit: RaftIndex,
-    /// Wall clock.
+    /// Current wall-clock time in milliseconds.
     pub now_ms: i64,
     /// The members.
     pub members: Vec<QuorumMember>,
 }
 
-/// One member of the metadata group.
+/// One member of the metadata quorum.
 #[derive(Clone, Debug, PartialEq)]
 pub struct QuorumMember {
     /// Its node.
     pub node: NodeId,
     /// Its data directory.
     pub directory: Uuid,
-    /// It votes; else it is being filled.
+    /// Whether the member is a voter. Otherwise it is a learner that is catching up.
     pub is_voter: bool,
     /// The last entry that it is known to have.
     pub matched: RaftIndex,
-    /// It has been heard from of late.
+    /// Whether the member is currently reachable.
     pub is_heard: bool,
 }
 
-/// Answers DescribeQuorum in its newest version. Entries stand for offsets: the log of the metadata group is
-/// counted by its Raft index. `view` is none where this node does not lead the group.
+/// Builds a DescribeQuorum response in the newest version. Offsets are derived from the Raft indexes of the
+/// metadata log. `view` is `None` if this node is not the active controller.
 #[must_use]
 pub fn describe(
     view: Option<&QuorumView>,
@@ -88,7 +88,7 @@ pub fn describe(
     response.with_topics(vec![quorum_topic(CLUSTER_METADATA, row)]).with_nodes(quorum_nodes(view, snapshot))
 }
 
-/// The same answer without what an older version has no room for.
+/// Clears the fields of a response that an older version does not support.
 #[must_use]
 pub fn for_version(mut response: DescribeQuorumResponse, version: i16) -> DescribeQuorumResponse {
     if version < 2 {
@@ -150,7 +150,7 @@ fn refused_quorum(index: i32, error: ResponseError) -> PartitionData {
 }
 
 impl ControllerHost {
-    /// What this node, as its leader, knows of the metadata group.
+    /// Describes the metadata quorum as this node, its leader, sees it.
     pub(crate) fn describe_quorum(
         &self,
         context: &ShardContext,
@@ -176,7 +176,8 @@ impl ControllerHost {
         })
     }
 
-    /// A member of the group; none for one that is being removed and is not in the metadata any more.
+    /// Describes one member. Returns `None` for a member that is being removed and is no longer in the
+    /// metadata.
     fn quorum_member(
         &self,
         context: &ShardContext,
@@ -189,8 +190,9 @@ impl ControllerHost {
             directory: replica.directory,
             is_voter: member.is_voter,
             matched: member.matched,
-            // A group at rest hears nothing: the link stands for it (core/docs/safety.md, rule 16).
-            // A member whose log is gone is not heard, though its node is.
+            // A quiescent Raft group exchanges no messages, so the peer connection shows liveness instead
+            // (core/docs/safety.md, rule 16). A member that lost its log counts as unreachable even if its
+            // node is up.
             is_heard: !replicas.is_lost(replica)
                 && (replica.node == context.node || context.nodes_up.contains(&replica.node)),
         })
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quorum_as_its_leader_knows_it() {
+    fn leader_describes_the_quorum() {
         let snapshot = SnapshotBuilder::new(NodeId(1), 3, ConfigMap::new());
         let request = quorum_request(CLUSTER_METADATA, 0);
         let response = describe(Some(&view()), snapshot.current(), &request);
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_does_not_know_the_quorum_and_no_other_topic_has_one() {
+    fn follower_and_other_topics_return_errors() {
         let snapshot = SnapshotBuilder::new(NodeId(1), 3, ConfigMap::new());
         let refused = describe(None, snapshot.current(), &quorum_request(CLUSTER_METADATA, 0));
         assert_eq!((refused.error_code, refused.topics[0].partitions[0].error_code), (0, 6));

@@ -1,7 +1,9 @@
-//! Whether this node may have missed changes of its clients' rights: shard 0 asks the members of the metadata
-//! group, and tells all shards until when they may go by what is published (`metadata/recency.rs`).
+//! Checks metadata freshness: whether this node may have missed changes to ACLs or users. Shard 0 queries the
+//! members of the metadata quorum, and tells all shards until when they may rely on the published metadata
+//! (`metadata/recency.rs`).
 //!
-//! Shard 0 only, and only where clients are judged. Invariant: nothing is confirmed that is not published.
+//! Shard 0 only, and only if authorization is enabled. Invariant: only published metadata is confirmed as
+//! fresh.
 
 use std::sync::Arc;
 
@@ -15,13 +17,13 @@ use crate::shard::context::ShardContext;
 use crate::shard::message::{PeerMessage, PeerOut};
 
 impl ControllerHost {
-    /// Clients are judged by what this node knows of them, for as long as this says.
+    /// Sets the shared state that says how long clients may be authorized with this node's metadata.
     pub fn keep(&mut self, recency: Arc<Recency>) {
         self.recency = recency;
     }
 
-    /// Asks when it is time, and confirms what can be. True while this has to be called again soon, though
-    /// there may be no other node.
+    /// Queries the quorum when due, and confirms freshness if possible. Returns true if it must be called
+    /// again soon, even on a single node.
     pub(super) fn stay_recent(&mut self, context: &mut ShardContext) -> bool {
         let recency = Arc::clone(&self.recency);
         if !recency.is_needed() {
@@ -29,8 +31,8 @@ impl ControllerHost {
         }
         let group = RaftGroupId::METADATA;
         let Some(own) = context.driver.state(group).map(|state| state.peer) else { return true };
-        // ORDER: a node that is to become a member is placed before it is let into the group, and until then
-        // nothing is committed without this one.
+        // ORDER: a new member is added to the replica assignment before it joins the Raft group, and until it
+        // joins, nothing is committed without this node.
         let is_alone = self.state.metadata_replicas().replicas.len() <= 1
             && context.driver.is_quorum(group, |peer| peer == own);
         if is_alone {
@@ -60,7 +62,7 @@ impl ControllerHost {
         }
         let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
         for node in members.filter(|node| *node != context.node && context.nodes_up.contains(node)) {
-            // One that runs an older chronik does not understand.
+            // A node that runs an older chronik does not support this request.
             if !context.is_older_than(node, SECURITY_FROM) && survey.is_to_ask(node) {
                 let message = PeerMessage::Ask { id: survey.number(), body: encode_ask(&Ask::LogEnd) };
                 context.out.peer.push(PeerOut { node, message });
@@ -68,30 +70,31 @@ impl ControllerHost {
         }
     }
 
-    /// Confirms what the newest survey allows.
+    /// Confirms freshness if the latest survey proves it.
     fn judge_survey(&mut self, context: &ShardContext) {
         let group = RaftGroupId::METADATA;
         let (readable, Some(survey)) = (self.readable(), &self.survey) else { return };
         let configured = context.driver.state(group).map(|state| state.configuration_index);
-        // What was published in this turn leaves with its end. And a majority of members that came later may
-        // lack what is not published here.
+        // A snapshot published in this step reaches the shards only at the end of the step. The Raft
+        // configuration must be published too, because a majority of newer members may lack entries that are
+        // not published here.
         let is_settled = context.out.publish.is_none() && configured.is_some_and(|index| index <= readable);
         if is_settled && context.driver.is_quorum(group, |peer| survey.ended_by(peer, readable)) {
             self.recency.confirm(survey.asked_ms());
         }
     }
 
-    /// Another node asks where the metadata log ends here.
+    /// Responds to another node's request for the end of this node's metadata log.
     pub(super) fn tell_log_end(&mut self, context: &mut ShardContext, from: NodeId, ask: u64) {
         let group = RaftGroupId::METADATA;
         let peer = context.driver.state(group).map(|state| state.peer);
-        // A node without the group has no word in it.
+        // A node without a replica of the metadata log does not count, so it does not respond.
         if let Some((peer, end)) = peer.zip(context.driver.last_index(group)) {
             self.answer_node(context, from, ask, &Answer::LogEnd { peer, end });
         }
     }
 
-    /// The answer of another node.
+    /// Handles another node's report of the end of its metadata log.
     pub(super) fn log_end_told(&mut self, context: &ShardContext, number: u64, peer: PeerId, end: RaftIndex) {
         if let Some(survey) = &mut self.survey {
             survey.told(number, peer, end);
@@ -99,7 +102,7 @@ impl ControllerHost {
         }
     }
 
-    /// The link to a node broke, and with it what was asked there.
+    /// Records that the peer connection to a node failed, so a request sent there may be lost.
     pub(super) fn survey_lost(&mut self, node: NodeId) {
         if let Some(survey) = &mut self.survey {
             survey.lost(node);

@@ -1,25 +1,27 @@
-//! What other nodes were told without a change of the metadata: copies of their questions are told the same.
+//! Remembers responses to forwarded requests that did not change the metadata, so that duplicates get the
+//! same response.
 //!
-//! A node asks again when it has no answer for a while, and a controller that was suspended finds both
-//! questions at once. A request that changed something is known by its id in the log (core/docs/safety.md,
-//! rule 21); one that was refused leaves no trace there, and its copy could be granted a moment after its
-//! client was told no.
+//! A node resends a request if it gets no response for a while, so a controller that was suspended can
+//! receive both copies at once. A request that changed something is recognized by its id in the metadata log
+//! (core/docs/safety.md, rule 21). A rejected request leaves no trace there, so its duplicate could succeed
+//! just after the client received the rejection.
 //!
-//! Shard 0, with the controller. Pure. Invariants: bounded in number and time; gone when the leadership is,
-//! for then the next leader plans what is asked again.
+//! Runs on shard 0 with the controller, and does no I/O. Invariants: entries are bounded in number and age.
+//! They are dropped when leadership is lost, because the next leader plans resent requests itself.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use chronik_wal::types::NodeId;
 
-/// As many are remembered: what nodes ask and are refused within some seconds.
+/// Maximum number of remembered responses: enough for several seconds of rejected requests.
 const REMEMBERED_MAX: usize = 1_000;
 
-/// Together they are no longer than this.
+/// Maximum total size of the remembered responses.
 const REMEMBERED_BYTES_MAX: usize = 4 << 20;
 
-/// A copy comes within so long: both were sent before the answer had come, and wait in the same link.
+/// Time for which a response is remembered. A duplicate arrives sooner, because both copies were sent before
+/// the response arrived and are queued on the same peer connection.
 const REMEMBERED_MS: u64 = 30_000;
 
 #[derive(Debug)]
@@ -30,7 +32,7 @@ struct Refusal {
     body: Bytes,
 }
 
-/// The answers that changed nothing, oldest first, as they went out.
+/// The encoded responses to requests that changed nothing, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     recent: VecDeque<Refusal>,
@@ -38,7 +40,7 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// The question `ask` of `node` was answered with this. Returns how many responses this evicts before their time.
+    /// Remembers the response to request `ask` of `node`. Returns how many responses this evicts early.
     pub(super) fn note(&mut self, node: NodeId, ask: u64, body: Bytes, now_ms: u64) -> usize {
         self.forget(now_ms);
         self.bytes += body.len();
@@ -48,14 +50,14 @@ impl Refusals {
         before - self.recent.len()
     }
 
-    /// What that question was answered with.
+    /// Returns the remembered response to request `ask` of `node`.
     pub(super) fn find(&mut self, node: NodeId, ask: u64, now_ms: u64) -> Option<Bytes> {
         self.forget(now_ms);
         let told = self.recent.iter().find(|told| told.node == node && told.ask == ask)?;
         Some(told.body.clone())
     }
 
-    /// Forgets what is old, and the oldest of what is too much.
+    /// Drops expired responses, and the oldest ones while a limit is exceeded.
     fn forget(&mut self, now_ms: u64) {
         while self.recent.front().is_some_and(|oldest| oldest.at_ms + REMEMBERED_MS < now_ms)
             || self.recent.len() > REMEMBERED_MAX
@@ -75,7 +77,7 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
 
     #[test]
-    fn an_answer_is_found_by_its_node_and_number_until_it_is_old() {
+    fn response_is_found_by_node_and_id_until_it_expires() {
         let mut refusals = Refusals::default();
         refusals.note(NODE, 7, Bytes::from_static(b"one"), 1_000);
         refusals.note(OTHER, 7, Bytes::from_static(b"other"), 20_000);
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_gives_way_to_the_newest() {
+    fn oldest_response_is_evicted_at_the_limits() {
         let mut refusals = Refusals::default();
         let last = REMEMBERED_MAX as u64;
         (0..=last).for_each(|ask| {

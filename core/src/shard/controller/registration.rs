@@ -1,7 +1,7 @@
-//! This node's registration as a broker: at each start, and again whenever what is registered differs; tried
-//! for ever.
+//! Registers this node as a broker: at each startup, and again whenever the registration differs from the
+//! node's state. Retries indefinitely.
 //!
-//! Shard 0 only. The proof is the metadata log: the node is registered when its own state says so.
+//! Shard 0 only. The node counts as registered only when its own metadata state contains the registration.
 
 use super::ControllerHost;
 use chronik_wal::types::{NodeId, RaftGroupId};
@@ -10,32 +10,33 @@ use super::forward::Asker;
 use crate::shard::context::ShardContext;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
-/// How long one try may take.
+/// Timeout of one attempt.
 const TRY_MS: u32 = 3_000;
-/// Between two tries, at first and at most.
+/// Initial and maximum delay between attempts.
 const BACKOFF_MS: (u64, u64) = (100, 5_000);
 
-/// A leader is elected sooner, if one can be; a node that still waits then says so.
+/// Time without an active controller after which the node logs a warning. An election takes less, if one is
+/// possible.
 const LEADER_MS: u64 = 2_000;
 
-/// How registering goes.
+/// The state of this node's registration attempts.
 #[derive(Debug, Default)]
 pub struct Registration {
     in_flight: bool,
     next_at_ms: u64,
     backoff_ms: u64,
-    /// Since when there is no leader to register with.
+    /// The time since which there has been no active controller to register with.
     leaderless_since_ms: Option<u64>,
 }
 
 impl ControllerHost {
-    /// Registers, if that is called for and not under way.
+    /// Starts a registration if one is needed and none is in progress.
     pub(crate) fn register(&mut self, context: &mut ShardContext) {
         let (node, now_ms) = (context.node, context.now.mono_ms);
         let has_group = context.driver.contains(RaftGroupId::METADATA);
         let knows_leader = self.metadata_leader(context).is_some();
         let says = match self.expelled_by {
-            Some(by) => Some(format!(" (node {by} says so)")),
+            Some(by) => Some(format!(" (reported by node {by})")),
             None => self.state.is_departed(&self.own.directory).then(String::new),
         };
         if let Some(says) = says {
@@ -55,7 +56,7 @@ impl ControllerHost {
         let members = self.state.metadata_replicas();
         let is_member = members.of_node(node).is_some_and(|own| own.directory == self.own.directory);
         if has_group && !is_member && !members.replicas.is_empty() {
-            // Unregistered, or its successor is: it must not come back by itself.
+            // This node was unregistered or replaced, so it must not register again automatically.
             if self.state.brokers().len() > 1 && knows_leader {
                 let why = format!("node {node} was removed from the cluster: stop it");
                 self.complain(context, &why, true);
@@ -70,8 +71,8 @@ impl ControllerHost {
         self.submit(context, Asker::Registration, request, TRY_MS);
     }
 
-    /// Without a leader of the metadata group clients are not let in: the log says so now and then, `/health`
-    /// in words of its own.
+    /// Logs a rate-limited warning that clients are not accepted while there is no active controller.
+    /// `/health` reports this with its own message.
     fn wait_for_leader(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let since_ms = *self.registration.leaderless_since_ms.get_or_insert(now_ms);
@@ -84,17 +85,18 @@ impl ControllerHost {
         let away = away.join(", ");
         tracing::warn!(
             cannot_be_reached = away,
-            "the metadata group has no leader: clients are let in once a majority of its nodes can reach each other"
+            "the metadata quorum has no leader; clients are accepted once a majority of its nodes can reach \
+             each other"
         );
     }
 
-    /// A node says that this one was removed.
+    /// Handles another node's report that this node was removed from the cluster.
     pub(crate) fn expelled(&mut self, context: &mut ShardContext, by: NodeId) {
         self.expelled_by.get_or_insert(by);
         self.register(context);
     }
 
-    /// One try has ended. Whether it has succeeded shows in the metadata.
+    /// Handles the end of a registration attempt. Success is determined from the metadata.
     pub(crate) fn registration_answered(&mut self, context: &mut ShardContext, reply: &ControllerReply) {
         let now_ms = context.now.mono_ms;
         let registration = &mut self.registration;

@@ -1,4 +1,4 @@
-//! What is asked of the metadata leader becomes a plan.
+//! Turns a request to the active controller into a plan.
 
 use chronik_wal::types::NodeId;
 use kafka_protocol::ResponseError;
@@ -12,12 +12,12 @@ use crate::metadata::state::Broker;
 use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 
-/// A node that was heard of within this time is alive: another one of its id, with another directory, has to
-/// wait.
+/// A node counts as alive for this long after its last message. Until then, a node with the same id and
+/// another data directory cannot register.
 const ALIVE_MS: u64 = 6_000;
 
 impl ControllerHost {
-    /// Plans a request. This node leads the metadata group.
+    /// Plans a request. This node must be the active controller.
     pub(crate) fn plan_request(
         &mut self,
         context: &mut ShardContext,
@@ -27,7 +27,7 @@ impl ControllerHost {
         timeout_ms: u32,
     ) {
         if self.plans.values().any(|plan| plan.is_for_node() && plan.asker == asker) {
-            // It is asked again.
+            // This is a duplicate of a pending request.
             return;
         }
         if let PlanAsker::Node { node, ask } = asker
@@ -126,7 +126,7 @@ impl ControllerHost {
                 })
             }
             ControllerRequest::UseGroups => controller.plan_use_of_groups().map(|()| ControllerReply::Done),
-            // Neither is planned here, and no limited one holds another.
+            // DescribeQuorum is handled by the caller, and a `Limited` request never wraps another.
             ControllerRequest::DescribeQuorum(_) | ControllerRequest::Limited(..) => return None,
             ControllerRequest::AutoCreate(names) => {
                 let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -147,8 +147,8 @@ impl ControllerHost {
         })
     }
 
-    /// Why a node may not register: it was removed, or one of its id is alive, with another directory
-    /// (core/docs/safety.md, rule 8).
+    /// Returns the rejection if a node may not register: it was removed, or a node with the same id and
+    /// another data directory is alive (core/docs/safety.md, rule 8).
     fn refuses_registration(&self, node: NodeId, broker: &Broker, now_ms: u64) -> Option<ControllerReply> {
         if self.state.is_departed(&broker.directory) {
             let why =
@@ -161,8 +161,8 @@ impl ControllerHost {
             || self.leaders.heard_at_ms(node).is_some_and(|at_ms| at_ms + ALIVE_MS > now_ms);
         (other && is_alive).then(|| {
             let why = format!(
-                "node {node} runs already, with another data directory: give one of the two another node_id, or stop \
-                 the one that is to go"
+                "node {node} is already running with another data directory: give one of the two nodes a \
+                 different node_id, or stop the one that is being replaced"
             );
             ControllerReply::Refused(ResponseError::DuplicateBrokerRegistration, why)
         })

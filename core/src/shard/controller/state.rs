@@ -1,5 +1,5 @@
-//! The metadata log applied: state, changes for all shards, the published snapshot, the image that lets the
-//! log be cut.
+//! Applies the metadata log: updates the state, publishes snapshots and changes to all shards, and creates
+//! the images that allow the log to be truncated.
 
 use super::ControllerHost;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::metadata::state::{Change, MetadataState, Topic, changes_between};
 use crate::shard::context::ShardContext;
 
 impl ControllerHost {
-    /// Applies a committed entry of group 0.
+    /// Applies a committed entry of Raft group 0.
     pub(crate) fn apply_metadata(&mut self, context: &mut ShardContext, entry: &LogEntry) {
         if entry.kind == EntryKind::Batch {
             self.bytes_since_image += entry.data.len() as u64;
@@ -39,7 +39,8 @@ impl ControllerHost {
             self.leaders.topics_changed(&change, &mut self.builder);
             if let Change::ProducerIdsAllocated { node, first, count } = change
                 && node == context.node
-                // An earlier start of this node has used the blocks from before it was registered anew.
+                // Blocks allocated before the current registration were used by an earlier process of this
+                // node.
                 && self.is_registered(node)
             {
                 self.producer_ids.block_granted(first, count);
@@ -63,7 +64,8 @@ impl ControllerHost {
         }
     }
 
-    /// Users bring a replication factor of 2 along from Kafka, where it survives the loss of a broker.
+    /// Warns about a replication factor of 2, which users carry over from Kafka, where it survives the loss
+    /// of a broker.
     fn warn_of_two_replicas(&self, topic: &Topic) {
         let has_two = topic.partitions.first().is_some_and(|partition| partition.replicas.len() == 2);
         if has_two && self.leads() && !topic.is_internal() {
@@ -74,25 +76,25 @@ impl ControllerHost {
         }
     }
 
-    /// Tells group 0's messages where its members are.
+    /// Updates the nodes of Raft group 0's members, which are needed to route its messages.
     pub(crate) fn name_metadata_members(&mut self, context: &mut ShardContext) {
         let replicas = &self.state.metadata_replicas().replicas;
         let members: Vec<Replica> =
             replicas.iter().map(|member| Replica { node: member.node, peer: member.peer }).collect();
-        // A node on its own names no member before its first registration; the members that form a cluster
-        // are named at once.
+        // A single node has no listed member before its first registration. The founding members of a cluster
+        // are listed from the start.
         if !members.is_empty() {
             context.members_placed(RaftGroupId::METADATA, members);
         }
     }
 
-    /// The state of group 0 as of now, for the log start.
+    /// Encodes the current metadata state as the image for a new log start.
     pub(crate) fn metadata_image(&mut self) -> Vec<u8> {
         (self.bytes_since_image, self.wants_image) = (0, false);
         crate::metadata::image::encode(&self.state)
     }
 
-    /// A snapshot took the place of the metadata log.
+    /// Handles a Raft snapshot that replaced the metadata log.
     pub(crate) fn metadata_installed(&mut self, context: &mut ShardContext, index: RaftIndex, image: &[u8]) {
         let Ok(state) = crate::metadata::image::decode(image) else {
             return context.fail("the metadata image that the leader sent cannot be read".to_owned());
@@ -110,7 +112,7 @@ impl ControllerHost {
         self.run_tasks_within(context, 0);
     }
 
-    /// This node does not lead the metadata group any more.
+    /// Called when this node stops being the active controller.
     pub(crate) fn resign(&mut self, context: &mut ShardContext) {
         self.controller = None;
         self.refusals = Refusals::default();
@@ -118,7 +120,7 @@ impl ControllerHost {
         self.run_tasks_within(context, 0);
     }
 
-    /// This node leads the metadata group from now on.
+    /// Called when this node becomes the active controller.
     pub(crate) fn lead(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
         self.builder.controller_changed(context.node);
         let mut controller = Controller::new(&self.state);
@@ -130,11 +132,12 @@ impl ControllerHost {
         self.run_periodic_tasks(context, is_image_under_way);
     }
 
-    /// Notes in the WAL how far group 0 is committed.
+    /// Writes the commit index of Raft group 0 to the WAL.
     ///
-    /// ORDER: before anything acts on these entries. A start takes a group that the metadata do not name for
-    /// a deleted topic's; were the entry that made it not known as committed by then, acknowledged records
-    /// would go with the group. A sole voter knows that all of its log is committed.
+    /// ORDER: call this before anything acts on these entries. At startup, a Raft group that is not in the
+    /// metadata is treated as belonging to a deleted topic. If the entry that created the group were not
+    /// known to be committed, the group would be deleted with its acknowledged records. A sole voter needs no
+    /// commit index, because its whole log is committed.
     pub(crate) fn keep_metadata_commit(&mut self, context: &mut ShardContext, entries: &[LogEntry]) {
         let group = RaftGroupId::METADATA;
         let voters =
@@ -146,7 +149,8 @@ impl ControllerHost {
         }
     }
 
-    /// Publishes, answers what can be answered now, and keeps the log of group 0 short. Once a turn.
+    /// Publishes metadata, sends the replies that are ready, and keeps the metadata log short. Called once
+    /// per step.
     pub(crate) fn run(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
         if let Some(snapshot) = self.builder.publish() {
             let changes = std::mem::take(&mut self.changes).into();
@@ -161,7 +165,7 @@ impl ControllerHost {
             waiting.into_iter().for_each(|number| self.finish_plan(context, number));
             self.look_at_elections(context);
             if !self.recency.holds(context.now.mono_ms) {
-                // This may be what was missing.
+                // The published changes may complete the freshness check.
                 self.run_tasks_within(context, 0);
             }
         }
@@ -174,7 +178,7 @@ impl ControllerHost {
         }
     }
 
-    /// Publishes what may be. False when there was nothing.
+    /// Publishes the snapshots whose commit index is durable. Returns false if there were none.
     fn publish_durable(&mut self, context: &mut ShardContext) -> bool {
         let durable = context.wal.durable_turn();
         let mut published = false;
@@ -189,7 +193,8 @@ impl ControllerHost {
     }
 }
 
-/// Has every member write the metadata as an image and drop the log before it. No image may be under way.
+/// Proposes that every member writes a metadata image and drops the log before it. No other image may be in
+/// progress.
 pub(super) fn propose_metadata_image(context: &mut ShardContext) {
     let group = RaftGroupId::METADATA;
     if !matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {
@@ -203,7 +208,7 @@ pub(super) fn propose_metadata_image(context: &mut ShardContext) {
 }
 
 fn publish(context: &mut ShardContext, snapshot: Arc<Snapshot>, changes: Arc<[Change]>) {
-    // Two publications before the outputs are taken become one, with the changes of both.
+    // If the previous snapshot has not been taken from the outputs yet, replace it and merge the changes.
     match &mut context.out.publish {
         Some((newest, before)) => {
             *newest = snapshot;
@@ -213,8 +218,8 @@ fn publish(context: &mut ShardContext, snapshot: Arc<Snapshot>, changes: Arc<[Ch
     }
 }
 
-/// Applies the commands in a batch of the metadata log. A command that does not fit is passed over, on every
-/// node alike.
+/// Applies the commands in a batch of the metadata log. A command that conflicts with the state is skipped,
+/// identically on every node.
 pub fn apply_batch(state: &mut MetadataState, data: &[u8]) -> Vec<Change> {
     let mut changes = Vec::new();
     let records = match Records::open(data, &DecompressCaps::default()) {
@@ -229,8 +234,8 @@ pub fn apply_batch(state: &mut MetadataState, data: &[u8]) -> Vec<Change> {
                 Ok(change) => changes.push(change),
                 Err(conflict) => tracing::error!(%conflict, "metadata"),
             },
-            // Going on without a command that this version does not know would make this node's state differ.
-            Err(error) => panic!("a record of the metadata log cannot be understood: {error}"),
+            // Skipping a command that this version does not know would make this node's state diverge.
+            Err(error) => panic!("a record of the metadata log cannot be decoded: {error}"),
         }
     }
     changes

@@ -1,4 +1,4 @@
-//! All kinds of coordinators of a shard, for what concerns any: each passes over partitions that are another's.
+//! Dispatches events to all kinds of coordinators of a shard. Each kind ignores the partitions of the others.
 
 use chronik_wal::partition::FileDone;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
@@ -12,11 +12,11 @@ use crate::shard::context::ShardContext;
 /// The coordinators of a shard.
 #[derive(Default)]
 pub(in crate::shard) struct AllCoordinators {
-    /// Of consumer groups.
+    /// The group coordinators.
     pub(in crate::shard) groups: Coordinators<GroupCoordinator>,
-    /// Of transactions.
+    /// The transaction coordinators.
     pub(in crate::shard) transactions: Coordinators<TransactionCoordinator>,
-    /// Of the states of share groups.
+    /// The share coordinators, which store the state of share groups.
     pub(in crate::shard) shares: Coordinators<ShareCoordinator>,
 }
 
@@ -40,8 +40,8 @@ impl AllCoordinators {
         self.shares.retry_appends();
     }
 
-    /// Gives those that have something to do their turn. What is given back waits for newer metadata, which
-    /// are to be asked for.
+    /// Runs the coordinators that have pending work. The caller must request newer metadata for each returned
+    /// wait.
     pub(in crate::shard) fn run(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let mut waits = self.groups.run_busy(context);
         waits.extend(self.transactions.run_busy(context));
@@ -67,9 +67,9 @@ impl AllCoordinators {
         self.shares.remove(group);
     }
 
-    /// As [`Coordinators::end_those_done`].
+    /// Calls [`Coordinators::end_those_done`] for every kind.
     pub(in crate::shard) fn end_those_done(&mut self, context: &mut ShardContext) -> bool {
-        // All are to be asked.
+        // Use `|` instead of `||`, so that every kind is called.
         self.groups.end_those_done(context)
             | self.transactions.end_those_done(context)
             | self.shares.end_those_done(context)
@@ -135,7 +135,7 @@ impl AllCoordinators {
         self.shares.topic_deleted(context, topic, id);
     }
 
-    /// Begins the wait of those anew that have waited for metadata for long.
+    /// Restarts the metadata requests of coordinators that have waited too long.
     pub(in crate::shard) fn wait_again(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let mut waits = self.groups.wait_again(context);
         waits.extend(self.transactions.wait_again(context));

@@ -1,8 +1,8 @@
-//! What coordinators append to their partitions, and how these are kept short.
+//! Appends coordinators' records to their partitions, and keeps those partitions short.
 //!
-//! Appends are proposed in the order of their tokens and reported when that very entry is applied. They wait
-//! while there is no room, and while the live state is to be written. A partition is kept bounded by writing
-//! the live state again at its end and moving the log start there.
+//! Appends are proposed in token order, and reported when their entry is applied. They wait while there is no
+//! capacity, and while the live state is about to be rewritten. A partition's size is bounded by rewriting
+//! the live state at its end and moving the log start there.
 
 use bytes::Bytes;
 use chronik_raft::driver::Proposal;
@@ -20,29 +20,30 @@ use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 use crate::shard::partition::{Waiter, Waiting};
 
-/// Bytes of records in one batch of the live state.
+/// Maximum record bytes in one batch of the live state.
 const LIVE_BATCH_BYTES_MAX: usize = 512 << 10;
-/// The same of an append, which is to count whole or not at all: the targets of some 100,000 members fit.
+/// Maximum record bytes in one batch of an append, which should be atomic. The target assignments of about
+/// 100,000 members fit.
 const APPEND_BATCH_BYTES_MAX: usize = 16 << 20;
-/// Who waits for the live state.
+/// The waiter used for rewrites of the live state, which nothing waits for.
 const NOT_AWAITED: Waiting = Waiting::Coordinator { token: 0 };
 
-/// An append that waits for room.
+/// An append that has not been proposed yet.
 pub(super) struct Wanted {
     pub(super) token: AppendToken,
     pub(super) records: Vec<Record>,
-    /// The producer in whose transaction they are.
+    /// The producer, if the records are part of a transaction.
     pub(super) producer: Option<ProducerEpoch>,
 }
 
 impl Wanted {
-    /// Whether one of its records fits no batch.
+    /// Returns whether any record is too large for a batch.
     fn is_too_large(&self) -> bool {
         self.records.iter().any(|record| record_bytes(record) > APPEND_BATCH_BYTES_MAX)
     }
 }
 
-/// An append of a coordinator: it may span several batches and is done when the last one is.
+/// A coordinator's append in flight. It may span several batches, and completes when the last one does.
 pub(super) struct Append {
     token: AppendToken,
     batches: usize,
@@ -61,14 +62,14 @@ impl<C: Coordinator> Host<C> {
 }
 
 impl<C: Coordinator> Coordinators<C> {
-    /// Proposes what waits, oldest first, as far as there is room: what coordinators write may not use up the
-    /// segment that the WAL needs to free others (core/docs/safety.md, rule 4).
+    /// Proposes the waiting appends, oldest first, while there is capacity. Coordinators must not use up the
+    /// segment that the WAL needs in order to recycle others (core/docs/safety.md, rule 4).
     pub(super) fn append_waiting(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let at_least_bytes = context.limits.coordinator_log_bytes;
         loop {
             let Some(host) = self.hosts.get_mut(&group) else { return };
-            // What is on its way ends within a turn or two; then the live state is written, then this goes
-            // on.
+            // The appends in flight complete within a WAL write or two. Then the live state is rewritten, and
+            // appending resumes.
             if host.has_given_up() || (host.is_log_long(at_least_bytes) && host.in_flight > 0) {
                 return;
             }
@@ -85,7 +86,7 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    /// Once a turn: there may be room again.
+    /// Retries the appends that wait for capacity. Called once per step.
     pub(crate) fn retry_appends(&mut self) {
         self.busy.append(&mut self.without_room);
     }
@@ -94,7 +95,7 @@ impl<C: Coordinator> Coordinators<C> {
         let Wanted { token, records, producer } = wanted;
         let number = context.number();
         let who = Waiting::Coordinator { token: number };
-        // A marker may have overtaken what waited for room.
+        // A marker may have ended the transaction while this append waited for capacity.
         let partition = context.partitions.get(&group);
         let has_ended = producer.is_some_and(|producer| {
             !partition.is_some_and(|partition| partition.producers.is_admitted(producer.id, producer.epoch))
@@ -123,7 +124,7 @@ impl<C: Coordinator> Coordinators<C> {
     /// Proposes records as one or more batches.
     ///
     /// # Errors
-    /// The number of batches proposed before one was refused.
+    /// Returns the number of batches proposed before one was rejected.
     fn propose_records(
         &mut self,
         context: &mut ShardContext,
@@ -178,7 +179,7 @@ impl<C: Coordinator> Coordinators<C> {
         Ok(batches)
     }
 
-    /// One batch of an append is applied, or will never be.
+    /// Called when one batch of an append is applied or is known to be lost.
     pub(crate) fn batch_decided(
         &mut self,
         context: &ShardContext,
@@ -205,18 +206,19 @@ impl<C: Coordinator> Coordinators<C> {
         self.busy.insert(group);
     }
 
-    /// Writes the live state again at the end of a log that has grown long, and moves the log start there.
+    /// Rewrites the live state at the end of a log that has grown long, and moves the log start there.
     ///
-    /// ORDER: only while no append is on its way, so that nothing which the live state lacks lies below the
-    /// new log start. The log start entry follows the state in the log: when it is committed, so is all of
-    /// the state. Nor while a marker is: what is written again of its transaction would come after it.
+    /// ORDER: runs only while no append is in flight, so that every record below the new log start is
+    /// reflected in the live state. The log start entry follows the state in the log, so once it is
+    /// committed, the whole state is too. No marker may be in flight either, because the rewritten records of
+    /// its transaction would come after it.
     pub(super) fn shorten_log(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         if host.in_flight > 0 || !host.is_log_long(context.limits.coordinator_log_bytes) {
             return;
         }
         if host.incomplete || host.coordinator.unreadable_count() > 0 {
-            // What could not be read is not in the live state, and must not be lost.
+            // Unreadable records are not in the live state, and must not be lost.
             return;
         }
         if context.partitions.get(&group).is_none_or(|partition| partition.producers.has_marker_in_flight()) {
@@ -243,7 +245,7 @@ impl<C: Coordinator> Coordinators<C> {
     }
 }
 
-/// What fits no common segment of the WAL has one made for it.
+/// Returns whether `bytes` may be proposed. Requests a larger WAL segment if they fit no standard one.
 fn has_room(context: &mut ShardContext, bytes: u64) -> bool {
     context.has_room(bytes) || (context.wal.is_ready_for(bytes as usize) && context.has_room(bytes))
 }

@@ -1,4 +1,4 @@
-//! The coordinator of consumer groups under its host: one for each partition of `__consumer_offsets`.
+//! Hosts the group coordinators: one for each partition of `__consumer_offsets`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,8 +117,8 @@ impl Coordinator for GroupCoordinator {
 }
 
 impl Coordinators<GroupCoordinator> {
-    /// Hosts the coordinator of a partition of `__consumer_offsets`. `start_seed` is another one at each
-    /// start of the node.
+    /// Hosts the coordinator of a partition of `__consumer_offsets`. `start_seed` differs at each startup of
+    /// the node.
     pub(crate) fn add_groups(
         &mut self,
         context: &mut ShardContext,
@@ -134,7 +134,7 @@ impl Coordinators<GroupCoordinator> {
         self.add(context, group, coordinator);
     }
 
-    /// As [`GroupCoordinator::renew`], by the coordinator of this partition.
+    /// Calls [`GroupCoordinator::renew`] on the coordinator of this partition.
     pub(crate) fn renew(
         &mut self,
         partition: RaftGroupId,
@@ -145,7 +145,7 @@ impl Coordinators<GroupCoordinator> {
         host.coordinator.renew(renewal, now_ms)
     }
 
-    /// A question of the coordinator of this partition about a share group's state is answered.
+    /// Delivers the response to a request that this partition's coordinator made about a share group's state.
     pub(crate) fn share_answered(
         &mut self,
         context: &ShardContext,
@@ -157,13 +157,13 @@ impl Coordinators<GroupCoordinator> {
         self.busy.insert(group);
     }
 
-    /// The broker's configs have changed.
+    /// Applies changed broker configs.
     pub(crate) fn configure(&mut self, broker: &BrokerConfig) {
         let config = group_config(broker);
         self.hosts.values_mut().for_each(|host| host.coordinator.configure(config.clone()));
     }
 
-    /// A page of the groups of every coordinator that answers, in no order across coordinators.
+    /// Returns a page of the groups of every active coordinator, not sorted across coordinators.
     pub(crate) fn reports(&self, page: &GroupPage) -> Vec<GroupReport> {
         let mut reports = Vec::new();
         let mut offsets_room = page.offsets_max;
@@ -175,7 +175,7 @@ impl Coordinators<GroupCoordinator> {
         reports
     }
 
-    /// Groups by state.
+    /// Returns the number of groups in each state.
     pub(crate) fn group_counts(&self) -> BTreeMap<&'static str, usize> {
         let mut counts = BTreeMap::new();
         for (state, count) in self.hosts.values().flat_map(|host| host.coordinator.group_counts()) {

@@ -1,4 +1,5 @@
-//! A coordinator reads its log before it answers: from files and from the tail, piece by piece.
+//! Loads a coordinator's log in chunks, from the partition files and the tail, before the coordinator serves
+//! requests.
 
 use bytes::Bytes;
 use chronik_wal::batch::{self, BatchError};
@@ -17,8 +18,8 @@ use crate::shard::{Job, JobOwner};
 const LOAD_BYTES: usize = 1 << 20;
 
 impl<C: Coordinator> Coordinators<C> {
-    /// Reads the next piece of a coordinator's log, if it is loading. At the end of the log it may need newer
-    /// metadata, which are to be asked for.
+    /// Reads the next chunk of a coordinator's log, if it is loading. At the end of the log, may return a
+    /// wait for which the caller must request newer metadata.
     pub(crate) fn load(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Option<MetadataWait> {
         let partition = context.partitions.get_mut(&group)?;
         let host = self.hosts.get_mut(&group)?;
@@ -39,7 +40,7 @@ impl<C: Coordinator> Coordinators<C> {
         None
     }
 
-    /// A piece of the log, read from files, is back.
+    /// Handles a chunk of the log that was read from files.
     pub(crate) fn log_read(
         &mut self,
         context: &ShardContext,
@@ -52,14 +53,14 @@ impl<C: Coordinator> Coordinators<C> {
             return;
         };
         let Some(host) = self.hosts.get_mut(&group) else { return };
-        // What was asked for in an earlier term is not the next piece.
+        // Ignore a read that was started in an earlier term.
         if !matches!(host.phase, Phase::Loading { next, reading: true } if next == from) {
             return;
         }
         match result {
             Ok(read) => self.replay(group, &[read.data], read.next_offset),
             Err(FilesError::Gone { .. }) => {
-                // The log start has passed this place: what still counts begins there.
+                // The log start has moved past this offset. The live state begins at the new log start.
                 host.phase = Phase::Loading { next: from.max(log_start), reading: false };
                 self.busy.insert(group);
             }
@@ -68,12 +69,12 @@ impl<C: Coordinator> Coordinators<C> {
                 self.busy.insert(group);
             }
             Err(error) => {
-                tracing::error!(group = group.0, %error, "the partition of a coordinator cannot be read: it is not served");
+                tracing::error!(group = group.0, %error, "cannot read a coordinator's partition; the coordinator is unavailable");
             }
         }
     }
 
-    /// Takes in batches up to `reached`.
+    /// Replays batches up to offset `reached`.
     fn replay(&mut self, group: RaftGroupId, pieces: &[Bytes], reached: KafkaOffset) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         let Phase::Loading { next, .. } = host.phase else { return };
@@ -88,7 +89,7 @@ impl<C: Coordinator> Coordinators<C> {
             tracing::error!(
                 group = group.0,
                 offset = next.0,
-                "the partition of a coordinator cannot be read on from here"
+                "cannot read a coordinator's partition beyond this offset"
             );
             return;
         }

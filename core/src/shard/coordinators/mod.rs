@@ -1,16 +1,17 @@
 //! Hosts coordinators: one for each partition of an internal topic that this shard leads.
 //!
-//! A coordinator is a pure state machine ([`Coordinator`]); its host gives it a log, a clock and the
-//! metadata. When its partition becomes leader, the committed log is replayed into it, piece by piece so that
-//! no turn is long (`loading.rs`); then it answers. What it wants written is appended to the partition like
-//! any batch and reported back when that very entry is applied (`appends.rs`; core/docs/safety.md, rules 11
-//! and 12). Requests that name unknown topics wait for newer metadata (`topics.rs`).
+//! A coordinator is a pure state machine ([`Coordinator`]). Its host provides the partition log, the clock
+//! and the metadata. When this shard becomes the partition's leader, the committed log is replayed into the
+//! coordinator in chunks, to keep steps short (`loading.rs`). The coordinator then serves requests. Its
+//! records are appended to the partition like any batch, and it is notified when their entry is applied
+//! (`appends.rs`; core/docs/safety.md, rules 11 and 12). Requests that refer to unknown topics wait for newer
+//! metadata (`topics.rs`).
 //!
 //! There are three kinds: `groups.rs`, `transactions.rs`, and `shares.rs` for share groups. Each implements
-//! [`Coordinator`] and has its [`Coordinators`]; [`AllCoordinators`] has all. A partition belongs to one of
-//! them at most, and the others pass over what is said of it.
+//! [`Coordinator`] and has its own [`Coordinators`]. [`AllCoordinators`] holds all three. A partition belongs
+//! to at most one kind, and the other kinds ignore its events.
 //!
-//! Invariant: an answer leaves only after what it rests on is committed.
+//! Invariant: a response is sent only after the state that it depends on is committed.
 
 mod all;
 mod appends;
@@ -44,79 +45,81 @@ use crate::metadata::snapshot::Snapshot;
 
 /// A coordinator as its host sees it: a state machine whose whole state is in the log of one partition.
 pub(super) trait Coordinator {
-    /// What clients ask it.
+    /// The request type.
     type Request: Clone;
-    /// What it answers.
+    /// The response type.
     type Response;
 
-    /// Takes one committed record of the log, before [`Coordinator::activate`]; with the producer in whose
-    /// transaction it is.
+    /// Loads one committed record of the log, before [`Coordinator::activate`]. `producer` is set if the
+    /// record is part of a transaction.
     fn load(
         &mut self,
         producer: Option<ProducerEpoch>,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError>;
-    /// All records are loaded and the partition leads in this term: starts to answer.
+    /// Starts serving requests. All records are loaded, and this replica is the leader in `term`.
     fn activate(&mut self, term: Term, now: Now);
-    /// The log has the end of a producer's transaction: its records count from now on, or never do.
+    /// Handles a transaction marker in the log: the producer's pending records take effect or are discarded.
     fn transaction_ended(&mut self, _producer_id: i64, _commits: bool) {}
-    /// The partition does not lead any more: refuses what waits and forgets everything.
+    /// Rejects the pending requests and clears all state, because this replica has lost leadership.
     fn deactivate(&mut self);
-    /// Whether it has done that by itself, since an append has failed: its log is to be read again.
+    /// Returns whether the coordinator deactivated itself after a failed append, so that its log must be
+    /// reloaded.
     fn has_given_up(&self) -> bool {
         false
     }
-    /// Takes a request. The answer is an [`Action`], now or later.
+    /// Handles a request. The response is delivered as an [`Action`], immediately or later.
     fn handle(&mut self, call: CallId, request: Self::Request, now: Now);
-    /// An append is committed, or will never be.
+    /// Called when an append is committed or has failed.
     fn appended(&mut self, token: AppendToken, result: Result<(), AppendError>, now: Now);
-    /// Lets time pass.
+    /// Processes the timeouts that are due.
     fn tick(&mut self, now: Now);
-    /// When [`Coordinator::tick`] has something to do.
+    /// Returns when [`Coordinator::tick`] must be called next.
     fn next_deadline_ms(&self) -> Option<u64>;
-    /// What there is to do, in order.
+    /// Takes the actions for the host to execute, in order.
     fn take_actions(&mut self) -> Vec<Action<Self::Response>>;
-    /// The whole state as records.
+    /// Returns the whole state as records.
     fn live_records(&self) -> Vec<Record>;
-    /// Beside that, the records of open transactions.
+    /// Returns the records of open transactions, which are not among the live records.
     fn open_records(&self) -> Vec<(ProducerEpoch, Vec<Record>)> {
         Vec::new()
     }
-    /// Records that could not be loaded: they are not among the live ones, and must not be lost.
+    /// Returns the number of records that could not be loaded. They are not among the live records, and must
+    /// not be lost.
     fn unreadable_count(&self) -> u64;
 
-    /// Newer metadata.
+    /// Provides a newer metadata snapshot.
     fn set_topics(&mut self, snapshot: Arc<Snapshot>);
-    /// A topic was deleted.
+    /// Handles the deletion of a topic.
     fn topic_deleted(&mut self, topic: &str, id: Uuid, now: Now);
-    /// Whether what was loaded names topics that the metadata here do not have.
+    /// Returns whether the loaded state refers to topics that are not in the local metadata.
     fn has_unknown_topics(&self) -> bool;
-    /// Whether a request does.
+    /// Returns whether a request refers to topics that are not in the local metadata.
     fn names_unknown_topics(&self, request: &Self::Request) -> bool;
 
-    /// The answer to a request that does not reach the coordinator.
+    /// Returns the error response for a request that is rejected before it reaches the coordinator.
     fn refuse(request: &Self::Request, error: ResponseError) -> Self::Response;
-    /// The answer to a request to one coordinator.
+    /// Wraps the response of one coordinator as a reply.
     fn reply(response: Self::Response) -> Reply;
-    /// The answer to a request to all coordinators of the shard.
+    /// Wraps the responses of all coordinators of the shard as a reply.
     fn reply_of_all(responses: Vec<Self::Response>) -> Reply;
-    /// Sends the answer to another node.
+    /// Sends a response to another node.
     fn tell_node(_context: &mut ShardContext, _node: NodeId, _response: Self::Response) {}
-    /// The answer to the leader of a partition.
+    /// Converts a response to the error code for a partition leader's verification request.
     fn word(_response: &Self::Response) -> ErrorCode {
         ErrorCode::UnknownServerError
     }
 }
 
 enum Phase {
-    /// The partition does not lead.
+    /// This replica is not the leader.
     Idle,
-    /// Replaying; the next offset to read. A read from files may be on its way.
+    /// Replaying the log from offset `next`. `reading` is set while a file read is in flight.
     Loading { next: KafkaOffset, reading: bool },
-    /// Waiting for metadata that are as new as the log.
+    /// Waiting for metadata that is at least as recent as the log.
     CatchingUp { number: u64, asked_at_ms: u64 },
-    /// Answering.
+    /// Serving requests.
     Active,
 }
 
@@ -124,18 +127,18 @@ struct Host<C: Coordinator> {
     coordinator: C,
     phase: Phase,
     timer_ms: Option<u64>,
-    /// Appends on their way.
+    /// Number of appends in flight.
     in_flight: usize,
-    /// Appends that wait for room, or for the live state to be written, in the order of their tokens. The
-    /// coordinator bounds how many there are.
+    /// Appends that wait for capacity or for the live state to be rewritten, in token order. The coordinator
+    /// bounds their number.
     waiting: VecDeque<Wanted>,
     /// Bytes appended or replayed since the live state was written last.
     appended_bytes: u64,
     /// Bytes of the live state when it was written last.
     live_bytes: u64,
-    /// Requests that name topics which may exist although the metadata here do not have them.
+    /// Requests that refer to topics which are not in the local metadata but may exist.
     doubtful: BTreeMap<u64, (Asker, C::Request)>,
-    /// A whole batch could not be read: the live state must not take the place of the log.
+    /// Whether a batch could not be read. If so, the live state must not replace the log.
     incomplete: bool,
 }
 
@@ -146,16 +149,16 @@ struct RequestToAll<R> {
     answers: Vec<R>,
 }
 
-/// Where the answer of a coordinator goes.
+/// The recipient of a coordinator's response.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Asker {
-    /// To a connection of this node.
+    /// A connection of this node.
     One(Call),
-    /// To the leader of a partition, which has a producer waiting.
+    /// A partition leader that is verifying a producer's transaction.
     Leader { node: NodeId, group: RaftGroupId, producer_id: i64, number: u64 },
-    /// To a node, which may be this one.
+    /// A node, which may be this one.
     Node(NodeId),
-    /// To a request to all coordinators of the shard.
+    /// A request that collects the responses of all coordinators of the shard.
     All(u64),
 }
 
@@ -165,9 +168,9 @@ pub(super) struct Coordinators<C: Coordinator> {
     askers: BTreeMap<u64, Asker>,
     to_all: BTreeMap<u64, RequestToAll<C::Response>>,
     appends: BTreeMap<u64, Append>,
-    /// Coordinators that have something to do.
+    /// Coordinators with pending work.
     busy: BTreeSet<RaftGroupId>,
-    /// Coordinators with appends for which there was no room.
+    /// Coordinators with appends that wait for capacity.
     without_room: BTreeSet<RaftGroupId>,
 }
 
@@ -185,18 +188,18 @@ impl<C: Coordinator> Default for Coordinators<C> {
 }
 
 impl<C: Coordinator> Coordinators<C> {
-    /// Requests and appends that are not answered.
+    /// Returns the number of pending requests and appends.
     #[cfg(test)]
     pub(super) fn waiting_count(&self) -> usize {
         self.askers.len() + self.to_all.len() + self.appends.len()
     }
 
-    /// Whether a coordinator has something to do.
+    /// Returns whether any coordinator has pending work.
     pub(super) fn has_work(&self) -> bool {
         !self.busy.is_empty()
     }
 
-    /// Coordinators that do not answer yet.
+    /// Returns the number of coordinators that are still loading.
     pub(super) fn loading_count(&self) -> usize {
         let is_loading =
             |host: &&Host<C>| matches!(host.phase, Phase::Loading { .. } | Phase::CatchingUp { .. });
@@ -222,13 +225,13 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    /// The partition is not here any more. [`Coordinators::end`] comes first.
+    /// Removes the coordinator of a removed partition. Call [`Coordinators::end`] first.
     pub(super) fn remove(&mut self, group: RaftGroupId) {
         self.hosts.remove(&group);
     }
 
-    /// Takes a request for the coordinator of one partition. Where it names unknown topics it waits for newer
-    /// metadata, which are to be asked for.
+    /// Handles a request for the coordinator of one partition. If it refers to unknown topics, it waits, and
+    /// the caller must request newer metadata with the returned value.
     pub(super) fn request(
         &mut self,
         context: &mut ShardContext,
@@ -262,7 +265,7 @@ impl<C: Coordinator> Coordinators<C> {
         self.busy.insert(partition);
     }
 
-    /// Takes a request for all coordinators of the shard.
+    /// Handles a request for all coordinators of the shard.
     pub(super) fn request_to_all(&mut self, context: &mut ShardContext, call: Call, request: &C::Request) {
         let number_of_all = context.number();
         let hosts = self.hosts.iter().filter(|(_, host)| !matches!(host.phase, Phase::Idle));
@@ -282,7 +285,7 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    /// The partition of a coordinator leads from now on: its log is read first.
+    /// Starts loading a coordinator, because this replica has become its partition's leader.
     pub(super) fn begin(&mut self, context: &ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
         let Some(host) = self.hosts.get_mut(&group) else { return };
@@ -295,7 +298,7 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    /// The partition of a coordinator does not lead any more.
+    /// Deactivates a coordinator, because this replica is no longer its partition's leader.
     pub(super) fn end(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         if matches!(host.phase, Phase::Idle) {
@@ -310,8 +313,9 @@ impl<C: Coordinator> Coordinators<C> {
         self.busy.insert(group);
     }
 
-    /// Ends the coordinators at a stop, each once all that it was given to write is written: clients that
-    /// wait for other members of their group are sent away. True when that gives the others something to do.
+    /// During shutdown, deactivates each coordinator whose appends have all completed. Clients that wait for
+    /// other members of their group get an error. Returns true if any coordinator was deactivated and needs
+    /// to run.
     pub(super) fn end_those_done(&mut self, context: &mut ShardContext) -> bool {
         let is_done = |(group, host): &(&RaftGroupId, &Host<C>)| {
             let writes = host.in_flight > 0 || !host.waiting.is_empty() || self.busy.contains(group);
@@ -322,12 +326,12 @@ impl<C: Coordinator> Coordinators<C> {
         !done.is_empty()
     }
 
-    /// Whether the coordinator of this partition is here.
+    /// Returns whether this set hosts the partition's coordinator.
     fn hosts(&self, group: RaftGroupId) -> bool {
         self.hosts.contains_key(&group)
     }
 
-    /// Gives the coordinators that have something to do their turn.
+    /// Runs the coordinators that have pending work.
     fn run_busy(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let mut waits = Vec::new();
         for group in std::mem::take(&mut self.busy) {
@@ -337,8 +341,8 @@ impl<C: Coordinator> Coordinators<C> {
         waits
     }
 
-    /// The log of a coordinator has the end of a producer's transaction. One that is still reading its log
-    /// comes to it there.
+    /// Passes an applied transaction marker to the coordinator. A coordinator that is still loading reads the
+    /// marker from the log instead.
     pub(super) fn marker_applied(&mut self, group: RaftGroupId, producer_id: i64, commits: bool) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         if matches!(host.phase, Phase::CatchingUp { .. } | Phase::Active) {
@@ -347,7 +351,7 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    /// Gives a coordinator its turn.
+    /// Runs one coordinator.
     fn run(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if self.hosts.get(&group).is_some_and(|host| host.has_given_up() && host.in_flight == 0) {
             self.end(context, group);
@@ -360,7 +364,7 @@ impl<C: Coordinator> Coordinators<C> {
         self.reset_timer(context, group);
     }
 
-    /// The time that a coordinator waits for has come.
+    /// Handles a coordinator's expired timer.
     pub(super) fn timer_due(&mut self, context: &ShardContext, group: RaftGroupId) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         host.timer_ms = None;
@@ -429,7 +433,8 @@ impl<C: Coordinator> Coordinators<C> {
     }
 }
 
-/// Has the leader of a partition write a marker. Without a leader the coordinator comes again soon.
+/// Asks a partition's leader to write a marker. If there is no leader, the coordinator gets an error and
+/// retries soon.
 fn order_marker(context: &mut ShardContext, coordinator: RaftGroupId, order: &MarkerOrder) {
     let MarkerOrder { token, partition, producer, marker, version } = order;
     let view = match partition.topic_id.is_nil() {

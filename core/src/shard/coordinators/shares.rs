@@ -1,4 +1,5 @@
-//! The share coordinator under its host: one for each partition of `__share_group_state`. Only nodes ask it.
+//! Hosts the share coordinators: one for each partition of `__share_group_state`. They serve only nodes, not
+//! clients.
 
 use std::sync::Arc;
 

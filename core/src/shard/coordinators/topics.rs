@@ -1,15 +1,15 @@
-//! What coordinators know of the topics that their state and their clients name.
+//! Gives coordinators metadata for the topics that their state and their requests refer to.
 //!
-//! A partition may come to lead here before this node has heard of all that its last leader knew. A topic
-//! that is not known here is then either deleted or new. The leader of the metadata group can tell: a
-//! question without a change is answered once this node has published as much as was committed when it was
-//! asked.
+//! This node may become a partition's leader before it has all the metadata that the previous leader had. An
+//! unknown topic is then either deleted or new. To find out, the node sends an empty request to the active
+//! controller. That request completes once this node has published all metadata that was committed when it
+//! was sent.
 //! ```text
-//! log read ─▶ does it name topics that are unknown here? ──no──────────────────────▶ active
-//!                └─yes─▶ CatchingUp ─AskMetadata─▶ shard 0 ─▶ metadata leader ─MetadataKnown─▶ active, without them
+//! log loaded ─▶ does it refer to unknown topics? ──no──────────────────────────────────▶ active
+//!                └─yes─▶ CatchingUp ─AskMetadata─▶ shard 0 ─▶ active controller ─MetadataKnown─▶ active, without deleted topics
 //! ```
-//! The same holds for a request that names such a topic: its client may have made it a moment ago, through
-//! another node.
+//! The same applies to a request that refers to an unknown topic, because its client may have just created
+//! the topic through another node.
 
 use std::sync::Arc;
 
@@ -24,18 +24,18 @@ use crate::coordinator::{KnownTopic, Name, Topics};
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::shard::context::ShardContext;
 
-/// Without an answer for so long the metadata leader is asked again.
+/// Time without a response after which the request to the active controller is repeated.
 const ASK_AGAIN_MS: u64 = 5_000;
 
-/// A coordinator, or a request to it, that waits until the metadata here are as new as they were elsewhere
-/// when it was asked.
+/// Identifies a coordinator, or a request to it, that waits until the local metadata includes everything that
+/// was committed when the wait began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetadataWait {
     /// The coordinator's shard.
     pub shard: ShardId,
     /// The Raft group of its partition.
     pub group: RaftGroupId,
-    /// Tells an answer from one to an earlier question.
+    /// Distinguishes this wait from earlier ones.
     pub number: u64,
 }
 
@@ -69,7 +69,7 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    /// A topic was deleted, and with it what coordinators keep for it.
+    /// Removes the coordinators' state for a deleted topic.
     pub(crate) fn topic_deleted(&mut self, context: &ShardContext, topic: &str, id: Uuid) {
         for (group, host) in &mut self.hosts {
             host.coordinator.topic_deleted(topic, id, context.now);
@@ -77,7 +77,7 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    /// A coordinator has read all of its log.
+    /// Called when a coordinator has read its whole log.
     pub(super) fn loaded(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Option<MetadataWait> {
         if self.hosts.get(&group)?.coordinator.has_unknown_topics() {
             return self.wait_for_metadata(context, group);
@@ -100,8 +100,8 @@ impl<C: Coordinator> Coordinators<C> {
         Some(MetadataWait { shard: context.id, group, number })
     }
 
-    /// Keeps a request that names unknown topics until newer metadata are here. A connection has one at a
-    /// time.
+    /// Holds a request that refers to unknown topics until newer metadata arrives. Each connection has at
+    /// most one such request.
     pub(super) fn wait_with_request(
         &mut self,
         context: &mut ShardContext,
@@ -114,8 +114,8 @@ impl<C: Coordinator> Coordinators<C> {
         Some(MetadataWait { shard: context.id, group, number })
     }
 
-    /// This shard has the metadata that were asked for; `is_known` is false where the metadata leader could
-    /// not be asked.
+    /// Called when this shard has the requested metadata. `is_known` is false if the active controller could
+    /// not be reached.
     pub(crate) fn metadata_known(&mut self, context: &mut ShardContext, wait: MetadataWait, is_known: bool) {
         let Some(host) = self.hosts.get_mut(&wait.group) else { return };
         if let Some((asker, request)) = host.doubtful.remove(&wait.number) {
@@ -125,14 +125,14 @@ impl<C: Coordinator> Coordinators<C> {
             let refused = C::refuse(&request, ResponseError::CoordinatorNotAvailable);
             return self.tell(context, asker, refused);
         }
-        // A coordinator that has no answer asks again.
+        // If the request failed, the coordinator repeats it later.
         if is_known && matches!(host.phase, Phase::CatchingUp { number, .. } if number == wait.number) {
             self.activate(context, wait.group);
             self.busy.insert(wait.group);
         }
     }
 
-    /// Begins the wait of coordinators anew that have waited for long.
+    /// Restarts the metadata requests of coordinators that have waited too long.
     pub(crate) fn wait_again(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let now_ms = context.now.mono_ms;
         let is_due = |phase: &Phase| match phase {

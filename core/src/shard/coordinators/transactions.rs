@@ -1,4 +1,4 @@
-//! The transaction coordinator under its host: one for each partition of `__transaction_state`.
+//! Hosts the transaction coordinators: one for each partition of `__transaction_state`.
 
 use std::sync::Arc;
 
@@ -119,13 +119,13 @@ impl Coordinators<TransactionCoordinator> {
         self.add(context, group, TransactionCoordinator::new(config, context.snapshot.clone()));
     }
 
-    /// The broker's configs have changed.
+    /// Applies changed broker configs.
     pub(crate) fn configure(&mut self, broker: &BrokerConfig) {
         let config = transaction_config(broker);
         self.hosts.values_mut().for_each(|host| host.coordinator.configure(config.clone()));
     }
 
-    /// The leader of a partition has a producer that wants to begin a transaction there.
+    /// Handles a partition leader's request to verify a producer's transaction.
     pub(crate) fn may_begin(
         &mut self,
         context: &mut ShardContext,
@@ -150,7 +150,7 @@ impl Coordinators<TransactionCoordinator> {
         self.request(context, asker, coordinator, TransactionRequest { id, question })
     }
 
-    /// The leader of a partition has written a marker, or has not.
+    /// Handles a partition leader's response to a request to write a marker.
     pub(crate) fn marker_written(
         &mut self,
         context: &ShardContext,
@@ -163,13 +163,13 @@ impl Coordinators<TransactionCoordinator> {
         self.busy.insert(coordinator);
     }
 
-    /// A page of the transactional ids of every coordinator that answers, in no order across coordinators.
+    /// Returns a page of the transactional ids of every active coordinator, not sorted across coordinators.
     pub(crate) fn reports(&self, page: &TransactionPage) -> Vec<TransactionView> {
         let active = self.hosts.values().filter(|host| host.coordinator.is_active());
         active.flat_map(|host| host.coordinator.views(page.after.as_deref(), page.limit)).collect()
     }
 
-    /// The figures of all transactions whose coordinator is here.
+    /// Returns the statistics of all transactions that this shard coordinates.
     pub(crate) fn figures(&self, wall_ms: i64) -> TransactionFigures {
         let figures = self.hosts.values().map(|host| host.coordinator.figures(wall_ms));
         figures.fold(TransactionFigures::default(), TransactionFigures::and)

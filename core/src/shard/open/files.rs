@@ -1,4 +1,5 @@
-//! A group's files and its entries in the WAL, opened and read at a start. Blocking, through [`Disk`] alone.
+//! Opens a Raft group's partition files and reads its WAL entries at startup. Blocks, and does all I/O
+//! through [`Disk`].
 
 use chronik_wal::disk::Disk;
 use chronik_wal::entry::{EntryKind, FlushPoint, GroupState, LogEntry, LogStart};
@@ -14,13 +15,14 @@ use super::{OpenError, ShardSeed};
 /// Bytes of entries gathered before they are written to files during recovery.
 const FLUSH_BYTES: usize = 4 << 20;
 
-/// So few bytes of a group stay in memory whatever the budget: thousands of small writes would delay the start.
+/// A Raft group with at most this many bytes of entries keeps them in memory regardless of the budget,
+/// because thousands of small writes would delay startup.
 const KEPT_BYTES_MIN: u64 = 8 << 10;
 
-/// Bytes of WAL entries kept in memory of a group that is not served.
+/// Maximum bytes of WAL entries kept in memory for a corrupt replica.
 const DAMAGED_BYTES_MAX: u64 = 1 << 20;
 
-/// A group whose files are open and whose WAL entries are read.
+/// A Raft group whose files are open and whose WAL entries are read.
 pub(super) struct OpenedGroup {
     pub(super) files: PartitionLog,
     pub(super) snapshot: Option<chronik_wal::partition::ProducerSnapshot>,
@@ -30,7 +32,7 @@ pub(super) struct OpenedGroup {
 }
 
 impl OpenedGroup {
-    /// Takes its entries from `budget`, after writing the committed ones to the files if they do not fit.
+    /// Deducts the entries from `budget`. If they do not fit, first writes the committed ones to the files.
     pub(super) fn fit(
         mut self,
         disk: &dyn Disk,
@@ -67,7 +69,8 @@ pub(super) fn remove_files(
     }
 }
 
-/// The entries that a group whose files are damaged has in the WAL, if they are few.
+/// Returns the WAL entries of a Raft group with corrupt files, or none if they are too large to keep in
+/// memory.
 pub(super) fn few_entries(
     disk: &dyn Disk,
     seed: &ShardSeed,
@@ -80,13 +83,13 @@ pub(super) fn few_entries(
     }
     let mut reader = EntryReader::new(disk, &seed.wal);
     let entries = found.entries.iter().map(|location| reader.frame(group, location));
-    // Without all of them, none: what is put again must be without a hole.
+    // Keep all entries or none, because the rewritten entries must have no gap.
     entries.collect::<Result<_, _>>().unwrap_or_default()
 }
 
-/// Opens a group's files at the checkpoint and reads what the WAL has beyond. Committed entries beyond
-/// `budget` bytes are written to the files as they are read.
-#[expect(clippy::too_many_arguments, reason = "one call site a kind of group")]
+/// Opens a Raft group's files at the checkpoint and reads the later entries from the WAL. Committed entries
+/// beyond `budget` bytes are written to the files as they are read.
+#[expect(clippy::too_many_arguments, reason = "one call site per kind of Raft group")]
 pub(super) fn open_group(
     disk: &dyn Disk,
     seed: &ShardSeed,
@@ -100,7 +103,7 @@ pub(super) fn open_group(
 ) -> Result<OpenedGroup, OpenError> {
     let fail = |why: String| OpenError::Group { group, why };
     let placed = recovered.placed();
-    let state = recovered.state.ok_or_else(|| fail("the WAL has entries of it but no state".to_owned()))?;
+    let state = recovered.state.ok_or_else(|| fail("the WAL has entries for this Raft group but no state".to_owned()))?;
     let start = state.log_start;
     let behind = PlacedBehind::new(placed.clone(), 0);
     let opened = PartitionLog::open(disk, store, identity, recovered.flushed, behind, start, limits);
@@ -131,12 +134,13 @@ pub(super) fn open_group(
     Ok(OpenedGroup { files, snapshot, state, entries, placed })
 }
 
-/// With one voter an entry on the disk is committed.
+/// Returns whether this replica is the only voter, in which case every entry on disk is committed.
 pub(super) fn is_sole_voter(state: &GroupState) -> bool {
     chronik_raft::voters(&state.configuration).is_some_and(|voters| voters == [state.peer])
 }
 
-/// Whether applying the entry would change the group's state: the crash came before the new state was durable.
+/// Returns whether applying the entry would change the Raft group's state, which means that the crash
+/// happened before the new state was durable.
 fn changes_state(entry: &LogEntry, state: &GroupState) -> bool {
     match entry.kind {
         EntryKind::LogStart => entry.payload_offset() > Some(state.log_start.offset),
@@ -178,7 +182,8 @@ mod tests {
     use super::*;
     use crate::shard::topics::metadata_identity;
 
-    /// The last entry that a start writes to the files, of three with `kind` in the middle.
+    /// Returns the index of the last entry that recovery writes to the files, given three entries with `kind`
+    /// in the middle.
     fn written(kind: EntryKind, state: &GroupState) -> u64 {
         let entry = |(index, kind)| LogEntry {
             index: RaftIndex(index),

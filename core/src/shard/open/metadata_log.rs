@@ -1,5 +1,5 @@
-//! The metadata log as it is found at a start: the state of the cluster, as far as this disk knows that it is
-//! committed.
+//! Reads the metadata log at startup, and builds the cluster metadata from the entries that this node knows
+//! to be committed.
 
 use chronik_wal::disk::Disk;
 use chronik_wal::entry::EntryKind;
@@ -15,17 +15,17 @@ use crate::shard::controller::apply_batch;
 use crate::shard::partition::replay_files;
 use crate::shard::topics::metadata_identity;
 
-/// The state of the cluster as shard 0's disk has it.
+/// The cluster metadata recovered from shard 0's disk.
 pub struct MetadataLog {
     /// The state as of [`MetadataLog::applied`].
     pub state: MetadataState,
-    /// The last entry of group 0 in it.
+    /// The last entry of Raft group 0 that `state` includes.
     pub applied: RaftIndex,
     pub(super) opened: Option<OpenedGroup>,
 }
 
 impl MetadataLog {
-    /// Whether the WAL knows no metadata group at all.
+    /// Returns whether the WAL has no metadata Raft group at all.
     #[must_use]
     pub fn is_missing(&self) -> bool {
         self.opened.is_none()
@@ -34,12 +34,12 @@ impl MetadataLog {
     /// Reads the metadata log. An empty directory gives an empty state.
     ///
     /// # Errors
-    /// When it is damaged: a node that does not know its topics must not guess.
+    /// If the log is corrupt, because a node must not guess which topics it has.
     pub fn open(disk: &dyn Disk, seed: &ShardSeed, recovered: &mut Recovered) -> Result<Self, OpenError> {
         if let Some(reason) = recovered.damage.reason(RaftGroupId::METADATA) {
             return Err(OpenError::Metadata(format!(
-                "it is damaged ({reason}); restore the data directory from a backup, or run `chronik-server log repair`, \
-                 which tells what would be lost"
+                "it is damaged ({reason}); restore the data directory from a backup, or run `chronik-server \
+                 log repair`, which shows what would be lost"
             )));
         }
         let Some(group) = recovered.groups.remove(&RaftGroupId::METADATA) else {
@@ -61,7 +61,7 @@ impl MetadataLog {
         let mut state = match opened.state.snapshot_data.is_empty() {
             true => MetadataState::default(),
             false => image::decode(&opened.state.snapshot_data)
-                .map_err(|error| OpenError::Metadata(format!("its image: {error}")))?,
+                .map_err(|error| OpenError::Metadata(format!("cannot decode its image: {error}")))?,
         };
         replay_files(disk, &opened.files, opened.files.start().base_offset, &mut |_, batch| {
             apply_batch(&mut state, batch);

@@ -1,14 +1,14 @@
-//! From what a crash left to a shard that runs.
+//! Recovery: builds a running shard from the state on disk, including after a crash.
 //!
 //! ```text
-//! recover_wal (each shard)  ─▶  MetadataLog::open (shard 0's group 0: the state of the cluster)  ─▶  Shard::open (each)
+//! recover_wal (each shard)  ─▶  MetadataLog::open (Raft group 0 on shard 0: the cluster metadata)  ─▶  Shard::open (each)
 //! ```
-//! Blocking, before anything is served, through [`Disk`] alone; so the simulator restarts shards with the
-//! same code. Memory stays bounded: what the WAL holds of committed entries beyond the budget goes to the
-//! partition files as it is read.
+//! Recovery blocks, runs before anything is served, and does all I/O through [`Disk`], so the simulator
+//! restarts shards with the same code. Memory stays bounded: committed WAL entries beyond the budget are
+//! written to the partition files as they are read.
 //!
-//! Nothing is deleted here before the metadata are known (core/docs/safety.md, rule 19): a group that the WAL
-//! has and the metadata have not is a deleted topic's.
+//! Nothing is deleted before the metadata is known (core/docs/safety.md, rule 19). A Raft group that is in
+//! the WAL but not in the metadata belongs to a deleted topic.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -48,7 +48,7 @@ pub use metadata_log::MetadataLog;
 
 use files::{OpenedGroup, few_entries, open_group, remove_files};
 
-/// Why a shard cannot start.
+/// An error that prevents a shard from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The WAL cannot be read.
@@ -57,26 +57,26 @@ pub enum OpenError {
     /// The files of the metadata log cannot be used.
     #[error("the metadata log: {0}")]
     Metadata(String),
-    /// A group's state does not hold together.
+    /// A Raft group's state is inconsistent.
     #[error("group {group}: {why}")]
     Group {
-        /// The group.
+        /// The Raft group.
         group: RaftGroupId,
-        /// What is wrong.
+        /// A description of the problem.
         why: String,
     },
 }
 
-/// What a shard is started with, but for what is on its disk.
+/// The startup parameters of a shard, apart from its state on disk.
 #[derive(Clone)]
 pub struct ShardSeed {
     /// This node.
     pub node: NodeId,
     /// The shard.
     pub shard: ShardId,
-    /// Shards of the node.
+    /// Number of shards of the node.
     pub shard_count: u16,
-    /// Bounds.
+    /// The shard's resource limits.
     pub limits: ShardLimits,
     /// The data directory.
     pub data_dir: PathBuf,
@@ -84,13 +84,13 @@ pub struct ShardSeed {
     pub wal: WalConfig,
     /// Open files and mappings, shared by the node.
     pub files: Arc<FileCache>,
-    /// What throttled replicas may send and take, shared by the node.
+    /// The replication throttle budgets, shared by the node.
     pub budgets: Arc<Budgets>,
-    /// For election timeouts and member ids; another one at each start.
+    /// Random seed for election timeouts and member ids. Different at each startup.
     pub seed: u64,
-    /// Unix time at the start.
+    /// Unix time at startup, in milliseconds.
     pub wall_ms: i64,
-    /// Where the shard counts.
+    /// The shard's metrics.
     pub metrics: Arc<ShardMetrics>,
 }
 
@@ -107,49 +107,50 @@ impl ShardSeed {
 /// Reads a shard's WAL, after adding the batches of its write cache.
 ///
 /// # Errors
-/// When the disk fails or the WAL is another node's; damage is noted in what is returned.
+/// If the disk fails or the WAL belongs to another node. Corruption is reported in the returned value
+/// instead.
 pub fn recover_wal(disk: &dyn Disk, seed: &ShardSeed) -> Result<Recovered, OpenError> {
     debug_assert_eq!(seed.identity().shard, seed.shard);
     Ok(recover_with_cache(disk, &seed.wal)?)
 }
 
-/// What only shard 0 is given.
+/// The additional startup state of shard 0.
 pub struct MetadataPart {
     /// The metadata log as it was read.
     pub log: MetadataLog,
-    /// The host of the metadata group, with the state in it.
+    /// The controller host, which holds the metadata state.
     pub host: ControllerHost,
 }
 
-/// A group that is not served. What recovery found of it stays in the WAL for `log repair`.
+/// A corrupt replica, which is not served. Its recovered data stays in the WAL for `log repair`.
 #[derive(Debug)]
 pub(crate) struct Damaged {
-    /// The name of its files, which are moved aside when the replica is removed: the metadata may not name it
-    /// any more by then.
+    /// The identity of its files, which are moved aside when the replica is removed. The metadata may no
+    /// longer contain the partition by then.
     pub(crate) identity: PartitionIdentity,
-    /// What is damaged.
+    /// A description of the corruption.
     pub(crate) reason: String,
-    /// The replica that it is: under this id it begins nothing anew (core/docs/safety.md, rule 8).
+    /// The replica's peer id. The replica never restarts under this id (core/docs/safety.md, rule 8).
     pub(crate) peer: PeerId,
-    /// Its newest state, to be put again when its segment is to be freed.
+    /// Its latest Raft state, which is rewritten to the WAL before its segment is recycled.
     pub(crate) state: Option<GroupState>,
-    /// How far its files counted. Were a checkpoint to leave it out, the next start would take all its files
-    /// for leftovers.
+    /// The flush point of its files. If a checkpoint omitted it, the next startup would treat all its files
+    /// as leftovers.
     pub(crate) flushed: Option<FlushPoint>,
-    /// Its entries in the WAL, to be put again likewise; none when they are more than is kept in memory for
-    /// that. Then their segments stay.
+    /// Its WAL entries, which are rewritten like `state`. Empty if they are too large to keep in memory, in
+    /// which case their segments are retained.
     pub(crate) entries: Vec<EntryFrame>,
-    /// The damage is in the WAL: the segment that proves it must stay, or a later start would take the group
-    /// for sound.
+    /// Whether the WAL must be retained. If the segment that proves the corruption were recycled, a later
+    /// startup would treat the replica as valid.
     pub(crate) in_wal: bool,
 }
 
 impl Shard {
-    /// Starts a shard: its WAL goes on in a new segment, its groups are loaded, what the metadata have more
-    /// is made and what they have not is removed.
+    /// Starts a shard: opens a new WAL segment, loads the Raft groups, creates the replicas that are only in
+    /// the metadata, and removes those that are not in the metadata.
     ///
     /// # Errors
-    /// When the disk fails or a group's state does not hold together.
+    /// If the disk fails or a Raft group's state is inconsistent.
     pub fn open(
         disk: &dyn Disk,
         seed: &ShardSeed,
@@ -164,7 +165,7 @@ impl Shard {
         }
         shard.load_partitions(disk, seed, &mut recovered)?;
         for group in recovered.groups.keys() {
-            tracing::info!(group = group.0, "a group of a deleted topic is removed");
+            tracing::info!(group = group.0, "removing the Raft group of a deleted topic");
             shard.context.wal.put_removed(*group);
         }
         if recovered.has_lost_cache {
@@ -184,7 +185,7 @@ impl Shard {
             election_ticks: (timing.election_timeout_ms / tick_ms) as usize,
             seed: seed.seed,
             tail_budget_bytes: usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX),
-            // The shard's own budget holds produce back before this would.
+            // The shard's memory budget limits produce before this limit would.
             uncommitted_bytes_max: 1 << 40,
             ..DriverConfig::default()
         });
@@ -276,8 +277,8 @@ impl Shard {
                 let identity = topics::identity(topic, number as i32, group);
                 let found = recovered.groups.get(&group).and_then(|found| found.state.as_ref());
                 if found.is_some_and(|state| state.peer != own) {
-                    // What is here was another replica: this node's one is new, and begins with nothing (rule
-                    // 8).
+                    // The data on disk belongs to an earlier replica. This node's current replica is new and
+                    // starts empty (rule 8).
                     recovered.groups.remove(&group);
                     self.context.wal.put_removed(group);
                     remove_files(disk, &self.context.store, identity, topics::file_limits(topic))
@@ -356,7 +357,7 @@ impl Shard {
                 let mut recovered =
                     made.recover_producers(disk, opened.snapshot, data, log_end, limits, seed.wall_ms);
                 if recovered.is_ok() && files::is_sole_voter(&opened.state) {
-                    // No other replica has the entries beyond the end: a repair has given them up.
+                    // No other replica has the entries beyond the log end: a repair discarded them.
                     recovered = made.files.remove_snapshots_above(disk, log_end);
                 }
                 if let Err(error) = recovered {
@@ -371,8 +372,8 @@ impl Shard {
         Ok(())
     }
 
-    /// The partition is not served: its log has lost something that was acknowledged (core/docs/safety.md,
-    /// rules 3 and 8).
+    /// Takes a partition offline because its log has lost acknowledged data (core/docs/safety.md, rules 3 and
+    /// 8).
     fn mark_damaged(&mut self, topic: &str, number: usize, group: RaftGroupId, damaged: Damaged) {
         tracing::error!(
             group = group.0,

@@ -1,7 +1,7 @@
-//! What a batch goes through before it is proposed: checks, timestamps, compression, offsets.
+//! Prepares a batch before it is proposed: validation, timestamps, compression and offsets.
 //!
-//! Pure. The order matters: everything that can refuse a batch comes before an offset is given, and the
-//! producer's sequence is checked last, so that a refused batch leaves no trace.
+//! Does no I/O. The order matters: every check that can reject a batch runs before an offset is assigned, and
+//! the producer's sequence is checked last, so that a rejected batch leaves no trace.
 
 use bytes::{Bytes, BytesMut};
 use chronik_net::codec::ErrorCode;
@@ -15,43 +15,44 @@ use super::Partition;
 use crate::shard::Now;
 use crate::shard::message::{HeaderTrust, ProduceOutcome};
 
-/// What the checks decided.
+/// The result of checking a produced batch.
 pub enum Checked {
-    /// Propose it.
+    /// The batch can be proposed.
     Append(Accepted),
-    /// It is in the log already: the first answer again.
+    /// The batch is already in the log. The original response is repeated.
     Duplicate {
-        /// The offset it got.
+        /// The base offset of the original batch.
         base_offset: KafkaOffset,
         /// The broker's timestamp, or −1.
         log_append_time_ms: i64,
     },
-    /// It is on its way already: wait for that very entry.
+    /// The batch is already proposed. The request waits for that entry.
     InFlight {
         /// The entry's index.
         index: RaftIndex,
         /// Its term.
         term: Term,
-        /// The offset it gets.
+        /// The base offset of the original batch.
         base_offset: KafkaOffset,
         /// The broker's timestamp, or −1.
         log_append_time_ms: i64,
     },
-    /// Refused.
+    /// The batch is rejected.
     Refused(ProduceOutcome),
-    /// The producer's state does not fit it. The batch comes back: a leader that was deposed without knowing
-    /// may have an old state, so it asks its quorum before it says so.
+    /// The batch does not match the producer's state, and is returned to the caller. A leader that was
+    /// replaced without noticing may have stale state, so it confirms its leadership before it rejects the
+    /// batch.
     OutOfSequence {
         /// The batch.
         records: BytesMut,
-        /// What is wrong.
+        /// The error for the producer.
         error: ErrorCode,
     },
-    /// It begins a transaction here, and waits for the word of the transaction's coordinator.
+    /// The batch begins a transaction in this partition, and must wait for verification by the coordinator.
     NotAdmitted(BytesMut),
 }
 
-/// A batch that passed, with offset and epoch written into it.
+/// A valid batch, with its offset and leader epoch written into it.
 pub struct Accepted {
     /// The bytes to propose.
     pub data: Bytes,
@@ -84,7 +85,8 @@ impl Partition {
         if self.is_early(&info, now.mono_ms) {
             return Checked::Refused(ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower));
         }
-        // A producer whose epoch is new with each transaction begins each at 0, whatever is known of it.
+        // A producer that gets a new epoch for each transaction must start each one at sequence 0, even if
+        // the producer is unknown here.
         let begins_late = begins_at_zero
             && info.base_sequence != 0
             && !self.producers.knows_epoch(info.producer_id, info.producer_epoch);
@@ -111,8 +113,8 @@ impl Partition {
         }
     }
 
-    /// Gives the batch the codec and the timestamps that the topic wants. Returns the broker's timestamp, or
-    /// −1.
+    /// Converts the batch to the topic's compression codec and timestamp type. Returns the broker's
+    /// timestamp, or −1.
     fn in_topics_form(
         &self,
         records: &mut BytesMut,
@@ -137,7 +139,7 @@ impl Partition {
         Ok(limits.wall_ms)
     }
 
-    /// By what a batch is judged, if it has to be opened first.
+    /// Returns the limits to validate a batch against, if it must be decompressed and validated first.
     pub fn must_open(&self, records: &[u8], header: HeaderTrust, wall_ms: i64) -> Option<ProduceLimits> {
         let limits = self.limits(wall_ms);
         let is_right = header != HeaderTrust::Claimed;
@@ -155,7 +157,7 @@ impl Partition {
         }
     }
 
-    /// Whether earlier batches of the producer are still to come.
+    /// Returns whether earlier batches of the producer may still arrive.
     fn is_early(&mut self, info: &BatchInfo, mono_ms: u64) -> bool {
         self.gaps.are_expected(mono_ms)
             && self.producers.is_ahead(info)
@@ -184,7 +186,7 @@ impl Partition {
     }
 }
 
-/// The answer to a batch that is refused.
+/// Returns the outcome for an invalid batch.
 #[must_use]
 pub fn refusal(error: &BatchError) -> ProduceOutcome {
     let code = ErrorCode::from_code(error.kafka_code()).unwrap_or(ErrorCode::UnknownServerError);

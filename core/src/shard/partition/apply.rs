@@ -1,6 +1,6 @@
-//! What committing an entry does to a partition: the only place where the high watermark moves.
+//! Applies committed entries to a partition. This is the only place where the high watermark advances.
 //!
-//! The same on leaders and followers, and at start-up when the log is applied again.
+//! The same code runs on leaders, on followers, and at startup when the log is replayed.
 
 use chronik_wal::batch::{self, BatchInfo};
 use chronik_wal::entry::{EntryKind, LogEntry};
@@ -8,21 +8,21 @@ use chronik_wal::types::KafkaOffset;
 
 use super::Partition;
 
-/// What applying an entry changed.
+/// The effect of applying an entry.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// Nothing that a client sees.
+    /// No change that clients can see.
     Nothing,
-    /// The high watermark is behind this batch now.
+    /// The high watermark has advanced past this batch.
     Batch(BatchInfo),
-    /// The same, and a producer's transaction has ended here.
+    /// The high watermark has advanced past a marker that ends a producer's transaction.
     Marker {
         /// The producer.
         producer_id: i64,
-        /// Whether its records count.
+        /// Whether the transaction is committed rather than aborted.
         commits: bool,
     },
-    /// The log starts here now.
+    /// The log start has moved to this offset.
     LogStart(KafkaOffset),
 }
 
@@ -30,7 +30,7 @@ impl Partition {
     /// Applies the next committed entry.
     ///
     /// # Panics
-    /// When the entry is not the next one, or a committed batch has a broken header: going on would corrupt
+    /// If the entry is not the next one, or a committed batch has an invalid header. Continuing would corrupt
     /// the log.
     pub fn apply(&mut self, entry: &LogEntry, now_ms: u64, wall_ms: i64) -> Applied {
         assert_eq!(entry.index, self.applied.next(), "entries are applied once and in order");
@@ -43,8 +43,8 @@ impl Partition {
             EntryKind::Batch => {
                 let info =
                     batch::peek(&entry.data).expect("a committed batch was checked before it was proposed");
-                // A leader whose log is compacted gives empty entries for batches that it has removed; when
-                // another one goes on, their offsets are left out.
+                // A leader with a compacted log sends empty entries for the batches it has removed. If
+                // another leader continues from there, their offsets are skipped.
                 let may_jump = is_after_empty && entry.base_offset > self.high_watermark;
                 assert!(entry.base_offset == self.high_watermark || may_jump, "offsets are dense");
                 self.high_watermark = info.next_offset();
@@ -71,7 +71,7 @@ impl Partition {
         }
     }
 
-    /// Moves the log start to an offset that a committed entry names. Returns whether it has moved.
+    /// Moves the log start to an offset from a committed entry. Returns whether it has moved.
     pub fn move_log_start(&mut self, offset: KafkaOffset) -> bool {
         let moves = offset > self.log_start && offset <= self.high_watermark;
         if moves {

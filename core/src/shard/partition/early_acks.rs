@@ -25,7 +25,7 @@ impl EarlyAcks {
             || is_planted(Bug::CacheWindowUnbounded)
     }
 
-    /// Batches up to `index` are acknowledged now.
+    /// Records that the batches up to `index` are acknowledged now.
     pub(crate) fn note(&mut self, index: RaftIndex, now_ms: u64) {
         match self.uncommitted.back_mut() {
             Some((newest, at_ms)) if *at_ms == now_ms => *newest = index.max(*newest),
@@ -33,7 +33,7 @@ impl EarlyAcks {
         }
     }
 
-    /// A batch with `acks=all` is acknowledged: the latest offset must include it from now on.
+    /// Records that a batch with `acks=all` is acknowledged. The latest offset must include it from now on.
     pub(crate) fn promise(&mut self, index: RaftIndex) {
         self.promised = self.promised.max(index);
     }

@@ -1,23 +1,23 @@
-//! The replicas in sync with one partition, as its leader sees them. Kept here, decided in
-//! `replication/in_sync.rs`.
+//! The ISR of one partition, as its leader sees it. Stored here, computed in `replication/in_sync.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chronik_wal::types::{NodeId, PeerId, RaftIndex};
 
-/// A follower as its leader sees it over time.
+/// The leader's record of a follower's progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Follower {
-    /// The last time at which it is known to have had everything.
+    /// The last time at which the follower is known to have had the whole log.
     pub(crate) caught_up_ms: Option<u64>,
-    /// The end of the log when it was last looked at, and when that was.
+    /// The end of the log at the last check; `seen_ms` is the time of that check.
     seen_end: RaftIndex,
     seen_ms: u64,
 }
 
 impl Follower {
-    /// A follower that is believed to have had everything at this time; none for one that has yet to show it.
+    /// Creates a follower that is assumed to have been caught up at `at_ms`, or that has yet to catch up if
+    /// `None`.
     pub(crate) fn caught_up_at(at_ms: Option<u64>) -> Self {
         Self { caught_up_ms: at_ms, ..Self::default() }
     }
@@ -26,30 +26,30 @@ impl Follower {
         if matched >= end {
             self.caught_up_ms = Some(now_ms);
         } else if self.seen_end > RaftIndex(0) && matched >= self.seen_end {
-            // It has by now all that there was then.
+            // The follower has reached the log end of the previous check.
             self.caught_up_ms = self.caught_up_ms.max(Some(self.seen_ms));
         }
         (self.seen_end, self.seen_ms) = (end, now_ms);
     }
 }
 
-/// The replicas in sync with one partition, as its leader knows; empty where this replica does not lead.
+/// The ISR of one partition; empty unless this replica is the leader.
 #[derive(Debug, Default)]
 pub struct InSync {
     pub(crate) followers: BTreeMap<PeerId, Follower>,
     pub(crate) nodes: Arc<[NodeId]>,
-    /// How many voted when the set was made.
+    /// Number of voters when the ISR was computed.
     pub(crate) voter_count: usize,
 }
 
 impl InSync {
-    /// The nodes, in the order of the placement.
+    /// Returns the in-sync nodes, in assignment order.
     #[must_use]
     pub fn nodes(&self) -> &Arc<[NodeId]> {
         &self.nodes
     }
 
-    /// How many there are, the leader included.
+    /// Returns the size of the ISR, including the leader.
     #[must_use]
     pub fn count(&self) -> usize {
         self.nodes.len()

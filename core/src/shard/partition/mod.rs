@@ -1,15 +1,15 @@
-//! A replica of one partition as its owning shard sees it, above Raft and beside its files.
+//! The state of one partition replica on its owning shard, between Raft and the partition's files.
 //!
-//! Owned by one [`crate::shard::Shard`], which alone changes it. What Raft has committed is *applied* here,
-//! in order: the high watermark moves, producer state and leader epochs follow. What is applied and not yet
-//! in the partition's files is written behind from Raft's tail.
+//! Only the owning [`crate::shard::Shard`] modifies it. Entries that Raft has committed are *applied* here in
+//! order, which advances the high watermark and updates the producer state and leader epochs. Write-behind
+//! copies applied entries from Raft's tail to the partition's files.
 //!
-//! Reading order: `append.rs` (what a produce request goes through), `apply.rs` (what commit does), `read.rs`
+//! Reading order: `append.rs` (validation of produced batches), `apply.rs` (effects of a commit), `read.rs`
 //! (fetch).
 //!
-//! Invariants: the high watermark is the end of the applied log and never moves back; the log start moves
-//! only when a committed entry says so; a batch is acknowledged only when the very entry (index, term) it
-//! became is applied, or when every voter has cached that entry (core/docs/safety.md, rule 33).
+//! Invariants: the high watermark is the end of the applied log and never moves back. The log start moves
+//! only through a committed entry. A batch is acknowledged only when its exact entry (index, term) is
+//! applied, or when every voter has cached that entry (core/docs/safety.md, rule 33).
 
 pub mod append;
 pub mod apply;
@@ -40,14 +40,14 @@ use crate::config::topic::TopicConfig;
 use crate::metadata::command::Replica;
 use crate::metadata::names::is_internal;
 
-/// Names a partition in Kafka's words.
+/// A partition's topic name, topic id and index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionName {
     /// The topic.
     pub topic: Arc<str>,
-    /// Its id: another topic of the same name has another one.
+    /// The topic id, which distinguishes topics of the same name.
     pub topic_id: Uuid,
-    /// The partition's number.
+    /// The partition index.
     pub index: i32,
 }
 
@@ -66,13 +66,13 @@ pub struct Waiter {
 /// The kinds of requests that wait for an entry.
 #[derive(Clone, Copy, Debug)]
 pub enum Waiting {
-    /// A produce slice: its number on the shard, the item within it, and the offset it gets.
+    /// An item of a produce request.
     Produce {
-        /// The slice's number on the shard.
+        /// The request's number on the shard.
         slice: u64,
-        /// The item's place in the slice.
+        /// The item's index in this shard's part of the request.
         item: u32,
-        /// What the client is told.
+        /// The base offset to report to the client.
         base_offset: KafkaOffset,
         /// The broker's timestamp, or −1.
         log_append_time_ms: i64,
@@ -81,7 +81,7 @@ pub enum Waiting {
     Delete {
         /// The request's number on the shard.
         request: u64,
-        /// The item's place in it.
+        /// The item's index in the request.
         item: u32,
     },
     /// Records that the partition's own coordinator appended.
@@ -89,28 +89,28 @@ pub enum Waiting {
         /// The coordinator's token.
         token: u64,
     },
-    /// The end of a transaction.
+    /// A transaction marker.
     Marker {
-        /// The producer whose transaction it is.
+        /// The transaction's producer.
         producer_id: i64,
-        /// Its number on the shard.
+        /// The marker's number on the shard.
         number: u64,
     },
-    /// A change of metadata (group 0 only).
+    /// A metadata change (Raft group 0 only).
     Metadata {
         /// The plan's number.
         plan: u64,
     },
 }
 
-/// The bounds of a partition's producers, from the broker's configs.
+/// Returns the limits on a partition's producer state, from the broker's configs.
 #[must_use]
 pub fn producer_limits(broker: &BrokerConfig) -> ProducerLimits {
     let expiration_ms = i64::from(broker.producer_id_expiration_ms);
     ProducerLimits { expiration_ms, ..ProducerLimits::default() }
 }
 
-/// Whether a topic's records are compacted. What coordinators write is kept short by themselves.
+/// Returns whether a topic is compacted. Internal topics are not, because their coordinators keep them short.
 #[must_use]
 pub fn is_compacted(config: &TopicConfig, topic: &str) -> bool {
     config.cleanup_compact && !is_internal(topic)
@@ -118,11 +118,11 @@ pub fn is_compacted(config: &TopicConfig, topic: &str) -> bool {
 
 /// One replica of a partition.
 pub struct Partition {
-    /// Its topic and number.
+    /// Its topic and partition index.
     pub name: PartitionName,
     /// Its Raft group.
     pub group: RaftGroupId,
-    /// Its replicas, in the order of the placement, and other members that wrote to this one.
+    /// Its replicas in assignment order, followed by other members that have sent messages to this replica.
     pub members: Vec<Replica>,
     /// Replicas that a newer replica on the same node has replaced. Nothing is sent to them.
     pub gone: Vec<PeerId>,
@@ -138,9 +138,9 @@ pub struct Partition {
     pub applied: RaftIndex,
     /// Idempotent producers.
     pub producers: ProducerTable,
-    /// Gaps of these that may close by themselves, where this replica leads.
+    /// Sequence gaps that producer retries may still close. Leader only.
     pub gaps: Gaps,
-    /// This replica has seen a leader.
+    /// Whether this replica has ever seen a leader.
     pub has_been_led: bool,
     /// Where each leader epoch started.
     pub epochs: EpochTable,
@@ -150,37 +150,38 @@ pub struct Partition {
     pub waiters: VecDeque<Waiter>,
     /// Requests that wait for an entry to be on the leader's own disk, by index.
     pub local_waiters: VecDeque<Waiter>,
-    /// Requests whose entry is applied and that wait for more disks than the quorum's, by index.
+    /// Requests whose entry is applied and that wait for more replicas than a quorum, by index.
     pub lagging_waiters: VecDeque<Waiter>,
-    /// Batches that were acknowledged before their commit, where this replica leads.
+    /// Batches that were acknowledged before their commit. Leader only.
     pub early_acks: EarlyAcks,
-    /// The replicas in sync, where this one leads.
+    /// The ISR. Leader only.
     pub in_sync: InSync,
     /// Fetches (by their number on the shard) that wait for the high watermark to move.
     pub fetch_waiters: BTreeSet<u64>,
     /// Applied bytes that are not in the files yet.
     pub unwritten_bytes: u64,
-    /// When the oldest of these was applied (monotonic ms).
+    /// When the oldest unwritten entry was applied (monotonic ms).
     pub unwritten_since_ms: Option<u64>,
     /// When a fetch last had to read the files (monotonic ms).
     pub files_read_at_ms: Option<u64>,
-    /// Bytes of batches applied since the producer state was last kept in a file.
+    /// Bytes of batches applied since the last producer snapshot.
     pub unkept_bytes: u64,
-    /// This replica led until a moment ago: until then (monotonic ms) requests wait for word of the new
-    /// leader.
+    /// The time (monotonic ms) until which requests wait for the new leader to become known, after this
+    /// replica has lost leadership.
     pub successor_until_ms: u64,
-    /// Since when (monotonic ms) this replica knows of no leader.
+    /// The time (monotonic ms) since which this replica has known no leader.
     pub leaderless_since_ms: Option<u64>,
-    /// A proposal that moves the log start is on its way.
+    /// Whether a proposal that moves the log start is in flight.
     pub trimming: bool,
-    /// Every replica is compacted up to here.
+    /// The offset up to which every replica is compacted.
     pub compacted_everywhere: KafkaOffset,
-    /// The entry applied last is empty, and may stand for a batch that compaction has removed.
+    /// Whether the last applied entry is empty, in which case it may represent a batch that compaction
+    /// removed.
     pub is_after_empty: bool,
 }
 
 impl Partition {
-    /// A partition with an empty log.
+    /// Creates a partition with an empty log.
     #[must_use]
     pub fn new(
         name: PartitionName,
@@ -223,8 +224,8 @@ impl Partition {
         }
     }
 
-    /// A partition as its files and its group's state have it. What the WAL has beyond the files is applied
-    /// again.
+    /// Creates a partition from its recovered files and Raft state. WAL entries beyond the files are applied
+    /// again later.
     #[must_use]
     pub fn recovered(
         name: PartitionName,
@@ -258,21 +259,21 @@ impl Partition {
         is_compacted(&self.config, &self.name.topic)
     }
 
-    /// For how long acknowledgements may run ahead of the commit; none where each waits for it, as those of
-    /// internal topics do.
+    /// Returns how long acknowledgements may run ahead of the commit, or `None` if they always wait for it,
+    /// as on internal topics.
     #[must_use]
     pub fn write_caching_ms(&self) -> Option<u64> {
         self.config.write_caching_ms().filter(|_| !is_internal(&self.name.topic))
     }
 
-    /// Goes on from a snapshot: the log is empty and begins at `start`.
+    /// Resets the partition to a Raft snapshot: the log is empty and begins at `start`.
     pub fn install(&mut self, start: LogStart, data: &Bytes, limits: ProducerLimits, wall_ms: i64) {
         self.applied = start.index;
         self.high_watermark = start.base_offset;
         self.log_start = start.offset;
         self.epochs = EpochTable::new();
         self.epochs.append(start.term.leader_epoch(), start.base_offset);
-        // The data of the metadata group is an image.
+        // The metadata Raft group's snapshot data is a metadata image, not producer state.
         let data = if self.group == RaftGroupId::METADATA { &[][..] } else { data };
         self.producers = self.start_state(data, start.base_offset, limits, wall_ms);
         self.unwritten_bytes = 0;
@@ -281,20 +282,20 @@ impl Partition {
         self.compacted_everywhere = KafkaOffset(0);
     }
 
-    /// Has a request wait for an entry to be applied.
+    /// Makes a request wait until an entry is applied.
     pub fn wait_applied(&mut self, waiter: Waiter) {
         insert_sorted(&mut self.waiters, waiter);
     }
 
-    /// Has a request wait for an entry to be on this disk.
+    /// Makes a request wait until an entry is on the local disk.
     pub fn wait_local(&mut self, waiter: Waiter) {
         insert_sorted(&mut self.local_waiters, waiter);
     }
 
-    /// Takes the waiters that an applied entry, or the loss of leadership, has decided.
+    /// Moves the waiters up to an applied entry into `decided`.
     ///
-    /// Those of a lower index whose entry is gone come out as failed: a waiter succeeds only for its own
-    /// pair.
+    /// A waiter succeeds only for its own (index, term). Waiters with a lower index fail, because their entry
+    /// was lost.
     pub fn take_waiters(&mut self, index: RaftIndex, term: Term, decided: &mut Vec<(Waiter, bool)>) {
         while let Some(first) = self.waiters.front().copied() {
             if first.index > index {
@@ -306,7 +307,7 @@ impl Partition {
         }
     }
 
-    /// Every waiter, because this replica does not lead any more.
+    /// Fails every waiter, because this replica has lost leadership.
     pub fn fail_waiters(&mut self, decided: &mut Vec<(Waiter, bool)>) {
         if is_planted(Bug::WaiterByIndex) {
             return;
@@ -316,8 +317,8 @@ impl Partition {
     }
 }
 
-/// Puts a waiter into a queue that is sorted by index: a duplicate in flight waits for an entry before the
-/// newest.
+/// Inserts a waiter into a queue sorted by index. Appending is not enough, because a retry of a batch in
+/// flight waits for an earlier entry.
 fn insert_sorted(waiters: &mut VecDeque<Waiter>, waiter: Waiter) {
     let place = waiters.partition_point(|other| other.index <= waiter.index);
     waiters.insert(place, waiter);

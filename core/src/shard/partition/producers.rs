@@ -1,12 +1,13 @@
 //! Restores a partition's producer and transaction state after a restart or a Raft snapshot, and encodes it
 //! for both. Runs on the partition's shard.
 //!
-//! The state is always a base and the batches that follow it. The base is the newest snapshot file, else the
-//! *log start state*: what the retained log cannot tell ([`ProducerTable::below`]). The log start state is part
-//! of the Raft group's state in the WAL, and of a Raft snapshot.
+//! The state is always a base plus the batches that follow it. The base is the newest snapshot file or, if
+//! there is none, the *log start state*: the state that cannot be rebuilt from the retained log
+//! ([`ProducerTable::below`]). The log start state is part of the Raft group's state in the WAL, and of a
+//! Raft snapshot.
 //!
-//! Invariant: a base is cut back to the offset where the replay begins, so no batch counts twice or not at all.
-//! That also holds for bases of older versions, which were taken at the high watermark.
+//! Invariant: a base is cut back to the offset where the replay begins, so every batch counts exactly once.
+//! That also holds for bases written by older versions, which were taken at the high watermark.
 
 use bytes::Bytes;
 use chronik_wal::batch::BatchInfo;
@@ -21,8 +22,8 @@ use super::Partition;
 /// Bytes read from a partition's files at a time during a replay.
 const REPLAY_BYTES: usize = 1 << 20;
 
-/// First byte of an encoded log start state; then the offset (i64, little-endian) below which every batch is in
-/// it, then a snapshot in Kafka's format.
+/// First byte of an encoded log start state. It is followed by the offset (i64, little-endian) below which
+/// the state includes every batch, and then by a snapshot in Kafka's format.
 const PRODUCER_DATA_VERSION: u8 = 1;
 
 /// Encodes the state as of `offset` for the Raft group's state or a Raft snapshot.
@@ -40,11 +41,11 @@ fn snapshot_in(data: &[u8]) -> Option<&[u8]> {
 }
 
 impl Partition {
-    /// Brings the producer state up to the end of the files, from `snapshot` or else from the log start state
-    /// in `data`. `log_end` is the end of the log with the entries that only the WAL has.
+    /// Rebuilds the producer state up to the end of the files, from `snapshot` or else from the log start
+    /// state in `data`. `log_end` is the end of the log, including the entries that are only in the WAL.
     ///
     /// # Errors
-    /// When the files cannot be read.
+    /// If the files cannot be read.
     pub fn recover_producers(
         &mut self,
         disk: &dyn Disk,
@@ -54,7 +55,8 @@ impl Partition {
         limits: ProducerLimits,
         wall_ms: i64,
     ) -> Result<(), FilesError> {
-        // A snapshot file may be ahead: a quorum commits entries without this replica's disk.
+        // A snapshot file may be ahead of the log, because a quorum can commit entries without this replica's
+        // disk.
         let end = self.high_watermark.min(log_end);
         let from_file = snapshot.and_then(|file| {
             let from = file.offset.min(end);
@@ -65,14 +67,16 @@ impl Partition {
             (self.start_state(data, start, limits, wall_ms), start)
         });
         self.producers = base;
-        // ORDER: before the replay too. A transaction whose marker is compacted away would otherwise swallow the
-        // next one of its producer. Not if the replay begins above the compacted range: the marker is still to
-        // come then, and the transaction may have records above that range which the replay does not pass.
+        // ORDER: settle before the replay too. Otherwise a transaction whose marker was compacted away would
+        // merge with its producer's next transaction. Skip this if the replay begins above the compacted
+        // range: the replay then still reaches the marker, and the transaction may have records above that
+        // range that the replay does not read.
         if from < self.compacted_everywhere {
             self.settle_compacted();
         }
         let producers = &mut self.producers;
-        // They count as used now: a batch's own time is its client's choice, and compaction may have taken it away.
+        // Replayed producers count as active now, because a batch's timestamp is chosen by its client and may
+        // have been removed by compaction.
         replay_files(disk, &self.files, from, &mut |info, batch| {
             producers.apply_any(info, batch, RaftIndex(0), wall_ms);
         })?;
@@ -117,8 +121,8 @@ impl Partition {
         Some(table.as_of(from))
     }
 
-    /// Compaction has gone over everything below an offset on every replica: there is no record of an aborted
-    /// transaction, and there may be no marker.
+    /// Updates the transaction state for the range that every replica has compacted. That range has no
+    /// records of aborted transactions, and may have no markers.
     pub(super) fn settle_compacted(&mut self) {
         self.producers.forget_aborted(self.compacted_everywhere);
         self.producers.end_compacted(self.compacted_everywhere);
@@ -140,7 +144,7 @@ impl Partition {
     }
 }
 
-/// Gives every batch in the files from an offset on.
+/// Passes every batch in the files, starting at offset `from`, to `take`.
 pub(crate) fn replay_files(
     disk: &dyn Disk,
     files: &PartitionLog,

@@ -1,8 +1,8 @@
-//! What a fetch may read: epochs, bounds, and where the bytes are.
+//! Decides what a fetch may read: checks epochs and offset bounds, and locates the bytes.
 //!
-//! Pure. Record bytes are never copied: from the tail they are the very `Bytes` that were proposed, from
-//! files they are slices of a mapped segment or of what was read past the page cache, which a helper thread
-//! prepares.
+//! Does no I/O. Record bytes are never copied. From the tail they are the same `Bytes` that were proposed.
+//! From files they are slices, prepared by a helper thread, of a mapped segment or of a read that bypassed
+//! the page cache.
 
 use bytes::Bytes;
 use chronik_net::codec::ErrorCode;
@@ -16,18 +16,19 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, Term};
 use super::Partition;
 use crate::shard::message::{FetchItem, FetchOutcome, Isolation};
 
-/// Abort markers that one fetch of committed records passes in a partition. Bounds its list of aborted transactions.
+/// Maximum number of abort markers that one `read_committed` fetch passes per partition. Bounds its list of
+/// aborted transactions.
 const ABORTED_PER_FETCH_MAX: usize = 1_000;
 
-/// Where the records of a fetch come from.
+/// The source of a fetch's records.
 pub enum Source {
-    /// Nothing to read, or refused: the outcome is complete.
+    /// There is nothing to read, or the fetch is rejected. The outcome is complete.
     Done(FetchOutcome),
     /// Records from memory: the outcome is complete.
     Memory(FetchOutcome),
     /// The records are in the files only: read from `from` up to `below`, then complete the outcome.
     Files {
-        /// The outcome but for its records.
+        /// The outcome without its records.
         outcome: FetchOutcome,
         /// The first offset wanted.
         from: KafkaOffset,
@@ -36,21 +37,21 @@ pub enum Source {
     },
 }
 
-/// How one item is read.
+/// The parameters for reading one fetch item.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading {
-    /// Which records may be seen.
+    /// The isolation level.
     pub isolation: Isolation,
-    /// Bytes at most.
+    /// Maximum bytes to read.
     pub max_bytes: usize,
-    /// The first batch is given however large it is (KIP-74).
+    /// Whether the first batch is returned even if it exceeds `max_bytes` (KIP-74).
     pub at_least_one: bool,
 }
 
-/// The log as its leader has it.
+/// The leader's view of the partition log.
 #[derive(Clone, Copy)]
 pub struct LeaderLog<'a> {
-    /// The term in which it leads.
+    /// The leader's term.
     pub term: Term,
     /// The newest entries.
     pub tail: &'a Tail,
@@ -59,7 +60,7 @@ pub struct LeaderLog<'a> {
 }
 
 impl Partition {
-    /// Decides one item of a fetch on the leader.
+    /// Serves one item of a fetch on the leader.
     pub fn read(&self, item: &FetchItem, reading: &Reading, log: &LeaderLog<'_>) -> Source {
         let Reading { isolation, max_bytes, at_least_one } = *reading;
         let LeaderLog { term, tail, end: log_end_offset } = *log;
@@ -118,8 +119,8 @@ impl Partition {
         }
     }
 
-    /// Decides one item of a fetch on a replica that does not lead (KIP-392). It knows of nothing above its
-    /// own high watermark, which another may: so that is not out of range (core/docs/safety.md, rule 23).
+    /// Serves one item of a fetch on a follower (KIP-392). Another replica may have a higher high watermark,
+    /// so an offset above this replica's is not reported as out of range (core/docs/safety.md, rule 23).
     pub fn read_follower(&self, item: &FetchItem, reading: &Reading, log: &LeaderLog<'_>) -> Source {
         let log = LeaderLog { end: self.high_watermark, ..*log };
         if item.offset > self.high_watermark && check_epoch(item.current_epoch, log.term).is_ok() {
@@ -148,7 +149,8 @@ impl Partition {
         first_open.max(self.log_start).min(self.high_watermark)
     }
 
-    /// The batches in its tail that are committed, not in the files, not below the log start, and below `end`.
+    /// Returns the batches in the tail that are committed, not yet in the files, and between the log start
+    /// and `end`.
     pub fn batches_in_memory<'a>(
         &'a self,
         tail: Option<&'a Tail>,
@@ -163,7 +165,8 @@ impl Partition {
             .filter(move |(info, _)| info.next_offset() > self.log_start && info.base_offset < end)
     }
 
-    /// Among these, the first record at or after a time, and its own time.
+    /// Returns the offset and timestamp of the first record at or after `timestamp`, among the batches that
+    /// are only in memory.
     #[must_use]
     pub fn find_time_in_memory(
         &self,
@@ -176,7 +179,8 @@ impl Partition {
             .find_map(|(_, data)| find_timestamp(data, timestamp, self.log_start).ok().flatten())
     }
 
-    /// Whether the client's log left this one: it has records of an epoch that ended before its fetch offset.
+    /// Returns the point where the client's log diverges from this one, if the client has records of an epoch
+    /// that ended before its fetch offset.
     fn diverging(&self, item: &FetchItem, log_end_offset: KafkaOffset) -> Option<(LeaderEpoch, KafkaOffset)> {
         if item.last_fetched_epoch == LeaderEpoch::UNKNOWN {
             return None;
@@ -187,10 +191,10 @@ impl Partition {
     }
 }
 
-/// KIP-320: a client that believes in an older or newer epoch than the leader's is told so.
+/// Checks the client's leader epoch against the leader's (KIP-320).
 ///
 /// # Errors
-/// FENCED_LEADER_EPOCH for an older one, UNKNOWN_LEADER_EPOCH for a newer one.
+/// FENCED_LEADER_EPOCH if the client's epoch is older, UNKNOWN_LEADER_EPOCH if it is newer.
 pub fn check_epoch(believed: LeaderEpoch, term: Term) -> Result<(), ErrorCode> {
     let current = term.leader_epoch();
     if believed == LeaderEpoch::UNKNOWN || believed == current {

@@ -1,10 +1,11 @@
 //! Returns leadership to preferred replicas. Each shard does so for the partitions that it leads.
 //!
-//! A check every `leader.imbalance.check.interval.seconds` looks only at the partitions that another replica is
-//! preferred for, so a balanced cluster pays nothing for it. Their transfers run many at a time.
+//! A check every `leader.imbalance.check.interval.seconds` examines only the partitions whose preferred
+//! replica is elsewhere, so it costs nothing in a balanced cluster. Many transfers run concurrently.
 //!
-//! Invariants: the preferred replica has caught up and its node has been up for [`SETTLE_MS`]; a partition that
-//! comes back soon after a transfer waits twice as long before the next, so that leadership does not flap.
+//! Invariants: the preferred replica has caught up, and its node has been up for [`SETTLE_MS`]. If leadership
+//! comes back soon after a transfer, the wait before the next transfer doubles, so that leadership does not
+//! flap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,28 +18,30 @@ use super::leader_transfer::TRANSFERS_MAX;
 use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 
-/// Time between two steps while there is nothing to transfer, and while transfers wait for others to end.
+/// Timer interval while there is nothing to transfer. `BUSY_STEP_MS` applies while transfers wait for others
+/// to finish.
 const IDLE_STEP_MS: u64 = 1_000;
 const BUSY_STEP_MS: u64 = 10;
 
-/// A leader keeps a partition at least so long, and a node must have been up so long to get one.
+/// Minimum time that a leader keeps a partition, and that a node must have been up before it receives one.
 const SETTLE_MS: u64 = 5_000;
 
-/// A follower has caught up if it had the whole log this recently. The ISR allows 30 seconds, for which a
-/// transfer would hold producers back in vain.
+/// A follower has caught up if it had the whole log this recently. The ISR allows a lag of 30 seconds, and a
+/// transfer to such a follower would block producers in vain.
 const CAUGHT_UP_MS: u64 = 500;
 
-/// A partition that is led here again within this time of its transfer is flapping.
+/// A partition is flapping if its leadership comes back within this time after a transfer.
 const FLAP_MS: u64 = 15_000;
 
-/// How often the wait of a flapping partition doubles: up to 320 seconds, about Kafka's interval.
+/// Maximum number of times that a flapping partition's wait doubles: up to 320 seconds, about Kafka's
+/// interval.
 const DOUBLINGS_MAX: u32 = 6;
 
 /// The last transfer of a partition.
 #[derive(Clone, Copy, Debug)]
 struct Attempt {
     at_ms: u64,
-    /// Transfers before it that did not last.
+    /// Number of earlier transfers that did not last.
     failures: u32,
 }
 
@@ -46,10 +49,10 @@ struct Attempt {
 #[derive(Debug, Default)]
 pub(super) struct Balance {
     up_since_ms: BTreeMap<NodeId, u64>,
-    /// Partitions led here that prefer another replica, and since when.
+    /// Partitions led by this shard whose preferred replica is elsewhere, and since when.
     misplaced: BTreeMap<RaftGroupId, u64>,
     attempts: BTreeMap<RaftGroupId, Attempt>,
-    /// Partitions that the current check has yet to look at.
+    /// Partitions that the current check has yet to examine.
     to_check: Vec<RaftGroupId>,
     under_way: BTreeSet<RaftGroupId>,
     next_check_ms: u64,
@@ -75,20 +78,20 @@ impl Replication {
         }
     }
 
-    /// A partition may prefer another replica than before.
+    /// Rechecks a partition whose preferred replica may have changed.
     pub(crate) fn preference_changed(&mut self, context: &ShardContext, group: RaftGroupId) {
         if context.config.auto_leader_rebalance_enable && self.preferred_elsewhere(context, group).is_some() {
             self.balance.misplaced.entry(group).or_insert(context.now.mono_ms);
         }
     }
 
-    /// The preferred replica of a partition that is led here, if that is another.
+    /// Returns the preferred replica's node if this shard leads the partition and that node is another one.
     fn preferred_elsewhere(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
         context.led(group).ok()?;
         self.preferred(context, group).filter(|node| *node != context.node)
     }
 
-    /// Begins a check when one is due, and the transfers that there is room for.
+    /// Starts a check if one is due, and starts transfers up to the concurrency limit.
     pub(crate) fn balance(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let balance = &mut self.balance;

@@ -1,5 +1,5 @@
-//! Entries that a follower lacks and only the files have: read by helper threads, a few at a time and at a
-//! bounded rate.
+//! Reads the entries that a lagging follower needs from the partition files. Helper threads do the reads, a
+//! few at a time and at a limited rate.
 
 use std::collections::VecDeque;
 
@@ -12,17 +12,17 @@ use super::Replication;
 use crate::shard::context::ShardContext;
 use crate::shard::{Job, JobOwner, Timer};
 
-/// Reads from files for followers that run at the same time; the helper threads serve fetches too.
+/// Maximum number of concurrent file reads for followers. The helper threads also serve fetches.
 const CATCH_UP_READS_MAX: usize = 2;
 
-/// Reads that wait: about one for each follower of each group that lags.
+/// Maximum number of queued reads. There is about one per lagging follower of each Raft group.
 const CATCH_UPS_WAITING_MAX: usize = 4_096;
 
-/// Bytes that a shard reads from files for followers in a second: filling a replica must leave disk and links
-/// to clients.
+/// Maximum bytes per second that a shard reads from files for followers, so that catching up leaves disk and
+/// network bandwidth for clients.
 const CATCH_UP_BYTES_PER_S: u64 = 64 << 20;
 
-/// What is read from files for followers.
+/// The state of file reads for followers.
 #[derive(Debug, Default)]
 pub struct CatchUp {
     waiting: VecDeque<EntryFetch>,
@@ -32,17 +32,17 @@ pub struct CatchUp {
 }
 
 impl Replication {
-    /// Raft wants entries for a follower that only the files have.
+    /// Queues Raft's request for entries that a follower needs and that are only in the files.
     pub(crate) fn read_for_follower(&mut self, context: &mut ShardContext, fetch: EntryFetch) {
         if self.catch_up.waiting.len() >= CATCH_UPS_WAITING_MAX {
-            // Raft asks again when the follower is next heard from.
+            // Raft requests the entries again when the follower next responds.
             return context.driver.on_entries_fetched(fetch.group, fetch.low, Vec::new());
         }
         self.catch_up.waiting.push_back(fetch);
         self.catch_up_due(context);
     }
 
-    /// Begins reads for followers, as many as may run and as fast as they may.
+    /// Starts queued reads, within the concurrency and rate limits.
     pub(crate) fn catch_up_due(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         while self.catch_up.reading < CATCH_UP_READS_MAX {
@@ -72,7 +72,7 @@ impl Replication {
         }
     }
 
-    /// Entries for a follower have been read.
+    /// Handles a completed read for a follower.
     pub(crate) fn read_for_follower_done(
         &mut self,
         context: &mut ShardContext,

@@ -1,12 +1,14 @@
-//! Which replicas are in sync with a partition that is led here (core/docs/safety.md, rule 14).
+//! Computes the ISR of the partitions that this shard leads (core/docs/safety.md, rule 14).
 //!
-//! In sync is a voter that had everything at some moment of the last `replica.lag.time.max.ms`, and whose
-//! process is not known to be gone. The set is kept with the partition, so that a produce request costs no
-//! walk over Raft's trackers, and looked at again when something may have changed it: entries were applied
-//! and a follower lags, a link came or went, leadership began. A group at rest is not looked at: its
-//! followers have everything, and a link that breaks is told. Shard 0 hears of each change with the leaders.
+//! A voter is in sync if it had the whole log at some time during the last `replica.lag.time.max.ms`, and its
+//! process is not known to be down. The ISR is cached in the partition, so that a produce request need not
+//! scan Raft's progress trackers. It is recomputed when entries are applied while a follower lags, when a
+//! peer connection comes up or goes down, and when leadership begins. A quiescent Raft group is not checked:
+//! its followers have the whole log, and connection failures are reported separately. Each change is reported
+//! to shard 0 as a leader event.
 //!
-//! What is acknowledged never rests on this set but on what followers hold; it decides only what is refused.
+//! Acknowledgements depend only on the entries that followers have, never on the ISR. The ISR decides only
+//! which writes are rejected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,10 +23,10 @@ use crate::shard::context::ShardContext;
 use crate::shard::message::LeaderEvent;
 use crate::shard::partition::in_sync::{Follower, InSync};
 
-/// Groups in which a follower lags are looked at this often.
+/// Interval at which Raft groups with a lagging follower are rechecked.
 const LOOK_EVERY_MS: u64 = 100;
 
-/// The groups that are looked at again.
+/// The Raft groups whose ISR is due to be rechecked.
 #[derive(Debug, Default)]
 pub struct Watch {
     groups: BTreeSet<RaftGroupId>,
@@ -32,8 +34,8 @@ pub struct Watch {
 }
 
 impl Replication {
-    /// This replica leads from now on: those that can be reached are believed to be in sync until they prove
-    /// not to be.
+    /// Initializes the ISR when this replica becomes leader. Reachable replicas are assumed to be in sync at
+    /// first.
     pub(crate) fn in_sync_begins(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let members = context.driver.progress(group);
         let now_ms = context.now.mono_ms;
@@ -45,7 +47,7 @@ impl Replication {
         self.refresh_in_sync(context, group);
     }
 
-    /// This replica does not lead any more.
+    /// Clears the ISR when this replica loses leadership.
     pub(crate) fn in_sync_ends(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         self.in_sync.groups.remove(&group);
         self.throttle_ends(context, group);
@@ -54,7 +56,7 @@ impl Replication {
         }
     }
 
-    /// Something happened to a group that may leave a follower behind.
+    /// Schedules an ISR check for a Raft group in which a follower may have fallen behind.
     pub(crate) fn watch_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let has_followers =
             context.partitions.get(&group).is_some_and(|p| p.in_sync.count() > 0 && p.members.len() > 1);
@@ -70,7 +72,7 @@ impl Replication {
         }
     }
 
-    /// It is time to look at those that are watched.
+    /// Runs the scheduled ISR checks.
     pub(crate) fn in_sync_due(&mut self, context: &mut ShardContext) {
         self.in_sync.is_timed = false;
         for group in std::mem::take(&mut self.in_sync.groups) {
@@ -78,7 +80,8 @@ impl Replication {
         }
     }
 
-    /// A node's process is gone for certain: its replicas are out of sync until they have caught up again.
+    /// Removes a replica from the ISR until it has caught up again, because its node's process is known to be
+    /// down.
     pub(crate) fn out_of_sync(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         if let Some(follower) = partition.in_sync.followers.get_mut(&peer) {
@@ -87,7 +90,7 @@ impl Replication {
         }
     }
 
-    /// Looks at a group anew, tells shard 0 when its set has changed, and goes on watching it while a
+    /// Recomputes a Raft group's ISR, reports any change to shard 0, and schedules another check while a
     /// follower lags.
     pub(crate) fn refresh_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(Leadership::Leader { .. }) = context.driver.leadership(group) else { return };
@@ -111,7 +114,7 @@ impl Replication {
                 follower.look(member.matched, end, now_ms);
             }
             let is_recent = follower.caught_up_ms.is_some_and(|at_ms| now_ms - at_ms <= lag_ms);
-            // While its link is down only time changes anything, and that only once.
+            // An unreachable follower needs rechecks only until it has dropped out of the ISR.
             lags |= node != Some(own) && if is_reached { member.matched < end } else { is_recent };
             if member.is_voter && (is_recent || node == Some(own)) {
                 peers.insert(member.peer);

@@ -1,11 +1,11 @@
-//! Leadership given away on purpose: at a clean stop and on request. `balance.rs` returns it to preferred replicas.
+//! Transfers leadership at a clean shutdown and on request. `balance.rs` returns it to preferred replicas.
 //!
-//! A transfer goes to a voter in sync whose node can be reached: Raft lets it catch up, tells it to stand,
-//! and takes no proposals meanwhile (`clients/waiting_batches.rs` holds them back). One that comes to nothing
-//! ends with an election timeout.
+//! The target is an in-sync voter whose node is reachable. Raft lets it catch up, tells it to campaign, and
+//! accepts no proposals meanwhile (`clients/waiting_batches.rs` holds them). A transfer that does not
+//! complete is aborted after an election timeout.
 //!
-//! A stop hands over every group that is led here, a bounded number at a time and the metadata group last; then
-//! the shard drains (`stop.rs`). Groups of one voter are led to the end.
+//! A shutdown transfers every Raft group that this shard leads, a bounded number at a time and the metadata
+//! Raft group last. Then the shard drains (`stop.rs`). Raft groups with a single voter are not transferred.
 
 use chronik_net::codec::ErrorCode;
 use chronik_raft::error::ProposeError;
@@ -17,19 +17,19 @@ use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Call, Reply};
 
-/// Transfers under way at once: each ends within a few round trips and WAL writes.
+/// Maximum number of concurrent transfers. Each completes within a few round trips and WAL writes.
 pub(super) const TRANSFERS_MAX: usize = 128;
 
-/// A stop waits so long for others to take over, at most.
+/// Maximum time that a shutdown waits for other nodes to take over leadership.
 const STOP_MS: u64 = 2_000;
 
-/// While it waits it looks this often.
+/// Interval at which a shutdown checks its transfers.
 const STOP_LOOK_MS: u64 = 5;
 
-/// A request for a transfer is refused when nothing has come of it after two election timeouts.
+/// Timeout of a requested transfer: two election timeouts.
 const ASKED_MS: u64 = 1_200;
 
-/// A transfer on request.
+/// A requested transfer in progress.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     call: Call,
@@ -38,16 +38,16 @@ struct Asked {
     deadline_ms: u64,
 }
 
-/// What is being handed over.
+/// The leadership transfers in progress.
 #[derive(Debug, Default)]
 pub struct LeaderTransfers {
     asked: Vec<Asked>,
-    /// The end of a stop's patience.
+    /// The time at which a shutdown stops waiting for transfers.
     stop_deadline_ms: u64,
 }
 
 impl Replication {
-    /// A group's leadership has changed.
+    /// Handles a leadership change of a Raft group.
     pub(crate) fn leadership_changed(
         &mut self,
         context: &mut ShardContext,
@@ -69,7 +69,8 @@ impl Replication {
 
     // --- on request
 
-    /// Hands a group's leadership to a node, or to its preferred replica. Answered when it leads.
+    /// Transfers a Raft group's leadership to a node, or to its preferred replica. Replies when the target
+    /// has become leader.
     pub(crate) fn transfer_asked(
         &mut self,
         context: &mut ShardContext,
@@ -110,12 +111,13 @@ impl Replication {
         is_under_way.then_some(peer).ok_or(ErrorCode::PreferredLeaderNotAvailable)
     }
 
-    /// The replica that placement names first, of those that stay.
+    /// Returns the preferred replica: the first one in the target assignment.
     pub(super) fn preferred(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
         context.placement(group)?.target().first().map(|replica| replica.node)
     }
 
-    /// The other replicas that could lead: voters in sync whose nodes are up, the one with the most first.
+    /// Returns the other replicas that could become leader: in-sync voters whose nodes are up, most
+    /// up-to-date first.
     pub(super) fn successors(&self, context: &ShardContext, group: RaftGroupId) -> Vec<(NodeId, PeerId)> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
         let in_sync = partition.in_sync.nodes();
@@ -134,7 +136,7 @@ impl Replication {
         successors.into_iter().map(|(_, _, node, peer)| (node, peer)).collect()
     }
 
-    /// Refuses the requests whose time is up.
+    /// Fails the transfer requests that have timed out.
     pub(crate) fn transfers_due(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let (late, rest) = std::mem::take(&mut self.transfers.asked)
@@ -146,15 +148,16 @@ impl Replication {
         }
     }
 
-    // --- at a stop
+    // --- at shutdown
 
-    /// Begins to hand over everything. False when there is nothing to hand over.
+    /// Starts the transfers of a shutdown. Returns false if there is nothing to transfer.
     pub(crate) fn begin_stop(&mut self, context: &mut ShardContext) -> bool {
         self.transfers.stop_deadline_ms = context.now.mono_ms + context.limits.timing.scaled(STOP_MS);
         !self.led_with_others(context).is_empty()
     }
 
-    /// Groups that are led here, or about to be, and that others could lead.
+    /// Returns the Raft groups that have other voters and that this replica leads or has been elected to
+    /// lead.
     fn led_with_others(&self, context: &ShardContext) -> Vec<RaftGroupId> {
         let leads = |group: &RaftGroupId| {
             let leadership = context.driver.leadership(*group);
@@ -167,19 +170,19 @@ impl Replication {
         context.partitions.keys().copied().filter(|group| leads(group) && has_others(group)).collect()
     }
 
-    /// Hands over more. True when nothing is left, or patience is at its end.
+    /// Starts more transfers. Returns true when none is left or the deadline has passed.
     pub(crate) fn proceed_stop(&mut self, context: &mut ShardContext) -> bool {
         let mut led = self.led_with_others(context);
         if led.is_empty() || context.now.mono_ms >= self.transfers.stop_deadline_ms {
             if !led.is_empty() {
                 tracing::warn!(
                     groups = led.len(),
-                    "no other node has taken over these groups; this node stops all the same"
+                    "no other node took over the leadership of these Raft groups in time; stopping anyway"
                 );
             }
             return true;
         }
-        // The other nodes need the metadata group to tell each other the new leaders.
+        // Transfer the metadata Raft group last, because the other nodes need it to exchange the new leaders.
         if led.len() > 1 {
             led.retain(|group| *group != RaftGroupId::METADATA);
         }

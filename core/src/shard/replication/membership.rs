@@ -1,16 +1,17 @@
-//! The leader of a partition drives Raft's configuration towards the placement in the metadata
-//! (core/docs/safety.md, rule 9).
+//! Reassignment: a partition's leader moves the Raft configuration towards the replica assignment in the
+//! metadata (core/docs/safety.md, rule 9).
 //!
 //! ```text
-//! the placement is to be another ─▶ learner ─▶ filled ─▶ voter ─▶ the old replica is removed ─▶ CompletePlacement to the controller
+//! new assignment ─▶ learner ─▶ caught up ─▶ voter ─▶ the old replica is removed ─▶ CompletePlacement to the controller
 //! ```
-//! One change at a time, what comes before what goes, so that a partition never has fewer disks than it had.
-//! One whose disk is gone goes before its successor comes: it has nothing, and as long as both were voters
-//! the loss of one more node would leave the group without a quorum though all replicas are in sync. A leader
-//! that is itself to go hands over first, and the next one drives on. Only so many replicas are filled at a
-//! time, and what is read for them from files is bounded (`catch_up.rs`), so that produce and fetch go on.
+//! Changes are made one at a time, additions before removals, so that a partition never has fewer copies than
+//! before. The exception is a replica whose disk is lost, which is removed before its replacement is added.
+//! It holds no data, and while both were voters, losing one more node would cost the Raft group its quorum
+//! even though all replicas are in sync. A leader that is being removed first transfers leadership, and the
+//! next leader continues. The number of replicas that catch up concurrently is limited, as are their file
+//! reads (`catch_up.rs`), so that produce and fetch are not starved.
 //!
-//! `chronik_raft::membership` plans the steps. The members of the metadata group are the controller's
+//! `chronik_raft::membership` plans the steps. The controller manages the members of the metadata quorum
 //! (`controller/periodic.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,53 +30,54 @@ use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 use crate::shard::controller::ControllerRequest;
 
-/// Groups whose placement is to change are looked at this often while they get on.
+/// Interval between reassignment rounds while any reassignment makes progress.
 const DRIVE_EVERY_MS: u64 = 50;
 
-/// And this often while none of them does: a learner is being filled, or a node cannot be reached.
+/// Interval between rounds while none makes progress, because a learner is catching up or a node is
+/// unreachable.
 const LOOK_EVERY_MS: u64 = 200;
 
-/// Replicas of the groups of one shard that are filled at the same time.
+/// Maximum number of learners that catch up concurrently across the Raft groups of one shard.
 const FILLING_MAX: usize = 4;
 
-/// How long a request for a fresh id may take.
+/// Timeout of a request for a new peer id.
 const RENEWAL_MS: u32 = 5_000;
-/// How often fresh ids are asked for, while damaged replicas have none.
+/// Interval between requests for new peer ids, while corrupt replicas still need one.
 const RENEWAL_EVERY_MS: u64 = 5_000;
-/// Fresh ids that are asked for at a time.
+/// Maximum number of new peer ids requested at a time.
 const RENEWALS_MAX: usize = 64;
 
-/// The controller is told again that a placement is reached after this long.
+/// Interval at which a completed reassignment is reported to the controller again.
 const TELL_EVERY_MS: u64 = 2_000;
 
-/// A change of metadata, and how long it may take.
+/// A request for the controller, and its timeout in milliseconds.
 pub(crate) type ControllerAsk = (ControllerRequest, u32);
 
-/// A round through the groups whose placement is to change.
+/// One round over the Raft groups that are being reassigned.
 pub(crate) struct Round {
     groups: BTreeSet<RaftGroupId>,
-    /// Replicas that are being filled.
+    /// Number of learners that are catching up.
     filling: usize,
-    /// Whether the members of a group have changed.
+    /// Whether any Raft group's members changed in this round.
     gets_on: bool,
 }
 
-/// What is being driven.
+/// The state of the reassignments that this shard drives.
 #[derive(Debug, Default)]
 pub struct Membership {
-    /// Groups led here whose placement is to change.
+    /// Raft groups led by this shard that are being reassigned.
     groups: BTreeSet<RaftGroupId>,
-    /// When the controller was told last that these have reached it.
+    /// When the last request about each Raft group was sent to the controller.
     told_ms: BTreeMap<RaftGroupId, u64>,
     is_timed: bool,
-    /// What the controller is to be asked for.
+    /// The request to send to the controller next.
     ask: Option<ControllerAsk>,
-    /// When fresh ids for damaged replicas may be asked for again.
+    /// When new peer ids for corrupt replicas may be requested again.
     renewal_at_ms: u64,
 }
 
 impl Replication {
-    /// A group's placement, or its leader, has changed.
+    /// Starts or stops driving a Raft group's reassignment, after its assignment or leader has changed.
     pub(crate) fn drive_membership(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
         if !leads || self.reassignment(context, group).is_none() {
@@ -93,11 +95,11 @@ impl Replication {
         }
     }
 
-    /// The members that the group is to have, where they are to be others than those it has.
+    /// Returns the target members of a Raft group, if they differ from its Raft configuration.
     ///
-    /// One that was to go and is to stay after all is not listed as coming, but may be out of Raft by then,
-    /// or about to be. And a leader that had not heard of the newest placement may have added one that is not
-    /// wanted any more.
+    /// The metadata alone does not show this. A replica whose removal was cancelled is not listed as being
+    /// added, but may already have left the Raft group or be about to. A leader with an outdated assignment
+    /// may also have added a replica that is no longer wanted.
     fn reassignment(&self, context: &ShardContext, group: RaftGroupId) -> Option<Vec<Replica>> {
         let view = context.placement(group)?;
         let target = view.target();
@@ -110,7 +112,7 @@ impl Replication {
         differs.then_some(target)
     }
 
-    /// It is time for the next steps: begins a round through the groups whose placement is to change.
+    /// Starts a round over the Raft groups that are being reassigned.
     pub(crate) fn begin_round(&mut self, context: &ShardContext) -> Round {
         self.membership.is_timed = false;
         let groups = self.membership.groups.clone();
@@ -118,8 +120,8 @@ impl Replication {
         Round { groups, filling, gets_on: false }
     }
 
-    /// Takes the next step of one group after the other. Stops where the controller is to be asked for
-    /// something, and gives that; none at the end of the round.
+    /// Takes the next step for each Raft group of the round. Pauses to return a request for the controller,
+    /// and returns `None` at the end of the round.
     pub(crate) fn proceed_round(
         &mut self,
         context: &mut ShardContext,
@@ -140,9 +142,9 @@ impl Replication {
         None
     }
 
-    /// Fresh ids for the replicas here that have lost part of their log and that others have too: under its
-    /// old id a replica must neither vote nor acknowledge (core/docs/safety.md, rule 8). Gives what the
-    /// controller is to be asked for.
+    /// Returns controller requests for new peer ids for corrupt local replicas whose partition has other
+    /// replicas. A replica that lost part of its log must neither vote nor acknowledge under its old id
+    /// (core/docs/safety.md, rule 8).
     pub(crate) fn renew_damaged(&mut self, context: &ShardContext) -> Vec<ControllerAsk> {
         let now_ms = context.now.mono_ms;
         if context.damaged.is_empty() || now_ms < self.membership.renewal_at_ms {
@@ -167,15 +169,15 @@ impl Replication {
         asks
     }
 
-    /// Replicas of a group that are being filled. One on a node that cannot be reached costs nothing, and
-    /// holds up no other.
+    /// Returns the number of a Raft group's learners that are catching up. A learner on an unreachable node
+    /// is not counted, because it costs nothing and must not delay others.
     fn filling(&self, context: &ShardContext, group: RaftGroupId) -> usize {
         let Some(configuration) = context.driver.configuration(group) else { return 0 };
         let learners = configuration.get_learners().iter().copied().map(PeerId);
         learners.filter(|learner| context.reachable(group, *learner).is_some()).count()
     }
 
-    /// Takes the next step of a group.
+    /// Takes the next reassignment step for a Raft group.
     fn drive_group(
         &mut self,
         context: &mut ShardContext,
@@ -200,34 +202,34 @@ impl Replication {
         let is_to_change = context.placement(group).is_some_and(PartitionView::is_reassigning);
         match next_step(configuration, &peers, &members) {
             Step::Wait => {}
-            // A placement is completed but once.
+            // A reassignment is reported as complete only once.
             Step::Reached if !is_to_change => {}
-            // A voter that was added by a newer placement than this leader knows stays.
+            // Keep the voter: it was added by a newer assignment that this leader does not know yet.
             Step::Change(MemberChange::Remove(peer))
                 if !is_to_change && configuration.get_voters().contains(&peer.0) => {}
-            // Either it went and is wanted back, or this leader has not heard that it is gone for good. The
-            // controller knows: in the former case its node begins again under a fresh id, and that is a
-            // placement like any other.
+            // Either the replica was removed and is wanted again, or this leader has not yet learned of its
+            // permanent removal. The controller decides. In the first case the replica restarts under a new
+            // peer id, through an ordinary reassignment.
             Step::Change(MemberChange::AddLearner(peer)) if !is_to_change => {
                 self.ask_for_return(context, group, peer)
             }
-            // A change that was begun for another placement may still come: the member that it brings would
-            // stay unnoticed.
+            // Wait for a pending change from an earlier assignment, because the member that it adds would
+            // otherwise go unnoticed.
             Step::Reached if context.driver.is_changing_members(group) => {}
             Step::Change(change) => match context.driver.change_member(group, change) {
                 Ok(_) => {
-                    tracing::info!(group = group.0, ?change, "a partition's replicas change");
+                    tracing::info!(group = group.0, ?change, "changing the replicas of a partition");
                     round.filling += usize::from(matches!(change, MemberChange::AddLearner(_)));
                     round.gets_on = true;
                 }
                 Err(ProposeError::NotLeader) => self.drive_membership(context, group),
-                Err(error) => tracing::debug!(group = group.0, ?change, %error, "not now"),
+                Err(error) => tracing::debug!(group = group.0, ?change, %error, "the replicas of a partition cannot be changed now"),
             },
             Step::Reached => self.tell_reached(context, group, target),
         }
     }
 
-    /// Whether the controller may be told something of the group, or asked, again.
+    /// Rate-limits controller requests about a Raft group. Returns whether one may be sent now.
     fn may_tell(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
         let now_ms = context.now.mono_ms;
         let told_ms = self.membership.told_ms.get(&group);
@@ -254,7 +256,8 @@ impl Replication {
         if !self.may_tell(context, group) {
             return;
         }
-        // A joiner begins with these members: what made them so is behind it.
+        // A joining replica starts with these members, so it skips the configuration entries up to this
+        // index.
         let index = context.driver.state(group).map_or(RaftIndex(0), |state| state.configuration_index);
         let going = context.placement(group).map(|view| view.removing.to_vec());
         let Some(name) = context.partitions.get(&group).map(|partition| &partition.name) else { return };

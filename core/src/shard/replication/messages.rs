@@ -1,12 +1,12 @@
-//! Messages of Raft groups, in from other nodes and out to them.
+//! Sends and receives the Raft messages exchanged with other nodes.
 //!
-//! Runs on every shard. The edge (`runtime/links/`) carries [`PeerOut`]s; a message lost there is lost for
-//! good, and Raft sends another. A peer id is translated to a node by the partition's members: those of the
-//! placement, and those that have written to this one.
+//! Runs on every shard. The runtime (`runtime/links/`) transports [`PeerOut`]s. It does not retry a lost
+//! message; Raft sends another. A peer id is mapped to a node through the partition's members: the assigned
+//! replicas, plus those that have sent messages to this replica.
 //!
-//! Invariants: nothing is sent to a node whose link is down (it would wait in a queue for a reader that may
-//! never come), nor to a replica that a newer one on the same node has taken the place of; a peer is never
-//! believed to be on two nodes.
+//! Invariants: nothing is sent to a node whose peer connection is down, because it could wait in a queue
+//! indefinitely. Nothing is sent to a replica that a newer one on the same node has replaced. A peer id is
+//! never mapped to two nodes.
 
 use std::collections::VecDeque;
 
@@ -23,26 +23,28 @@ use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{PeerMessage, PeerOut};
 
-/// Members of one group that are remembered from what they wrote: more than any placement has.
+/// Maximum number of members remembered per Raft group, including those learned from messages. More than any
+/// assignment has.
 const MEMBERS_MAX: usize = 32;
 
-/// Messages kept for groups that this node has not heard of yet: of some thousand topics made at once.
+/// Maximum number of messages kept for Raft groups that this node does not know yet. Enough for a few
+/// thousand topics created at once.
 const EARLY_MAX: usize = 16_384;
 
-/// Messages for groups still to come.
+/// Messages for Raft groups that are not known yet.
 pub(crate) type EarlyMessages = VecDeque<(NodeId, RaftGroupId, Message)>;
 
 impl Replication {
-    /// Whether the metadata here do not name the group yet.
+    /// Returns whether the Raft group is not in the local metadata yet.
     ///
-    /// The node that leads the metadata group applies the entry that makes a group first, and its call for
-    /// votes may come before the word that the entry is committed. Without these messages the first leader
-    /// would wait for a timeout.
+    /// The active controller's node is the first to apply the entry that creates a Raft group, so its vote
+    /// requests may arrive before this node learns that the entry is committed. If those messages were
+    /// dropped, the first election would have to wait for a timeout.
     pub(crate) fn is_to_come(&self, context: &ShardContext, group: RaftGroupId) -> bool {
         group > self.newest_group && !context.driver.contains(group)
     }
 
-    /// Takes in a message of a Raft group.
+    /// Handles an incoming Raft message.
     pub(crate) fn step(
         &mut self,
         context: &mut ShardContext,
@@ -52,7 +54,7 @@ impl Replication {
     ) {
         let peer = PeerId(message.from);
         if !is_replica_on(context, group, peer, from) {
-            return tracing::debug!(group = group.0, peer = peer.0, node = from.0, "not its replica");
+            return tracing::debug!(group = group.0, peer = peer.0, node = from.0, "dropped a Raft message from a node that does not host the sending replica");
         }
         context.follower_heard(group);
         let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
@@ -82,8 +84,8 @@ impl Replication {
         }
     }
 
-    /// Keeps a message for a group still to come, without its entries when there is no room for them: they
-    /// come again.
+    /// Keeps a message for a Raft group that is not known yet. If memory is short, drops its entries, which
+    /// the leader sends again.
     pub(crate) fn keep_early(
         &mut self,
         context: &mut ShardContext,
@@ -104,14 +106,15 @@ impl Replication {
         self.early.push_back((from, group, message));
     }
 
-    /// The metadata have named all groups up to `newest`: gives the messages that came for them before.
+    /// Called when the metadata contains all Raft groups up to `newest`. Returns the messages that arrived
+    /// early.
     pub(crate) fn take_early(&mut self, context: &mut ShardContext, newest: RaftGroupId) -> EarlyMessages {
         self.newest_group = self.newest_group.max(newest);
         context.memory.early_bytes = 0;
         std::mem::take(&mut self.early)
     }
 
-    /// A node can be reached now.
+    /// Handles a node becoming reachable.
     pub(crate) fn node_up(&mut self, context: &mut ShardContext, node: NodeId) {
         context.nodes_up.insert(node);
         self.node_changed(context, node, true);
@@ -123,11 +126,12 @@ impl Replication {
         }
     }
 
-    /// A node cannot be reached any more: the groups that it leads look for another leader, one replica after
-    /// the other.
+    /// Handles a node becoming unreachable. The Raft groups that it led hold elections, with the replicas
+    /// campaigning in staggered order.
     pub(crate) fn node_down(&mut self, context: &mut ShardContext, node: NodeId, refused: bool) {
         for (group, _) in context.replicas_on(node) {
-            // Until now a group at rest had everything there.
+            // Refresh first, to record that the replicas of quiescent Raft groups on that node were caught up
+            // until now.
             self.refresh_in_sync(context, group);
         }
         context.nodes_up.remove(&node);
@@ -145,7 +149,7 @@ impl Replication {
         }
     }
 
-    /// Sends what Raft wants sent.
+    /// Sends Raft's outgoing messages.
     pub(crate) fn send_out(
         &mut self,
         context: &mut ShardContext,
@@ -175,7 +179,8 @@ impl Replication {
     }
 }
 
-/// The room for an append. Entries that are not batches, such as a log start, need no free disk space.
+/// Returns how much of an append may be accepted. Entries that are not batches, such as a log start, need no
+/// free disk space.
 fn room_for(context: &ShardContext, message: &Message) -> Room {
     let room = context.room_to_follow(message_bytes(message));
     if !context.space.is_low() {
@@ -185,8 +190,9 @@ fn room_for(context: &ShardContext, message: &Message) -> Room {
     Room { bytes: room.bytes.max(small.map(|entry| entry_bytes(entry) as u64).sum()), ..room }
 }
 
-/// A heartbeat commits only entries that this replica has acknowledged, and these were durable. So a log that
-/// ends before them is an older copy, and has lost votes too (core/docs/safety.md, rule 8).
+/// Reports that the data directory is an outdated copy. A heartbeat commits only entries that this replica
+/// has acknowledged, and those were durable. A log that ends before them must be an older copy, which has
+/// lost votes too (core/docs/safety.md, rule 8).
 fn report_outdated(context: &mut ShardContext, leader: NodeId, group: RaftGroupId, commit: u64) {
     let Some(partition) = context.partitions.get(&group).filter(|_| !is_planted(Bug::OutdatedDataIgnored))
     else {
@@ -200,8 +206,8 @@ fn report_outdated(context: &mut ShardContext, leader: NodeId, group: RaftGroupI
     ));
 }
 
-/// Whether a node may speak for a replica. One that the placement does not name is believed: it may name it
-/// only later, or not any more.
+/// Returns whether `node` may send messages as replica `peer`. A replica that is not in the assignment is
+/// accepted, because the local assignment may be older or newer than the sender's.
 fn is_replica_on(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, node: NodeId) -> bool {
     let Some(partition) = context.partitions.get_mut(&group) else { return true };
     if let Some(member) = partition.members.iter().find(|member| member.peer == peer) {
@@ -209,7 +215,8 @@ fn is_replica_on(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, n
     }
     if partition.members.len() >= MEMBERS_MAX {
         let view = context.snapshot.partition(&partition.name.topic_id, partition.name.index);
-        // None of the metadata group, which is no topic's: it forgets with its next placement.
+        // The metadata Raft group has no topic and so no view. Its member list is reset by its next
+        // assignment.
         let Some(view) = view.filter(|view| (1..MEMBERS_MAX).contains(&view.replicas.len())) else {
             return false;
         };
@@ -219,8 +226,8 @@ fn is_replica_on(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, n
     true
 }
 
-/// Of the replicas that a placement names, those with a newer one on their node. Ids are given in order, and
-/// a node has one data directory: they went with the directory, or the log, that the node had before
+/// Returns the assigned replicas that have a newer replica on the same node. Peer ids only increase and a
+/// node has one data directory, so the older replica was lost with the node's previous directory or log
 /// (core/docs/safety.md, rule 8).
 pub(crate) fn gone_among(placed: &[Replica]) -> Vec<PeerId> {
     let is_newer = |other: &Replica, one: &Replica| other.node == one.node && other.peer > one.peer;
@@ -228,7 +235,7 @@ pub(crate) fn gone_among(placed: &[Replica]) -> Vec<PeerId> {
     gone.map(|replica| replica.peer).collect()
 }
 
-/// What the entries of an append take in memory.
+/// Returns the memory used by the entries of an append, in bytes.
 fn message_bytes(message: &Message) -> u64 {
     message.entries.iter().map(|entry| entry_bytes(entry) as u64).sum()
 }

@@ -1,11 +1,9 @@
-//! The replicas of a shard's groups: their messages, who leads, who is in sync, which members a group is to
-//! have.
+//! Replication for a shard's Raft groups: messages, leadership, ISRs and membership.
 //!
-//! Reading order: `messages.rs` (in from other nodes and out to them), `catch_up.rs` (entries that only the
-//! files have), `in_sync.rs`, `membership.rs` (towards the placement in the metadata), `leader_transfer.rs`,
-//! `balance.rs`, `throttle.rs`.
+//! Reading order: `messages.rs` (messages to and from other nodes), `catch_up.rs` (entries that are only in
+//! files), `in_sync.rs`, `membership.rs` (reassignment), `leader_transfer.rs`, `balance.rs`, `throttle.rs`.
 //!
-//! What the controller has to do is returned to [`super::Shard`].
+//! Requests for the controller are returned to [`super::Shard`].
 
 mod balance;
 mod catch_up;
@@ -30,7 +28,7 @@ use self::membership::Membership;
 use self::messages::EarlyMessages;
 use self::throttle::Throttle;
 
-/// What a shard keeps of its replicas beside their partitions.
+/// A shard's replication state that is not stored in its partitions.
 pub(super) struct Replication {
     transfers: LeaderTransfers,
     balance: Balance,
@@ -39,13 +37,13 @@ pub(super) struct Replication {
     in_sync: Watch,
     throttle: Throttle,
     early: EarlyMessages,
-    /// The newest group that the metadata have named, on whatever shard: ids grow, and those above are still
-    /// to come.
+    /// The highest Raft group id seen in the metadata, on any shard. Ids only increase, so a higher id
+    /// belongs to a Raft group that is not known yet.
     newest_group: RaftGroupId,
 }
 
 impl Replication {
-    /// Nothing is under way yet.
+    /// Creates the state with no operation in progress.
     pub(super) fn new(budgets: Arc<Budgets>, newest_group: RaftGroupId) -> Self {
         Self {
             transfers: LeaderTransfers::default(),

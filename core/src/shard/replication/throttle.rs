@@ -1,18 +1,18 @@
-//! Catching up is throttled: `leader.replication.throttled.rate` and `follower.replication.throttled.rate`,
-//! in bytes a second of the whole node, for the replicas that the topics' `….replication.throttled.replicas`
-//! name.
+//! Throttles replicas that are catching up. `leader.replication.throttled.rate` and
+//! `follower.replication.throttled.rate` give bytes per second for the whole node, and apply to the replicas
+//! listed in the topics' `….replication.throttled.replicas`.
 //!
 //! ```text
-//! leader:    a member is throttled ─▶ paced by Raft's driver ─▶ hungry ─▶ queue ─▶ budget is free ─▶ fed one append, which is paid for
-//! follower:  an append comes ─▶ paid for ─▶ its leader is held ─▶ budget is free ─▶ the leader may send the next
+//! leader:    throttled member ─▶ paced by Raft's driver ─▶ needs entries ─▶ queued ─▶ budget available ─▶ one append is sent and charged
+//! follower:  an append arrives ─▶ charged ─▶ its leader is paused ─▶ budget available ─▶ the leader may send the next
 //! ```
-//! **Only a replica that is not in sync is held back, and only while a quorum is in sync without it**: no
-//! acknowledgement ever waits for the budget. The append with which a follower has caught up passes always,
-//! and so do heartbeats, votes and snapshots (a few KiB). The leader knows which replicas are in sync; a
-//! follower goes by the snapshot.
+//! **Only an out-of-sync replica is throttled, and only while a quorum is in sync without it**, so no
+//! acknowledgement ever waits for the budget. The append that lets a follower catch up is never throttled,
+//! nor are heartbeats, votes and snapshots (a few KiB). The leader uses its own ISR; a follower uses the ISR
+//! in the metadata snapshot.
 //!
-//! One append may pass whenever nothing is owed, however large it is; the next waits until it is paid for. So
-//! the rate holds on average and the smallest one still gets somewhere.
+//! One append of any size may pass whenever the budget is not overdrawn. The next waits until enough time has
+//! passed to cover it. The rate therefore holds on average, and even the smallest rate makes progress.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -29,57 +29,59 @@ use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 use crate::shard::partition::Partition;
 
-/// What is paid ahead for an append: the most that one of several entries holds. The rest is settled when it
-/// leaves.
+/// Bytes charged in advance for an append: the maximum size of an append with several entries. The charge is
+/// corrected when the append is sent.
 const APPEND_BYTES: u64 = 1 << 20;
 
-/// Leaders that are held may go on one after the other: the first to send owes for all.
+/// Interval between resuming paused leaders. They are resumed one at a time, because the first append uses up
+/// the budget for all of them.
 const NEXT_LEADER_MS: u64 = 5;
 
-/// What may pass in a time. Shared by the shards of a node.
+/// A rate limit on bytes, shared by the shards of a node.
 #[derive(Debug, Default)]
 pub struct Budget {
-    /// When all that has passed is paid for (monotonic µs).
+    /// The time at which the rate covers all bytes charged so far (monotonic µs).
     paid_at_us: AtomicU64,
 }
 
 impl Budget {
-    /// Whether nothing is owed, so that more may pass.
+    /// Returns whether more bytes may pass now.
     #[must_use]
     pub fn is_free(&self, now_ms: u64) -> bool {
         self.free_at_ms() <= now_ms
     }
 
-    /// When more may pass.
+    /// Returns when more bytes may pass.
     #[must_use]
     pub fn free_at_ms(&self) -> u64 {
         self.paid_at_us.load(Ordering::Relaxed).div_ceil(1_000)
     }
 
-    /// So many bytes pass, at so many a second.
+    /// Charges `bytes` at `rate` bytes per second.
     pub fn charge(&self, bytes: u64, rate: u64, now_ms: u64) {
         let owed = |paid_at_us: u64| paid_at_us.max(now_ms * 1_000).saturating_add(cost_us(bytes, rate));
         self.change(owed);
     }
 
-    /// So many bytes did not pass after all.
+    /// Refunds `bytes` that were charged but not transferred.
     pub fn refund(&self, bytes: u64, rate: u64) {
         self.change(|paid_at_us| paid_at_us.saturating_sub(cost_us(bytes, rate)));
     }
 
-    /// Forgets what is owed: it was reckoned by another rate.
+    /// Clears the outstanding charges, which were computed with another rate.
     pub fn forget(&self) {
         self.paid_at_us.store(0, Ordering::Relaxed);
     }
 
     fn change(&self, change: impl Fn(u64) -> u64) {
         let changed = |paid_at_us| Some(change(paid_at_us));
-        // It always changes.
+        // The closure always returns `Some`, so this cannot fail.
         let _ = self.paid_at_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed);
     }
 }
 
-/// What so many bytes cost. A rate of nothing is the smallest there is: it ends when another one is set.
+/// Returns the time that `bytes` take at `rate`, in microseconds. A rate of 0 is treated as the smallest
+/// possible rate; the wait ends when the rate is changed.
 fn cost_us(bytes: u64, rate: u64) -> u64 {
     bytes.saturating_mul(1_000_000) / rate.max(1)
 }
@@ -87,35 +89,35 @@ fn cost_us(bytes: u64, rate: u64) -> u64 {
 /// The budgets of a node.
 #[derive(Debug, Default)]
 pub struct Budgets {
-    /// For what it sends as the leader.
+    /// The budget for bytes sent as a leader.
     sent: Budget,
-    /// For what it takes as a follower.
+    /// The budget for bytes received as a follower.
     taken: Budget,
 }
 
-/// A member that is fed.
+/// The leader's state for a throttled member.
 #[derive(Clone, Copy, Debug, Default)]
 struct Feeding {
-    /// What was paid ahead for the append on its way.
+    /// Bytes charged in advance for the next append.
     paid_bytes: u64,
     is_queued: bool,
 }
 
-/// What a shard holds back.
+/// The throttling state of a shard.
 #[derive(Debug, Default)]
 pub struct Throttle {
     budgets: Arc<Budgets>,
-    /// Members of groups that are led here.
+    /// The throttled members of the Raft groups that this shard leads.
     members: BTreeMap<(RaftGroupId, PeerId), Feeding>,
-    /// Of these, the hungry ones.
+    /// The throttled members that wait for an append.
     queue: VecDeque<(RaftGroupId, PeerId)>,
-    /// Groups whose leaders on other nodes wait.
+    /// Raft groups whose leaders on other nodes are paused.
     held: VecDeque<RaftGroupId>,
     timed_for_ms: Option<u64>,
 }
 
 impl Throttle {
-    /// Holds back nothing yet.
+    /// Creates the state with nothing throttled.
     #[must_use]
     pub fn new(budgets: Arc<Budgets>) -> Self {
         Self { budgets, ..Self::default() }
@@ -123,8 +125,8 @@ impl Throttle {
 }
 
 impl Replication {
-    /// Something may have changed who of a group led here is throttled: its members, who is in sync, a
-    /// config.
+    /// Recomputes the throttled members of a Raft group that this shard leads, after its members, ISR or
+    /// configuration changed.
     pub(crate) fn throttle_members(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if context.config.leader_replication_throttled_rate.is_none() && self.throttle.members.is_empty() {
             return;
@@ -164,17 +166,17 @@ impl Replication {
         members.map(|member| member.peer).filter(|peer| Some(*peer) != own).collect()
     }
 
-    /// Whether a config names the replica here.
+    /// Returns whether `replicas` includes this node's replica of the partition.
     fn is_named(&self, context: &ShardContext, partition: &Partition, replicas: &ThrottledReplicas) -> bool {
         replicas.covers(partition.name.index, context.node)
     }
 
-    /// This replica leads no more, or is gone.
+    /// Stops throttling a Raft group's members, because this replica lost leadership or was removed.
     pub(crate) fn throttle_ends(&mut self, _context: &mut ShardContext, group: RaftGroupId) {
         self.throttle.members.retain(|(other, _), _| *other != group);
     }
 
-    /// A member of a group that is led here has answered.
+    /// Handles a response from a member of a Raft group that this shard leads.
     pub(crate) fn throttled_heard(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
         let Some(feeding) = self.throttle.members.get_mut(&(group, peer)) else { return };
         if !feeding.is_queued && context.driver.is_hungry(group, peer) {
@@ -184,7 +186,7 @@ impl Replication {
         }
     }
 
-    /// Sends appends to the hungry members, in turn, as far as the budget goes.
+    /// Sends appends to the waiting members in round-robin order, while the budget allows.
     fn feed_throttled(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         while let Some((group, peer)) = self.throttle.queue.front().copied() {
@@ -201,7 +203,7 @@ impl Replication {
                 continue;
             }
             if let Some(rate) = rate {
-                // What was paid for one that never left is given back.
+                // Refund the advance charge of an append that was never sent.
                 budget.refund(feeding.paid_bytes, rate);
                 budget.charge(APPEND_BYTES, rate, now_ms);
                 feeding.paid_bytes = APPEND_BYTES;
@@ -210,7 +212,7 @@ impl Replication {
         }
     }
 
-    /// An append leaves for a member: one that is throttled pays for what is in it.
+    /// Charges the actual size of an append that is sent to a throttled member.
     pub(crate) fn throttled_sent(
         &mut self,
         context: &mut ShardContext,
@@ -227,13 +229,14 @@ impl Replication {
             let budget = &self.throttle.budgets.sent;
             budget.refund(std::mem::take(&mut feeding.paid_bytes), rate);
             budget.charge(bytes, rate, context.now.mono_ms);
-            // Less than was paid ahead, as a rule: others may go sooner.
+            // The append is usually smaller than the advance charge, so other members may proceed sooner.
             self.feed_throttled(context);
         }
     }
 
-    /// Whether an append from a leader on another node may come in now; none where nothing throttles it. It
-    /// is paid for, and the leader is to wait until then ([`chronik_raft::Driver::hold_leader`]).
+    /// Returns whether an append from a leader on another node may be accepted now, or `None` if it is not
+    /// throttled. An accepted append is charged, and the caller must pause the leader
+    /// ([`chronik_raft::Driver::hold_leader`]).
     pub(crate) fn takes_throttled(
         &mut self,
         context: &mut ShardContext,
@@ -246,8 +249,8 @@ impl Replication {
             return None;
         }
         if message.entries.last().is_some_and(|entry| entry.index >= message.commit) {
-            // With this it has all that is committed. It may be a voter by now, who is waited for, and learn
-            // of it from these entries.
+            // This append brings the replica up to the commit index. The replica may already be a voter that
+            // commits wait for, and may learn that only from these entries.
             self.throttle.held.retain(|other| *other != group);
             context.driver.hold_leader(group, false);
             return None;
@@ -265,7 +268,7 @@ impl Replication {
         Some(is_free)
     }
 
-    /// Others may be in sync than before: leaders that wait go on where their group needs this replica.
+    /// Resumes the paused leaders whose Raft groups now need this replica, after a possible ISR change.
     pub(crate) fn free_needed_leaders(&mut self, context: &mut ShardContext) {
         for _ in 0..self.throttle.held.len() {
             let Some(group) = self.throttle.held.pop_front() else { return };
@@ -306,7 +309,7 @@ impl Replication {
         context.set_timer(at_ms, Timer::Throttle);
     }
 
-    /// Something that waits may go on.
+    /// Resumes the members and leaders whose wait for the budget is over.
     pub(crate) fn throttle_due(&mut self, context: &mut ShardContext) {
         self.throttle.timed_for_ms = None;
         self.feed_throttled(context);
@@ -329,7 +332,7 @@ impl Replication {
         }
     }
 
-    /// Other rates hold, or none any more.
+    /// Applies changed or removed throttle rates.
     pub(crate) fn throttle_changed(&mut self, context: &mut ShardContext) {
         self.throttle.budgets.sent.forget();
         self.throttle.budgets.taken.forget();
@@ -351,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_passes_in_the_long_run_is_the_rate_whatever_the_size() {
+    fn long_run_throughput_equals_the_rate_for_any_append_size() {
         for (bytes, rate) in [(1 << 20, 10_000), (1_000, 100_000), (1 << 20, 50_000_000), (7, 1)] {
             let budget = Budget::default();
             let (mut now_ms, start_ms, mut passed) = (5_000, 5_000, 0);
@@ -371,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn what_did_not_pass_is_given_back_and_idle_time_is_not_saved() {
+    fn unsent_bytes_are_refunded_and_idle_time_is_not_saved() {
         let budget = Budget::default();
         budget.charge(1_000, 1_000, 10_000);
         assert_eq!(budget.free_at_ms(), 11_000);
@@ -379,9 +382,9 @@ mod tests {
         assert!(budget.is_free(10_000));
         budget.charge(1_000, 1_000, 60_000);
         budget.charge(1_000, 1_000, 60_000);
-        assert_eq!(budget.free_at_ms(), 62_000, "the minute before counts for nothing");
+        assert_eq!(budget.free_at_ms(), 62_000, "the idle minute gives no credit");
         budget.charge(1, 0, 62_000);
-        assert!(budget.is_free(63_000), "one byte is owed at the smallest rate");
+        assert!(budget.is_free(63_000), "one byte is charged at the smallest rate");
         budget.forget();
         assert!(budget.is_free(0));
     }

@@ -1,4 +1,4 @@
-//! What a connection's shard asks of the shards that lead a share group's partitions. The answer has a
+//! Requests from a connection's shard to the shards that lead a share group's partitions. The reply has a
 //! [`Delivery`](chronik_net::codec::modern::Delivery) for each item.
 
 use std::sync::Arc;
@@ -11,14 +11,15 @@ use crate::coordinator::Name;
 use crate::coordinator::share::window::Holder;
 use crate::shard::message::Call;
 
-/// One of them.
+/// A request to the shard that leads a share group's partitions.
 #[derive(Debug)]
 pub enum ShareRequest {
     /// Acknowledge, then fetch.
     Serve(ShareSlice),
-    /// That call is to wait for records no longer. Not answered.
+    /// Makes this call stop waiting for records. Has no reply.
     Now(Call),
-    /// A session has ended: what the member has by it, or by an older one, is available again. Not answered.
+    /// A share session has ended: releases the records that the member acquired in it or in an older session.
+    /// Has no reply.
     Release(Name, Holder),
 }
 
@@ -27,45 +28,46 @@ pub enum ShareRequest {
 pub struct ShareSlice {
     /// The share group.
     pub group: Name,
-    /// Who asks.
+    /// The requesting member and its session.
     pub holder: Holder,
-    /// In the order in which they are served; no partition twice.
+    /// The partitions in the order in which they are served, without duplicates.
     pub items: Vec<ShareItem>,
-    /// None where nothing is fetched.
+    /// The fetch parameters; `None` if the request only acknowledges.
     pub wish: Option<Wish>,
 }
 
-/// A partition of it.
+/// One partition of a [`ShareSlice`].
 #[derive(Clone, Debug)]
 pub struct ShareItem {
     /// Its Raft group.
     pub partition: RaftGroupId,
-    /// In rising order, each with one type or one for each offset.
+    /// The acknowledgements in ascending offset order. Each has a single type, or one type per offset.
     pub acknowledged: Vec<Acknowledgement>,
-    /// Whether it is in the session.
+    /// Whether the partition is in the share session.
     pub is_fetched: bool,
-    /// Whether it has come into the session just now.
+    /// Whether this request added the partition to the share session.
     pub is_new: bool,
 }
 
-/// How much a fetch wants.
+/// The parameters of a share fetch.
 #[derive(Clone, Debug)]
 pub struct Wish {
-    /// It waits until there is so much,
+    /// Minimum bytes to wait for.
     pub min_bytes: usize,
-    /// but no longer than this.
+    /// Maximum time to wait for `min_bytes`.
     pub max_wait_ms: u64,
-    /// It takes nothing, and is answered when it could.
+    /// If set, the fetch acquires nothing, and is answered as soon as records are available.
     pub only_waits: bool,
-    /// Whether it takes no more records than its budget; else it takes whole batches.
+    /// Whether the record budget is a strict limit. Otherwise whole batches are acquired.
     pub is_exact: bool,
-    /// About how many records a range of the answer has.
+    /// Approximate number of records per acquired range in the response.
     pub range_records: i64,
-    /// Of all its slices together.
+    /// The budget shared by all parts of the request.
     pub budget: Budget,
 }
 
-/// The records and bytes that a fetch may still take. A shard takes all of it, and puts back what it has not used.
+/// The records and bytes that a fetch may still acquire. A shard takes the whole budget and returns the
+/// unused part.
 #[derive(Clone, Debug)]
 pub struct Budget(Arc<AtomicU64>);
 
@@ -73,7 +75,7 @@ impl Budget {
     /// The value while a shard holds the budget. No request allows 2^32 - 1 records.
     const HELD: u64 = u64::MAX;
 
-    /// So much.
+    /// Creates a budget of `records` records and `bytes` bytes.
     #[must_use]
     pub fn new(records: u32, bytes: u32) -> Self {
         let budget = Self(Arc::default());
@@ -81,29 +83,29 @@ impl Budget {
         budget
     }
 
-    /// Takes all of it; none while another shard holds it.
+    /// Takes the whole budget. Returns `None` while another shard holds it.
     pub(in crate::shard) fn take(&self) -> Option<(i64, usize)> {
         let both = self.0.swap(Self::HELD, Ordering::AcqRel);
         (both != Self::HELD).then(|| ((both >> 32).cast_signed(), both as u32 as usize))
     }
 
-    /// Only for the shard that holds it.
+    /// Returns the unused budget. Only the shard that holds the budget may call this.
     pub(in crate::shard) fn put_back(&self, records: i64, bytes: usize) {
         self.0.store(records.max(0).cast_unsigned() << 32 | bytes as u64, Ordering::Release);
     }
 }
 
-/// What is counted of the share groups of a shard.
+/// The share group statistics of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShareFigures {
-    /// Pairs of a group and a partition that are in memory.
+    /// Number of windows (pairs of a share group and a partition) in memory.
     pub windows: u64,
-    /// Records that members have now.
+    /// Records currently acquired by members.
     pub locked: u64,
-    /// Records that were handed out, each time.
+    /// Records delivered, including redeliveries.
     pub delivered: u64,
-    /// Records by what members said of them: gap, accept, release, reject, renew.
+    /// Acknowledged records by type: gap, accept, release, reject, renew.
     pub acknowledged: [u64; 5],
-    /// Records that were archived at their limit of deliveries.
+    /// Records that were archived because they reached the delivery limit.
     pub exhausted: u64,
 }

@@ -1,11 +1,14 @@
-//! Share groups on the shard that leads their partitions: who has which records, and the requests that wait for some.
+//! Share groups on the shard that leads their partitions: tracks which member has acquired which records, and
+//! the requests that wait for records.
 //!
-//! A request changes the windows at once, and waits until the share coordinators have committed what it saw
-//! (core/docs/safety.md, rule 32). One write of a window is on its way at a time, and takes all that came before it:
-//! acknowledgements and the fetch that they ride on cost one. A write that fails is sent again, never undone.
+//! A *window* is the delivery state of one share group in one partition. A request modifies the windows
+//! immediately, and then waits until the share coordinators have committed the state that it saw
+//! (core/docs/safety.md, rule 32). Each window has at most one write in flight, which includes all earlier
+//! changes, so a fetch and its piggybacked acknowledgements cost one write. A failed write is retried, never
+//! rolled back.
 //!
-//! `message` is what connections ask, `requests` how that is served, `state` a window and its coordinator, `reading`
-//! the way from the log into an answer.
+//! `message` defines the requests from connections, `requests` serves them, `state` persists a window through
+//! its coordinator, and `reading` reads records from the partition log.
 
 mod message;
 mod reading;
@@ -27,27 +30,29 @@ use crate::coordinator::Name;
 use crate::coordinator::share::{Operation, ShareMessage};
 use crate::metadata::names::SHARE_STATE;
 
-/// Windows on one shard; some hundred bytes each while they rest.
+/// Maximum number of windows per shard. An idle one takes a few hundred bytes.
 const WINDOWS_MAX: usize = 100_000;
-/// Windows that keep a piece of a partition's files for their next fetches.
+/// Maximum number of windows that cache a chunk of a partition's files for their next fetches.
 const PIECES_MAX: usize = 64;
 
 /// The share groups of one shard.
 #[derive(Default)]
 pub(super) struct ShareLeaders {
-    /// By a number that is never used again: timers, jobs and requests name them by it.
+    /// The windows, by a number that is never reused. Timers, jobs and requests refer to a window by this
+    /// number.
     partitions: BTreeMap<u64, SharedPartition>,
     numbers: BTreeMap<(RaftGroupId, Name), u64>,
     pending: BTreeMap<u64, Pending>,
-    /// Partitions to which something has happened in this turn.
+    /// Windows that have pending work in this step.
     busy: BTreeSet<u64>,
-    /// Those that have read from files, the latest last.
+    /// Windows that cache a chunk read from files, most recent last.
     with_piece: VecDeque<u64>,
     figures: ShareFigures,
 }
 
 impl ShareLeaders {
-    /// The number of a group's window in a partition that is led here; its state is asked for if need be.
+    /// Returns the number of a share group's window in a partition that this shard leads. Opens the window if
+    /// needed, which requests its state from the coordinator.
     fn open(
         &mut self,
         context: &mut ShardContext,
@@ -70,14 +75,14 @@ impl ShareLeaders {
         Ok(number)
     }
 
-    /// Forgets a window; who waits for it is told so.
+    /// Closes a window, and fails the requests that wait for it with `error`.
     fn close(&mut self, context: &mut ShardContext, number: u64, error: ErrorCode) {
         let Some(shared) = self.partitions.remove(&number) else { return };
         self.numbers.remove(&(shared.partition, shared.key.group.clone()));
         shared.waiting.iter().for_each(|request| self.window_is_gone(context, *request, &shared, error));
     }
 
-    /// A partition has more records, another start or another leader, or is gone.
+    /// Called when a partition has new records, a new log start or a new leader, or was removed.
     pub(super) fn partition_touched(&mut self, partition: RaftGroupId) {
         if !self.numbers.is_empty() {
             let from = self.numbers.range((partition, Name::default())..);
@@ -85,19 +90,19 @@ impl ShareLeaders {
         }
     }
 
-    /// The shard serves no more.
+    /// Closes all windows, because the shard is shutting down.
     pub(super) fn stop(&mut self, context: &mut ShardContext) {
         self.busy.extend(self.partitions.keys());
         self.run(context);
     }
 
-    /// The time of a window or of a request has come.
+    /// Handles the expired timer of a window or a request.
     pub(super) fn timer_due(&mut self, context: &mut ShardContext, number: u64) {
         self.busy.insert(number);
         self.proceed(context, number, true);
     }
 
-    /// Once a turn: serves who waits for what has happened, and has that stored.
+    /// Serves the requests that wait on changed windows, and persists those windows. Called once per step.
     pub(super) fn run(&mut self, context: &mut ShardContext) {
         while let Some(number) = self.busy.pop_first() {
             let Some(shared) = self.partitions.get_mut(&number) else { continue };
@@ -117,7 +122,7 @@ impl ShareLeaders {
         }
     }
 
-    /// A share coordinator answers a read or a write.
+    /// Handles a share coordinator's response to a read or a write.
     pub(super) fn answered(
         &mut self,
         context: &mut ShardContext,
@@ -133,7 +138,7 @@ impl ShareLeaders {
         }
     }
 
-    /// A read from files, or a search in them, is back.
+    /// Handles a completed file read or file search.
     pub(super) fn job_done(&mut self, context: &mut ShardContext, number: u64, done: FileDone) {
         let Some(shared) = self.partitions.get_mut(&number) else { return };
         self.busy.insert(number);
@@ -151,7 +156,7 @@ impl ShareLeaders {
         }
     }
 
-    /// A group coordinator asks where a partition ends.
+    /// Responds to a group coordinator's request for a partition's high watermark.
     pub(super) fn tell_end(
         context: &mut ShardContext,
         to: NodeId,
@@ -167,7 +172,7 @@ impl ShareLeaders {
         context.answer_share(to, answer);
     }
 
-    /// What the admin endpoint is told.
+    /// Returns the statistics for the admin endpoint.
     pub(super) fn figures(&self) -> ShareFigures {
         let locks =
             self.partitions.values().flat_map(|shared| &shared.window).flat_map(|window| window.locks());
@@ -180,8 +185,8 @@ impl ShareLeaders {
 }
 
 impl ShardContext {
-    /// Sends a question about a share group's state to who can answer it, for the partition `asker`. Where nobody is
-    /// known to, the answer says so.
+    /// Sends a request about a share group's state, on behalf of the partition `asker`, to the node that can
+    /// serve it. If no such node is reachable, responds with an error.
     pub(super) fn ask_share(&mut self, asker: RaftGroupId, mut message: ShareMessage) {
         message.asker = asker.0.cast_signed();
         let key = &message.key;

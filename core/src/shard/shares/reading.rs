@@ -1,7 +1,8 @@
-//! From a partition's log into the answer to a share group's member: which batches, and which of their records.
+//! Reads a partition log for a share group member: selects the batches to return, and the records in them to
+//! acquire.
 //!
-//! Batches are sent whole and without a copy, from the tail or from a piece of the files that a helper thread has
-//! read. Only their headers are looked at.
+//! Batches are sent whole and without copying, from the tail or from a chunk ("piece") of the files that a
+//! helper thread has read. Only their headers are inspected.
 
 use bytes::Bytes;
 use chronik_net::codec::ErrorCode;
@@ -16,38 +17,39 @@ use crate::coordinator::share::window::{Taking, Window};
 use crate::shard::context::ShardContext;
 use crate::shard::{Job, JobOwner};
 
-/// Read from files at a time: for several fetches.
+/// Bytes read from files at a time: enough for several fetches.
 const PIECE_BYTES: usize = 1 << 20;
-/// Looked at in the tail at a time: a fetch may want a single record.
+/// Bytes of the tail inspected at a time. Small, because a fetch may want a single record.
 const STEP_BYTES: usize = 32 << 10;
 
-/// What the files have from one offset and below another.
+/// A chunk of the partition files with the offsets `from..below`.
 pub(super) struct Piece {
     from: i64,
     below: i64,
     data: Bytes,
 }
 
-/// A job on its way.
+/// A file job in flight.
 pub(super) enum Reading {
-    /// A piece from this offset on.
+    /// A read of the chunk that starts at this offset.
     Piece(i64),
-    /// A search by time for the group's start; without a find it is this offset.
+    /// A search by timestamp for the share group's start offset, with the fallback to use if nothing is
+    /// found.
     Start(i64),
 }
 
-/// The batches of one partition in an answer.
+/// The batches of one partition in a response.
 pub(super) struct Load<'a> {
     pub batches: &'a mut Vec<Bytes>,
-    /// For all partitions of the answer.
+    /// Bytes left for all partitions of the response.
     pub bytes_left: &'a mut usize,
-    /// The answer has nothing yet: its first batch may be of any size.
+    /// Whether the response is still empty, in which case a batch of any size is allowed.
     pub is_first: bool,
 }
 
 impl SharedPartition {
-    /// Decides where a group begins that has never read here. That is stored before anybody is answered, so that
-    /// "latest" is not decided again by the next leader.
+    /// Determines the start offset of a share group that has never read this partition. It is persisted
+    /// before any response is sent, so that the next leader does not resolve "latest" again.
     pub fn find_start(&mut self, context: &mut ShardContext) {
         let Some(partition) = context.partitions.get(&self.partition) else { return };
         let (settings, end) = (self.settings(context), partition.high_watermark);
@@ -69,7 +71,8 @@ impl SharedPartition {
         self.window = Some(Window::new(settings, start.0, &[]));
     }
 
-    /// The first offset that could be handed out now, and the first that the group may not see.
+    /// Returns the first offset that could be delivered now, and the end of the offsets visible to the share
+    /// group.
     pub fn next_offset(&self, context: &ShardContext) -> Option<(KafkaOffset, KafkaOffset)> {
         let (window, partition) = (self.window.as_ref()?, context.partitions.get(&self.partition)?);
         let below = if window.settings.reads_committed {
@@ -80,7 +83,7 @@ impl SharedPartition {
         Some((KafkaOffset(window.next_offset()?), below)).filter(|(next, below)| next < below)
     }
 
-    /// How many bytes there are from that offset on, counted up to `enough`.
+    /// Returns the bytes available from the next deliverable offset, counted up to `enough`.
     pub fn bytes_ready(&self, context: &ShardContext, enough: usize) -> usize {
         let Some(((next, below), tail)) = self.next_offset(context).zip(context.driver.tail(self.partition))
         else {
@@ -92,7 +95,7 @@ impl SharedPartition {
         }
     }
 
-    /// Acquires records as far as their batches are at hand. With `may_read` the next ones are fetched from files.
+    /// Acquires records whose batches are in memory. With `may_read`, starts a file read for the next ones.
     pub fn take(
         &mut self,
         context: &mut ShardContext,
@@ -143,7 +146,7 @@ impl SharedPartition {
         }
     }
 
-    /// The batches from an offset on, and up to where they are all that the log has.
+    /// Returns the batches in memory from offset `from`, and the offset up to which they cover the log.
     fn at_hand(
         &mut self,
         context: &mut ShardContext,
@@ -168,7 +171,7 @@ impl SharedPartition {
         None
     }
 
-    /// An error is what the fetches that wait are told.
+    /// Applies the result of a file job. An error must be returned to the waiting fetches.
     pub fn job_done(&mut self, context: &ShardContext, done: FileDone) -> Result<(), ErrorCode> {
         match (self.reading.take(), done) {
             (Some(Reading::Piece(from)), FileDone::Read(Ok(read))) if read.next_offset.0 > from => {
@@ -181,7 +184,7 @@ impl SharedPartition {
                     &[],
                 ));
             }
-            // The log start has passed this place: the next try begins there.
+            // The log start has moved past this offset. The next attempt starts at the new log start.
             (
                 _,
                 FileDone::Read(Err(FilesError::Gone { .. }))

@@ -1,9 +1,10 @@
-//! A ShareFetch or ShareAcknowledge on the shard that leads its partitions.
+//! Serves ShareFetch and ShareAcknowledge on the shard that leads the partitions.
 //!
 //! ```text
-//! acknowledge ─▶ acquire, or wait for records ─▶ decided ─▶ wait until what it saw is committed ─▶ answer
+//! acknowledge ─▶ acquire, or wait for records ─▶ result fixed ─▶ wait until the state it saw is committed ─▶ reply
 //! ```
-//! Invariant: each is answered, at the latest `share.coordinator.write.timeout.ms` after it is decided.
+//! Invariant: every request is answered at most `share.coordinator.write.timeout.ms` after its result is
+//! fixed.
 
 use chronik_net::codec::modern::{Delivery, PartitionLeader};
 use chronik_net::codec::{ErrorCode, Fault};
@@ -18,9 +19,10 @@ use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Call, Reply};
 
-/// So long beyond its time a request without news waits for windows that are being read from their coordinators.
+/// Extra time, beyond its maximum wait, that a request with nothing to return waits for windows that are
+/// still being loaded from their coordinators.
 const OPENING_MS: u64 = 500;
-/// Another shard has the budget of a fetch for a moment: this one looks again after so long.
+/// Retry delay when another shard briefly holds a fetch's budget.
 const BUDGET_MS: u64 = 5;
 
 /// A request that is not answered yet.
@@ -28,7 +30,7 @@ pub(super) struct Pending {
     call: Call,
     holder: Holder,
     rows: Vec<Row>,
-    /// None once it takes no more records.
+    /// The fetch parameters; `None` once the request acquires no more records.
     wish: Option<Wish>,
     wait_ends_ms: u64,
     gives_up_ms: u64,
@@ -38,15 +40,15 @@ pub(super) struct Pending {
 
 struct Row {
     item: ShareItem,
-    /// The number of its window; 0 without one.
+    /// The number of the row's window; 0 if it has none.
     window: u64,
-    /// The version of that which has to be committed.
+    /// The window version that must be committed before the reply.
     rests_on: u64,
     outcome: Delivery,
 }
 
 impl Row {
-    /// Nothing of it counts.
+    /// Fails the row, discarding its results.
     fn fail(&mut self, context: &ShardContext, error: ErrorCode) {
         (self.window, self.rests_on) = (0, 0);
         self.outcome = Delivery::refused(error, self.item.is_fetched, !self.item.acknowledged.is_empty());
@@ -57,7 +59,7 @@ impl Row {
 }
 
 impl ShareLeaders {
-    /// Takes what a connection's shard asks.
+    /// Handles a request from a connection's shard.
     pub(in crate::shard) fn request(
         &mut self,
         context: &mut ShardContext,
@@ -97,7 +99,8 @@ impl ShareLeaders {
         }
         let wait_ends_ms = context.now.mono_ms + wish.as_ref().map_or(0, |wish| wish.max_wait_ms);
         let gives_up_ms = wait_ends_ms + write_timeout_ms(context);
-        // Its turn comes with that of its windows, after those that have waited for longer.
+        // A request with windows is processed when its windows run, after older requests. One without any is
+        // processed immediately.
         let is_alone = rows.iter().all(|row| row.window == 0);
         self.pending.insert(
             number,
@@ -113,12 +116,13 @@ impl ShareLeaders {
         self.busy.insert(row.window);
         shared.waiting.insert(request);
         shared.used_ms = context.now.mono_ms;
-        // Version 1 has the start.
+        // Version 1 holds the start offset.
         row.rests_on = 1;
         if row.item.is_new {
-            // An administrator may have moved the start while the group was empty: a write finds that out.
+            // Force a write, which detects whether an administrator moved the start offset while the share
+            // group was empty.
             shared.window.iter_mut().for_each(Window::touch);
-            // Nobody may be listening for what an older session of the member has asked.
+            // Stop the fetches of the member's older sessions, because nobody may read their responses.
             for other in &shared.waiting {
                 if let Some(older) =
                     self.pending.get_mut(other).filter(|older| older.holder.member == holder.member)
@@ -163,7 +167,7 @@ impl ShareLeaders {
         }
     }
 
-    /// Takes a request as far as it can go. `has_records`: there may be some for it.
+    /// Advances a request as far as possible. `has_records` means that records may be available for it.
     pub(super) fn proceed(&mut self, context: &mut ShardContext, number: u64, has_records: bool) {
         let Some(mut pending) = self.pending.remove(&number) else { return };
         let now_ms = context.now.mono_ms;
@@ -178,7 +182,7 @@ impl ShareLeaders {
         if pending.wish.is_none() {
             pending.gives_up_ms = pending.gives_up_ms.min(now_ms + write_timeout_ms(context));
         }
-        // A partition whose coordinator is away does not hold up the others.
+        // A partition whose coordinator is unavailable must not delay the others.
         let opening_ends_ms = pending.wait_ends_ms + OPENING_MS;
         let waits_for_all =
             now_ms < opening_ends_ms && !pending.rows.iter().any(|row| row.outcome.has_news());
@@ -265,7 +269,8 @@ impl ShareLeaders {
                 take_back(&mut shared.window, &pending.holder, row);
                 self.busy.insert(row.window);
                 if !row.item.acknowledged.is_empty() && row.outcome.acknowledge_fault.is_none() {
-                    let why = "The share coordinator has not answered in time: it may count, or not.";
+                    let why = "The share coordinator did not respond in time. The acknowledgement may or may not \
+                         take effect.";
                     row.outcome.acknowledge_fault = Fault::new(ErrorCode::RequestTimedOut, why);
                 }
             }
@@ -276,7 +281,7 @@ impl ShareLeaders {
         context.reply(pending.call, Reply::Share(pending.rows.into_iter().map(|row| row.outcome).collect()));
     }
 
-    /// What was acknowledged and is committed stays so.
+    /// Fails a request's rows for a closed window. Acknowledgements that are already committed still succeed.
     pub(super) fn window_is_gone(
         &mut self,
         context: &mut ShardContext,
@@ -309,7 +314,7 @@ impl ShareLeaders {
     }
 }
 
-/// What was acquired for a row does not go out.
+/// Returns the records acquired for a row to the window, because they will not be delivered.
 fn take_back(window: &mut Option<Window>, holder: &Holder, row: &mut Row) {
     row.outcome.records.0.clear();
     let acquired = std::mem::take(&mut row.outcome.acquired);

@@ -1,7 +1,8 @@
-//! One share group in one partition that is led here: its window, and the way of that to its share coordinator.
+//! One share group in one partition that this shard leads: its window, and the reads and writes that persist
+//! the window through its share coordinator.
 //!
-//! Invariants: one question is on its way at a time, and is repeated unchanged until it has a final answer; the window
-//! is given up with the term in which it was read.
+//! Invariants: at most one coordinator request is in flight, and it is repeated unchanged until it gets a
+//! final response. The window is discarded when the term in which it was loaded ends.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +17,12 @@ use crate::coordinator::share::{Operation, ShareKey, ShareMessage, ShareState};
 use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 
-/// A question that was refused waits so much longer each time, up to ten times that: as one without an answer.
+/// Back-off increment after each rejected request. The back-off grows to ten times this value, which is also
+/// the timeout for a request without a response.
 const AGAIN_MS: u64 = 50;
-/// A window that nobody has asked for for so long leaves the memory.
+/// Time after which an unused window is evicted from memory.
 const IDLE_MS: u64 = 60_000;
-/// The same of one that its coordinator has not told yet.
+/// Time after which an unused window is evicted if its state has not been loaded from the coordinator yet.
 const UNREAD_IDLE_MS: u64 = 2_000;
 
 pub(super) struct SharedPartition {
@@ -28,25 +30,25 @@ pub(super) struct SharedPartition {
     pub partition: RaftGroupId,
     pub key: ShareKey,
     term: Term,
-    /// What the coordinator has, without its runs; none until it has said so.
+    /// The state stored at the coordinator, without its runs; `None` until it has been read.
     stored: Option<ShareState>,
-    /// None until its start is known.
+    /// The window; `None` until its start offset is known.
     pub window: Option<Window>,
     /// The newest version of the window that is committed.
     pub durable: u64,
     asked: Option<Question>,
-    /// The requests that name it, oldest first.
+    /// The pending requests for this window, oldest first.
     pub waiting: BTreeSet<u64>,
     pub used_ms: u64,
     timer_ms: u64,
     pub piece: Option<Piece>,
-    /// What a helper thread does for it.
+    /// The file job that a helper thread is running for this window.
     pub reading: Option<Reading>,
 }
 
 struct Question {
     message: ShareMessage,
-    /// Of the window that it writes.
+    /// The window version that the request writes.
     version: u64,
     again_ms: u64,
     refusals: u64,
@@ -94,8 +96,10 @@ impl SharedPartition {
         context.snapshot.groups.settings(&self.key.group).share
     }
 
-    /// ORDER: before each use of the window, so that nothing is acknowledged by a lock that has ended, however long
-    /// this process has slept.
+    /// Brings the window up to date with its settings, the log start and expired locks.
+    ///
+    /// ORDER: call before each use of the window, so that no record is acknowledged under an expired lock,
+    /// even if the process was suspended.
     pub fn catch_up(&mut self, context: &mut ShardContext) {
         if self.window.is_none()
             && self.stored.is_some()
@@ -114,7 +118,7 @@ impl SharedPartition {
         window.release(|_, until_ms| until_ms <= context.now.mono_ms);
     }
 
-    /// Asks the coordinator what is to be asked, and sets the timer.
+    /// Sends the next read or write to the coordinator if one is due, and sets the timer.
     pub fn store(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         if self.asked.is_none() {
@@ -149,14 +153,15 @@ impl SharedPartition {
                 (Operation::Write, window.stored(stored, context.now.wall_ms), window.version())
             }
         };
-        // With the term: a shard's numbers begin again when its node does.
+        // Include the term, because a shard's numbers restart when its node restarts.
         let number = ((self.term.0 << 44) ^ context.number()).cast_signed();
         let message =
             ShareMessage { number, operation, key: self.key.clone(), state, ..ShareMessage::default() };
         Some(Question { message, version, again_ms: 0, refusals: 0 })
     }
 
-    /// Takes the coordinator's answer. An error is what clients are told of a window that is to be given up.
+    /// Handles the coordinator's response. On an error, the caller must close the window and return the error
+    /// to clients.
     pub fn answered(&mut self, context: &ShardContext, answer: ShareMessage) -> Result<(), ErrorCode> {
         let Some(asked) = self.asked.as_mut().filter(|asked| asked.message.number == answer.number) else {
             return Ok(());

@@ -1,18 +1,18 @@
-//! Compaction of the partitions of compacted topics: which one, when, and how fast. The rounds themselves are
-//! `wal`'s ([`Compaction`]); each replica has its own.
+//! Schedules compaction: which partition, when, and at what rate. The `wal` crate implements the rounds
+//! ([`Compaction`]). Each replica compacts independently.
 //!
 //! ```text
-//! every second: the dirtiest log that is dirty enough ─▶ a round: one step after the other, a job each
-//!    ─▶ new segments take the place of old ones ─▶ the leader hears how far this replica is
-//!    ─▶ CompactedTo, committed: every replica is as far, tombstones below may go
+//! every second: the dirtiest eligible log ─▶ a round: a sequence of steps, one job each
+//!    ─▶ new segments replace old ones ─▶ this replica reports its compacted offset to the leader
+//!    ─▶ CompactedTo is committed: every replica has reached the offset, so tombstones below it may be removed
 //! ```
 //!
 //! Invariants:
-//! - One round at a time on a shard, and so one table of keys.
-//! - Only segments that no start reads again are replaced: older than the one that the durable checkpoint
-//!   names.
-//! - A tombstone goes only below what a committed [`EntryKind::CompactedTo`] says: then no replica has a
-//!   value that it deletes, nor can a later one get it from another.
+//! - A shard runs one round at a time, and so needs only one table of keys.
+//! - Only segments that recovery never reads are replaced: those older than the segment in the durable
+//!   checkpoint.
+//! - A tombstone is removed only below the offset of a committed [`EntryKind::CompactedTo`]. By then no
+//!   replica has a value that the tombstone deletes, so no new replica can copy one either.
 
 use std::collections::BTreeMap;
 
@@ -32,26 +32,27 @@ use crate::shard::message::{PeerMessage, PeerOut};
 use crate::shard::partition::Partition;
 use crate::shard::{Job, JobOwner};
 
-/// Memory for keys at least: with less a large log takes many rounds.
+/// Minimum memory for keys. With less, a large log takes many rounds.
 const KEYS_BYTES_MIN: u64 = 1 << 20;
 
-/// What this shard compacts, and what it knows of other replicas.
+/// This shard's compaction state, and the progress of other replicas.
 #[derive(Debug, Default)]
 pub(super) struct Compactor {
     round: Option<Round>,
-    /// When logs are looked at next (monotonic ms).
+    /// When the logs are checked next (monotonic ms).
     look_at_ms: u64,
-    /// Where the segment begins that the durable checkpoint names, by group.
+    /// The base offset of the segment in the durable checkpoint, by Raft group.
     checkpoint: BTreeMap<RaftGroupId, KafkaOffset>,
-    /// The same for a checkpoint that is on its way to the disk.
+    /// The base offsets of a checkpoint that is not durable yet, and its WAL write.
     next_checkpoint: Option<(TurnNumber, BTreeMap<RaftGroupId, KafkaOffset>)>,
     /// Partitions with a batch that cannot be compacted, and their bytes.
     uncompactable: BTreeMap<RaftGroupId, u64>,
-    /// Where this shard leads: how far other replicas are compacted, as told in a term.
+    /// For partitions that this shard leads: each other replica's compacted offset, and the term in which it
+    /// was reported.
     others: BTreeMap<(RaftGroupId, PeerId), (Term, KafkaOffset)>,
-    /// What was proposed last, and in which term.
+    /// The last proposed `CompactedTo` offset and its term, by Raft group.
     proposed: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
-    /// What the leader of a term was told last.
+    /// The last compacted offset reported to the leader and that leader's term, by Raft group.
     told: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
 }
 
@@ -59,8 +60,8 @@ pub(super) struct Compactor {
 struct Round {
     group: RaftGroupId,
     state: State,
-    /// When the last step ended (monotonic ms), and how many bytes it had read: the next one waits for its
-    /// share of the rate.
+    /// When the last step ended (monotonic ms), and how many bytes it read. The rate limit delays the next
+    /// step accordingly.
     last_step: (u64, usize),
 }
 
@@ -68,16 +69,16 @@ struct Round {
 enum State {
     /// The next step may begin when the rate allows it.
     Rests(Box<Compaction>),
-    /// A step is being done.
+    /// A step is running.
     Steps,
-    /// A segment waits until no other job changes the partition's files.
+    /// A new segment waits until no other job modifies the partition's files.
     HasSegment(Box<Compaction>, Box<Replacement>),
-    /// It takes the place of others, up to this entry.
+    /// The new segment is replacing the old ones, up to this entry.
     Replaces(Box<Compaction>, RaftIndex),
 }
 
 impl Compactor {
-    /// A checkpoint is written with this turn.
+    /// Records a checkpoint that is part of WAL write `turn`.
     pub(super) fn checkpoint_written(&mut self, turn: TurnNumber, points: &[(RaftGroupId, FlushPoint)]) {
         let bases = points.iter().map(|(group, point)| (*group, point.segment_base)).collect();
         self.next_checkpoint = Some((turn, bases));
@@ -89,14 +90,14 @@ impl Compactor {
         }
     }
 
-    /// Whether a job reads the group's files for a round.
+    /// Returns whether a compaction job is reading the Raft group's files.
     pub(super) fn is_reading(&self, group: RaftGroupId) -> bool {
         self.round.as_ref().is_some_and(|round| round.group == group && matches!(round.state, State::Steps))
     }
 }
 
 impl Storage {
-    /// Looks for something to compact, now and then.
+    /// Periodically looks for a partition to compact.
     pub(super) fn look_for_compaction(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let is_wanted = context.config.log_cleaner_enable && context.snapshot.compacts;
@@ -187,7 +188,7 @@ impl Storage {
         }
     }
 
-    /// Does what the round can do now. A stop does not wait for it.
+    /// Advances the current round. A shutdown does not wait for it.
     pub(crate) fn proceed_compaction(&mut self, context: &mut ShardContext) {
         let due_ms = self.compaction_due_ms(context);
         let Some(Round { group, state, last_step }) = self.compactor.round.take_if(|_| context.serves())
@@ -209,7 +210,7 @@ impl Storage {
                         self.start_file_job(context, group, job);
                         State::Replaces(round, last_index)
                     }
-                    // Retention has taken what it was made from.
+                    // Retention has deleted the segments that the new one was built from.
                     Err(discard) => return context.start_job(JobOwner::Deleted, Job::File(*discard)),
                 }
             }
@@ -227,7 +228,7 @@ impl Storage {
         context.serves().then_some(ended_ms.saturating_add(share_ms))
     }
 
-    /// A step of the round has ended.
+    /// Handles a finished step of the round.
     pub(crate) fn compaction_stepped(
         &mut self,
         context: &mut ShardContext,
@@ -262,7 +263,8 @@ impl Storage {
         self.proceed_compaction(context);
     }
 
-    /// Segments of the group were replaced. What is in memory of them is as it was before.
+    /// Handles replaced segments. Evicts their entries from the tail, which still holds the uncompacted
+    /// versions.
     pub(super) fn segments_replaced(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if let Some(round) = self.compactor.round.take_if(|round| round.group == group)
             && let State::Replaces(compaction, last_index) = round.state
@@ -278,7 +280,7 @@ impl Storage {
             FilesError::Fatal { .. } => context.fail(format!("compacting group {group}: {error}")),
             FilesError::Gone { .. } => {}
             FilesError::NoSpace { .. } => {
-                tracing::warn!(group = group.0, "no space to compact a partition: it is tried again");
+                tracing::warn!(group = group.0, "not enough disk space to compact a partition; retrying later");
                 self.compactor.look_at_ms = retry_at_ms;
             }
             error if error.lacks_descriptor() => self.compactor.look_at_ms = retry_at_ms,
@@ -288,7 +290,7 @@ impl Storage {
                     topic = &*partition.name.topic,
                     partition = partition.name.index,
                     %error,
-                    "this partition is not compacted any more, until the node is started again"
+                    "compaction of this partition failed and is disabled until the node restarts"
                 );
                 self.compactor.uncompactable.insert(group, partition.files.bytes());
                 self.count_uncompactable(context);
@@ -302,7 +304,7 @@ impl Storage {
         context.metrics.uncompactable_bytes.set(bytes);
     }
 
-    /// The partition is gone from this shard.
+    /// Drops the compaction state of a partition that was removed from this shard.
     pub(super) fn forget_compaction(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         self.compactor.others.retain(|(other, _), _| *other != group);
         self.compactor.proposed.remove(&group);
@@ -314,7 +316,7 @@ impl Storage {
         if self.compactor.uncompactable.remove(&group).is_some() {
             self.count_uncompactable(context);
         }
-        // A step under way comes to its end first: it reads the files.
+        // A running step must finish first, because it reads the files.
         let is_steps = |round: &Round| matches!(round.state, State::Steps);
         let round = self.compactor.round.take_if(|round| round.group == group && !is_steps(round));
         match round.map(|round| round.state) {
@@ -325,9 +327,10 @@ impl Storage {
         }
     }
 
-    // --- how far all replicas are
+    // --- compaction progress across replicas
 
-    /// Tells the leader how far this replica is compacted, if tombstones wait for that.
+    /// Reports this replica's compacted offset to the leader, if it is beyond the offset that all replicas
+    /// have reached.
     fn tell_compacted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
         let up_to = partition.files.compacted_to();
@@ -350,12 +353,13 @@ impl Storage {
         }
     }
 
-    /// A node can be reached again: what it was told before may not have come there.
+    /// Causes the compacted offsets to be reported again. Called when a node becomes reachable, because
+    /// earlier reports may have been lost.
     pub(crate) fn tell_compacted_again(&mut self) {
         self.compactor.told.clear();
     }
 
-    /// A replica that follows this one is compacted up to an offset.
+    /// Handles a follower's report of its compacted offset.
     pub(crate) fn compacted_elsewhere(
         &mut self,
         context: &mut ShardContext,
@@ -373,7 +377,7 @@ impl Storage {
         }
     }
 
-    /// Proposes how far every replica is compacted, those that are being filled included.
+    /// Proposes the offset up to which every replica, including learners, is compacted.
     fn propose_compacted(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) {
         let (Some(partition), Some(members), Some(state)) = (
             context.partitions.get(&group),
@@ -402,15 +406,15 @@ impl Storage {
     }
 }
 
-/// Removes what a round has written that will not count.
+/// Deletes the unused output of an abandoned round.
 fn abandon(context: &mut ShardContext, round: Compaction) {
     if let Some(discard) = round.abandon() {
         context.start_job(JobOwner::Deleted, Job::File(discard));
     }
 }
 
-/// How much of a log is dirty, if that is enough for a round (`min.cleanable.dirty.ratio`), or if some of it
-/// has waited for long enough (`max.compaction.lag.ms`).
+/// Returns the dirty ratio of a log if compaction is due: the ratio exceeds `min.cleanable.dirty.ratio`, or
+/// dirty records are older than `max.compaction.lag.ms`.
 fn dirty_share(partition: &Partition, found: &Compactable, wall_ms: i64) -> Option<f64> {
     if found.dirty_bytes == 0 {
         return None;

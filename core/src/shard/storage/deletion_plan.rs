@@ -1,75 +1,76 @@
-//! Which of a partition's files go, and when. Pure.
+//! Decides which of a partition's files are deleted, and when. Does no I/O.
 //!
 //! ```text
-//!   the log start moves ──▶ a turn with it is on its way ──▶ it is durable ──▶ the drop is ready ──▶ it runs ──▶ it is done
-//!   a log goes on elsewhere: its files are held from the first step to the last, nothing is written to them
+//!   the log start moves ──▶ its WAL write is in flight ──▶ durable ──▶ the deletion is ready ──▶ running ──▶ done
+//!   a log is reset to a new start: its files are held (not written to) from the first step to the last
 //! ```
 //!
-//! ORDER: files go up to where the durable state says that they begin, no further: a start that finds fewer
-//! entries than that takes it for damage.
+//! ORDER: files are deleted only up to the log start in the durable state. If recovery found fewer entries
+//! than that state implies, it would report corruption.
 //!
-//! Invariant: files are held until they have been dropped for the **newest** place that the log goes on from.
-//! More than one may be on the way: a follower whose disk is slow gets a new image of the metadata while it
-//! drops its files for the one before. Were the files written in between, what is written would leave the
-//! tail, the WAL perhaps, and then the files as well.
+//! Invariant: files are held until the deletion for the **newest** reset is done. Several resets can be
+//! pending: a follower with a slow disk may receive a new metadata image while it deletes its files for the
+//! previous one. Entries written to the files in between would be evicted from the tail, and possibly the
+//! WAL, and then be deleted with the files.
 
 use std::collections::BTreeMap;
 
 use chronik_wal::entry::LogStart;
 use chronik_wal::types::{RaftGroupId, RaftIndex, TurnNumber};
 
-/// What to drop from a partition's files.
+/// The part of a partition's files to delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Deletion {
     /// The segments wholly below this log start, which is durable.
     Below(LogStart),
-    /// Everything: the log goes on at this start.
+    /// All files: the log is reset to this start.
     All(LogStart),
 }
 
-/// What is to be deleted of a shard's partitions.
+/// The pending deletions of a shard's partitions.
 #[derive(Debug, Default)]
 pub(super) struct DeletionPlan {
-    /// Log starts that become durable with a turn; then files may go.
+    /// Deletions that wait for the WAL write that makes their log start durable.
     by_turn: BTreeMap<TurnNumber, Vec<(RaftGroupId, Deletion)>>,
-    /// What may be deleted now.
+    /// Deletions that may start now.
     ready: BTreeMap<RaftGroupId, Deletion>,
-    /// What is being deleted.
+    /// Deletions in progress.
     running: BTreeMap<RaftGroupId, Deletion>,
-    /// Partitions whose files begin anew, and the newest index that they begin after: not written until then.
+    /// Partitions whose files are about to be reset, with the index of the newest reset. Their files are not
+    /// written until it is done.
     held: BTreeMap<RaftGroupId, RaftIndex>,
 }
 
 impl DeletionPlan {
-    /// The group's log goes on after `begins`: its files are obsolete from now on.
+    /// Holds a Raft group's files, which are obsolete because its log is reset to continue after `begins`.
     pub(super) fn hold(&mut self, group: RaftGroupId, begins: RaftIndex) {
         let newest = self.held.entry(group).or_default();
         *newest = begins.max(*newest);
     }
 
-    /// Whether the group's files are about to begin anew.
+    /// Returns whether the Raft group's files are about to be reset.
     pub(super) fn is_held(&self, group: RaftGroupId) -> bool {
         self.held.contains_key(&group)
     }
 
-    /// Whether the group's files may not be written now.
+    /// Returns whether a pending deletion blocks writes to the Raft group's files.
     pub(super) fn is_in_the_way(&self, group: RaftGroupId) -> bool {
         self.is_held(group) || self.ready.contains_key(&group)
     }
 
-    /// Files may go once `turn` is durable.
+    /// Schedules a deletion for when WAL write `turn` is durable.
     pub(super) fn after(&mut self, turn: TurnNumber, group: RaftGroupId, drop: Deletion) {
         self.by_turn.entry(turn).or_default().push((group, drop));
     }
 
-    /// Files may go at once.
+    /// Schedules a deletion that may start immediately.
     pub(super) fn now(&mut self, group: RaftGroupId, drop: Deletion) {
         if self.is_wanted(group, drop) {
             self.ready.insert(group, drop);
         }
     }
 
-    /// Turns up to this one are durable.
+    /// Makes the deletions ready that waited for WAL writes up to `turn`.
     pub(super) fn durable(&mut self, turn: TurnNumber) {
         while let Some(entry) = self.by_turn.first_entry()
             && *entry.key() <= turn
@@ -78,24 +79,24 @@ impl DeletionPlan {
         }
     }
 
-    /// Groups whose files may go.
+    /// Returns the Raft groups that have a deletion ready.
     pub(super) fn ready(&self) -> Vec<RaftGroupId> {
         self.ready.keys().copied().collect()
     }
 
-    /// What to drop of the group's files now.
+    /// Takes the Raft group's ready deletion.
     pub(super) fn take(&mut self, group: RaftGroupId) -> Option<Deletion> {
         let drop = self.ready.remove(&group)?;
         self.is_wanted(group, drop).then_some(drop)
     }
 
-    /// What was taken runs.
+    /// Records that a deletion has started.
     pub(super) fn runs(&mut self, group: RaftGroupId, drop: Deletion) {
         self.running.insert(group, drop);
     }
 
-    /// What ran for the group is done. True when its files have begun anew with that, and may be written
-    /// again.
+    /// Records that the Raft group's deletion has finished. Returns true if that completed a reset, so the
+    /// files may be written again.
     pub(super) fn done(&mut self, group: RaftGroupId) -> bool {
         let Some(Deletion::All(start)) = self.running.remove(&group) else { return false };
         let ends = self.held.get(&group).is_some_and(|newest| *newest <= start.index);
@@ -105,7 +106,7 @@ impl DeletionPlan {
         ends
     }
 
-    /// What ran for the group has changed nothing: it is to be done again.
+    /// Reschedules the Raft group's deletion, which failed without changing anything.
     pub(super) fn failed(&mut self, group: RaftGroupId) {
         if let Some(drop) = self.running.remove(&group)
             && !self.ready.contains_key(&group)
@@ -114,7 +115,8 @@ impl DeletionPlan {
         }
     }
 
-    /// The partition is gone. Its like may come back under the same id, with files of its own.
+    /// Drops all state of a removed replica. A new replica of the same Raft group may be created later, with
+    /// its own files.
     pub(super) fn forget(&mut self, group: RaftGroupId) {
         self.ready.remove(&group);
         self.running.remove(&group);
@@ -122,7 +124,7 @@ impl DeletionPlan {
         self.by_turn.values_mut().for_each(|drops| drops.retain(|(other, _)| *other != group));
     }
 
-    /// While files are held, nothing short of what they are held for is worth doing.
+    /// While files are held, only the deletion for the newest reset is worth running.
     fn is_wanted(&self, group: RaftGroupId, drop: Deletion) -> bool {
         self.held.get(&group).is_none_or(|newest| match drop {
             Deletion::Below(_) => false,
@@ -149,7 +151,7 @@ mod tests {
         Deletion::Below(start(index))
     }
 
-    /// Runs what is ready; gives what it was.
+    /// Starts the ready deletion and returns it.
     fn begin(drops: &mut DeletionPlan) -> Option<Deletion> {
         let drop = drops.take(GROUP)?;
         drops.runs(GROUP, drop);
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_before_its_turn_is_durable() {
+    fn nothing_is_deleted_before_its_wal_write_is_durable() {
         let mut drops = DeletionPlan::default();
         drops.after(TurnNumber(3), GROUP, below(5));
         drops.durable(TurnNumber(2));
@@ -174,7 +176,7 @@ mod tests {
         drops.durable(TurnNumber(1));
         assert_eq!(begin(&mut drops), Some(all(12)));
         drops.hold(GROUP, RaftIndex(22));
-        assert!(!drops.done(GROUP), "another one is to come");
+        assert!(!drops.done(GROUP), "another reset is pending");
         assert!(drops.is_held(GROUP) && drops.is_in_the_way(GROUP));
         drops.after(TurnNumber(2), GROUP, all(22));
         drops.durable(TurnNumber(2));
@@ -184,21 +186,21 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_reset_takes_with_it_is_not_done_before() {
+    fn deletions_superseded_by_a_newer_reset_are_skipped() {
         let mut drops = DeletionPlan::default();
         drops.now(GROUP, below(3));
         drops.hold(GROUP, RaftIndex(12));
-        assert_eq!(drops.take(GROUP), None, "all of it goes");
+        assert_eq!(drops.take(GROUP), None, "the reset deletes all files");
         drops.now(GROUP, all(12));
         drops.hold(GROUP, RaftIndex(22));
         assert_eq!(drops.take(GROUP), None, "it is out of date");
         drops.now(GROUP, all(22));
         drops.now(GROUP, below(22));
-        assert_eq!(drops.take(GROUP), Some(all(22)), "a drop of less does not take its place");
+        assert_eq!(drops.take(GROUP), Some(all(22)), "a smaller deletion does not replace the reset");
     }
 
     #[test]
-    fn what_failed_is_done_again_as_far_as_it_is_durable() {
+    fn failed_deletion_is_retried_up_to_the_durable_log_start() {
         let mut drops = DeletionPlan::default();
         drops.now(GROUP, below(3));
         assert_eq!(begin(&mut drops), Some(below(3)));

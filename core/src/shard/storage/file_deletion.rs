@@ -1,9 +1,9 @@
-//! Deletes partition files: segments below the log start, all files of a log that goes on elsewhere, all
-//! files of a removed replica.
+//! Deletes partition files: segments below the log start, all files of a log that is reset, and all files of
+//! a removed replica.
 //!
-//! The group's durable state says so first, then files are deleted (`deletion_plan.rs`). Two logs go on
-//! elsewhere: the metadata log at a new image, and a follower's log at a snapshot. Every other log loses
-//! whole segments, as far as its log start has passed them.
+//! Files are deleted only after the Raft group's durable state reflects the deletion (`deletion_plan.rs`). A
+//! log is reset in two cases: the metadata log at a new image, and a follower's log at a Raft snapshot.
+//! Otherwise only whole segments below the log start are deleted.
 
 use chronik_raft::driver::{Compacted, Installed};
 use chronik_wal::entry::LogStart;
@@ -18,8 +18,9 @@ use crate::shard::partition::Partition;
 use crate::shard::{Job, JobOwner};
 
 impl Storage {
-    /// The log of a partition starts at `offset` now. Raft's log start follows as far as whole segments can
-    /// be deleted; the offset itself is kept in the group's state, so that it outlives the entry that set it.
+    /// Handles a partition's log start moving to `offset`. Raft's log start follows as far as whole segments
+    /// can be deleted. The offset itself is stored in the Raft group's state, so that it outlives the entry
+    /// that set it.
     pub(crate) fn log_start_moved(
         &self,
         context: &mut ShardContext,
@@ -33,7 +34,7 @@ impl Storage {
         context.driver.compact_to(group, start, producers);
     }
 
-    /// An image takes the place of the metadata log before the entry at `at`, which starts at `offset`.
+    /// Replaces the metadata log before the entry at `at`, whose offset is `offset`, with an image.
     pub(crate) fn metadata_image_made(
         &mut self,
         context: &mut ShardContext,
@@ -49,17 +50,17 @@ impl Storage {
         context.driver.compact_to(group, start, image.into());
     }
 
-    /// A snapshot took the place of a replica's whole log.
+    /// Handles a Raft snapshot that replaced a replica's entire log.
     ///
-    /// ORDER: the files are obsolete at once, but they are deleted only when the turn that says so is
-    /// durable.
+    /// ORDER: the files are obsolete immediately, but are deleted only when the WAL write that records the
+    /// snapshot is durable.
     pub(crate) fn snapshot_installed(&mut self, installed: &Installed) {
         let Installed { group, log_start, turn, .. } = installed;
         self.deletions.hold(*group, log_start.index);
         self.deletions.after(*turn, *group, Deletion::All(*log_start));
     }
 
-    /// The group's state with a new log start is on its way to the disk.
+    /// Schedules the deletion for a new log start that was just added to a WAL write.
     pub(crate) fn log_start_written(&mut self, compacted: &Compacted) {
         let deletion = match compacted.group {
             RaftGroupId::METADATA => Deletion::All(compacted.log_start),
@@ -68,20 +69,20 @@ impl Storage {
         self.deletions.after(compacted.turn, compacted.group, deletion);
     }
 
-    /// A WAL turn is durable, and with it the log starts in it.
+    /// Handles a durable WAL write, whose log starts are now durable too.
     pub(crate) fn turn_durable(&mut self, context: &mut ShardContext, turn: TurnNumber) {
         self.deletions.durable(turn);
         self.compactor.turn_durable(turn);
         self.release_grounds(context, turn);
     }
 
-    /// Whether all files of the group are about to be deleted, because its log goes on elsewhere.
+    /// Returns whether all files of the Raft group are about to be deleted because its log is reset.
     pub(crate) fn begins_anew(&self, group: RaftGroupId) -> bool {
         self.deletions.is_held(group)
     }
 
-    /// A segment that was still growing when the log start passed it can be deleted once it is closed: the
-    /// durable log start moves on, and the files follow.
+    /// Deletes segments that were still active when the log start passed them and have since been closed.
+    /// This advances the durable log start, and the deletion follows.
     pub(super) fn delete_closed_segments(&self, context: &mut ShardContext, group: RaftGroupId) {
         if let Some(start) = self.new_file_start(context, group)
             && let (Some(begins), Some(partition)) =
@@ -93,8 +94,7 @@ impl Storage {
         }
     }
 
-    /// At a start: a crash may have come between the durable log start and the deletion of the segments below
-    /// it.
+    /// Finishes, at startup, a deletion that a crash interrupted after the log start became durable.
     pub(crate) fn delete_leftovers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let begins = context.driver.log_start(group).unwrap_or_default();
         match self.new_file_start(context, group) {
@@ -104,8 +104,8 @@ impl Storage {
         }
     }
 
-    /// Where the files would begin if everything below the log start were deleted. None while the log is to
-    /// go on elsewhere, above all of its files.
+    /// Returns where the files would begin if everything below the log start were deleted, or `None` while
+    /// the log is about to be reset.
     fn new_file_start(&self, context: &ShardContext, group: RaftGroupId) -> Option<LogStart> {
         if group == RaftGroupId::METADATA || self.deletions.is_held(group) {
             return None;
@@ -114,7 +114,7 @@ impl Storage {
         partition.files.drop_point(partition.log_start)
     }
 
-    /// Starts the deletion that is ready for the group, unless another job works on its files.
+    /// Starts the Raft group's ready deletion, unless another job is using its files.
     pub(super) fn start_deletion(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if !self.may_start(context, group) {
             return;
@@ -135,7 +135,7 @@ impl Storage {
         }
     }
 
-    /// Segments are deleted.
+    /// Handles a finished deletion of segments.
     pub(super) fn segments_deleted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if self.deletions.done(group) {
             self.grounds.forget(group);
@@ -145,12 +145,13 @@ impl Storage {
 
     // --- all files of a replica
 
-    /// Whether the files of an earlier replica of the group are still there: a new one has to wait.
+    /// Returns whether files of an earlier replica of the Raft group still exist. A new replica must wait
+    /// until they are deleted.
     pub(crate) fn is_being_removed(&self, group: RaftGroupId) -> bool {
         self.removed.contains_key(&group)
     }
 
-    /// A replica is no longer here: deletes its files.
+    /// Deletes the files of a removed replica.
     pub(crate) fn delete_replica(
         &mut self,
         context: &mut ShardContext,
@@ -166,7 +167,7 @@ impl Storage {
         self.delete_unused_files(context, group);
     }
 
-    /// Deletes the files of a replica that was damaged and not served.
+    /// Deletes the files of a corrupt replica that was not served.
     pub(crate) fn delete_damaged_replica(
         &mut self,
         context: &mut ShardContext,
@@ -190,8 +191,8 @@ impl Storage {
         }
     }
 
-    /// A step of deleting a removed replica has ended. When it was the last one, gives the partition's topic
-    /// and number: a new replica of it may begin here now.
+    /// Handles a finished step of deleting a removed replica. After the last step, returns the topic id and
+    /// partition index, for which a new replica may now be created.
     pub(crate) fn removed_files_done(
         &mut self,
         context: &mut ShardContext,
@@ -208,10 +209,10 @@ impl Storage {
     }
 }
 
-/// A step of deleting files has ended.
+/// Handles the result of a file deletion step.
 pub(crate) fn files_deleted(context: &mut ShardContext, done: FileDone) {
     match done {
-        // A topic of the same name could never write its files.
+        // Fatal, because a topic of the same name could never write its files.
         FileDone::Moved(Err(error)) => context.fail(format!("files of a deleted partition: {error}")),
         FileDone::Unlinked(Err(error @ FilesError::Fatal { .. })) => {
             context.fail(format!("segment pool: {error}"))

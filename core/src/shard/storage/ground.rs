@@ -1,11 +1,11 @@
-//! Which partitions get ground: the open end of their file, where large batches go directly
-//! (core/docs/large-batches.md).
+//! Decides which partitions get a direct-write region ("ground"): preallocated space at the end of the active
+//! segment, to which large batches are written directly (core/docs/large-batches.md).
 //!
 //! ```text
-//! large batches are written behind ─▶ file synced ─▶ checkpoint names its segment ─▶ blocks allocated ─▶ ground
+//! large batches are written behind ─▶ file synced ─▶ segment is in a checkpoint ─▶ blocks allocated ─▶ direct-write region
 //! ```
-//! Each step is taken when the one before has ended and no other job works on the files. A new segment begins
-//! with the first step again. The same partitions begin their segments in files from the segment pool.
+//! Each step starts when the previous one has finished and no other job is using the files. A new segment
+//! starts again at the first step. The same partitions create their segments from files in the segment pool.
 
 use std::collections::BTreeMap;
 
@@ -19,24 +19,24 @@ use crate::shard::context::ShardContext;
 use crate::shard::topics::roll_policy;
 use crate::shard::{Job, JobOwner};
 
-/// A partition without large batches for so long gives back what was allocated for them.
+/// Time without large batches after which a partition releases its preallocated space.
 const IDLE_MS: u64 = 30_000;
 
-/// Preallocation begins with this much, and grows with the large batches that the partition gets.
+/// Initial preallocation size. It grows with the bytes of large batches that the partition receives.
 const AHEAD_FIRST_BYTES: u64 = 4 << 20;
 
-/// All preallocation of a shard takes at most this part of its spare disk space.
+/// A shard's total preallocation is at most its spare disk space divided by this number.
 const SPARE_PART: u64 = 4;
 
-/// The partitions that large batches come to.
+/// The direct-write state of the partitions that receive large batches.
 #[derive(Debug, Default)]
 pub(super) struct Grounds {
     wanted: BTreeMap<RaftGroupId, Wanted>,
-    /// The files of removed replicas that a turn may still write to, until this one is durable.
+    /// Removed replicas whose files may still receive direct writes, until the given WAL write is durable.
     in_use: BTreeMap<RaftGroupId, TurnNumber>,
-    /// Bytes placed since files were last asked to be synced for a checkpoint.
+    /// Bytes written directly since file syncs were last requested for a checkpoint.
     placed_bytes: u64,
-    /// What is to be synced before that checkpoint.
+    /// The file syncs that the next checkpoint waits for: each Raft group with the index to reach.
     awaited: Vec<(RaftGroupId, RaftIndex)>,
     /// When a large batch of any partition was last written behind (monotonic ms).
     large_at_ms: Option<u64>,
@@ -44,7 +44,7 @@ pub(super) struct Grounds {
 
 #[derive(Debug, Default)]
 struct Wanted {
-    /// The first checkpoint that names the segment, and the turn that it is written with.
+    /// The first checkpoint that includes the active segment, and its WAL write.
     checkpoint: Option<(TurnNumber, FlushPoint)>,
     /// When a large batch was last written behind (monotonic ms).
     large_at_ms: u64,
@@ -53,7 +53,7 @@ struct Wanted {
 }
 
 impl Grounds {
-    /// A checkpoint is written with this turn.
+    /// Records a checkpoint that is part of WAL write `turn`.
     pub(super) fn checkpoint_written(&mut self, turn: TurnNumber, points: &[(RaftGroupId, FlushPoint)]) {
         if self.wanted.is_empty() {
             return;
@@ -62,32 +62,32 @@ impl Grounds {
             if let Some(wanted) = self.wanted.get_mut(group)
                 && wanted.checkpoint.is_none_or(|(_, known)| known.segment_base != point.segment_base)
             {
-                // One without a batch names no file.
+                // A flush point without any batch does not refer to a file.
                 wanted.checkpoint = (point.position > 0).then_some((turn, *point));
             }
         }
     }
 
-    /// The group's files begin anew: no checkpoint names them, not even one that names a segment of the same
-    /// offset.
+    /// Drops the state of a Raft group whose files were reset. No earlier checkpoint covers the new files,
+    /// even if it has a segment with the same base offset.
     pub(super) fn forget(&mut self, group: RaftGroupId) {
         self.wanted.remove(&group);
     }
 
-    /// Whether the files of a removed replica must stay where they are for now.
+    /// Returns whether the files of a removed replica must not be moved yet.
     pub(super) fn is_in_use(&self, group: RaftGroupId) -> bool {
         self.in_use.contains_key(&group)
     }
 }
 
 impl Storage {
-    /// A turn that places so many bytes is written.
+    /// Counts the bytes that a WAL write writes directly.
     pub(crate) fn placed(&mut self, bytes: usize) {
         self.grounds.placed_bytes += bytes as u64;
     }
 
-    /// Writes down how far the files are synced before a start would have more to read than the log itself
-    /// may hold: a segment of it names gigabytes of placed batches.
+    /// Syncs files and writes a checkpoint before recovery would have to read more directly written data than
+    /// the WAL itself may hold. One WAL segment can refer to gigabytes of directly written batches.
     pub(crate) fn keep_starts_short(&mut self, context: &mut ShardContext) {
         let is_synced = |(group, index): &(RaftGroupId, RaftIndex)| {
             context.partitions.get(group).is_none_or(|partition| partition.files.synced().index >= *index)
@@ -113,7 +113,7 @@ impl Storage {
         }
     }
 
-    /// So many bytes of large batches were written behind in one job.
+    /// Records that one write-behind job wrote `bytes` bytes of large batches.
     pub(super) fn large_written(&mut self, context: &ShardContext, group: RaftGroupId, bytes: u64) {
         if is_large(context, group, bytes) {
             let wanted = self.grounds.wanted.entry(group).or_default();
@@ -123,7 +123,7 @@ impl Storage {
         }
     }
 
-    /// Whether a segment that the append of these entries begins may take a file from the pool.
+    /// Returns whether a new segment created by appending these entries may use a file from the segment pool.
     pub(super) fn may_use_pool(
         &mut self,
         context: &ShardContext,
@@ -140,7 +140,8 @@ impl Storage {
         self.grounds.wanted.contains_key(&group)
     }
 
-    /// Makes a deletion leave its segment files to the pool, if this shard has had large batches lately.
+    /// Makes a deletion move its segment files to the segment pool, if this shard has received large batches
+    /// recently.
     pub(super) fn with_pool(&self, context: &ShardContext, deletion: FileJob) -> FileJob {
         let limits = context.limits.segment_pool;
         let is_recent = |at_ms: u64| at_ms + limits.keep_ms > context.now.mono_ms;
@@ -150,14 +151,15 @@ impl Storage {
         pool_job(context, Some(deletion))
     }
 
-    /// Takes the next step towards ground for a partition's large batches, if it has any. To be called when a
-    /// job on its files has ended.
+    /// Takes the next step towards a direct-write region, if the partition receives large batches. Call when
+    /// a job on its files has finished.
     pub(super) fn prepare_ground(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(wanted) = self.grounds.wanted.get(&group) else { return };
         let share = context.spare_space() / SPARE_PART / self.grounds.wanted.len() as u64;
         let ahead_bytes =
             context.limits.ahead_bytes.min(wanted.large_bytes.max(AHEAD_FIRST_BYTES)).min(share);
-        // Less is used up before the next allocation; the batches then go through the WAL.
+        // A smaller region would be used up before the next allocation, so the batches go through the WAL
+        // instead.
         if ahead_bytes < context.limits.ahead_bytes.min(AHEAD_FIRST_BYTES / 2) {
             return;
         }
@@ -191,8 +193,8 @@ impl Storage {
         context.wal.give_ground(group, ground, pending);
     }
 
-    /// Gives back what is allocated for large batches that do not come any more, and all of it on a disk that
-    /// is low on space.
+    /// Releases the preallocated space of partitions that no longer receive large batches, or of all
+    /// partitions if the disk is low on space.
     pub(super) fn give_back_grounds(&mut self, context: &mut ShardContext) {
         let is_idle =
             |wanted: &Wanted| context.space.is_low() || wanted.large_at_ms + IDLE_MS <= context.now.mono_ms;
@@ -201,7 +203,8 @@ impl Storage {
         self.give_back(context, idle);
     }
 
-    /// The node stops: cuts the stale bytes off the segments that began in a file from the pool.
+    /// At shutdown, truncates the stale bytes from segments that were created from a file in the segment
+    /// pool.
     pub(crate) fn cut_stale_bytes(&mut self, context: &mut ShardContext) {
         let has_stale =
             |group: &RaftGroupId| context.partitions.get(group).is_some_and(|p| p.files.has_stale_bytes());
@@ -230,10 +233,10 @@ impl Storage {
         }
     }
 
-    /// A replica is about to be removed. Where turns may still write to its files, these stay until the turn
-    /// with the mark of its removal is durable.
+    /// Called before a replica is removed. If direct writes to its files may be pending, keeps the files
+    /// until the WAL write with the removal mark is durable.
     ///
-    /// ORDER: a start that finds the log without that mark looks for the batches in the files.
+    /// ORDER: if recovery finds the WAL without that mark, it looks for the batches in the files.
     pub(crate) fn keep_while_written(
         &mut self,
         context: &ShardContext,
@@ -245,7 +248,7 @@ impl Storage {
         }
     }
 
-    /// A turn is durable: files of removed replicas that it wrote to may go.
+    /// Deletes the files of removed replicas that were kept until WAL write `turn` was durable.
     pub(super) fn release_grounds(&mut self, context: &mut ShardContext, turn: TurnNumber) {
         if self.grounds.in_use.is_empty() {
             return;
@@ -273,8 +276,8 @@ fn is_large(context: &ShardContext, group: RaftGroupId, bytes: u64) -> bool {
         && group != RaftGroupId::METADATA
 }
 
-/// Deletes the files of the pool that are too old, or that take space which has become scarce. Shard 0 does that
-/// for the node.
+/// Deletes files from the segment pool that are too old, or when disk space is scarce. Shard 0 does this for
+/// the whole node.
 pub(super) fn trim_pool(context: &mut ShardContext) {
     if context.id.0 == 0 && context.store.cache.pooled_bytes() > 0 {
         let job = pool_job(context, None);

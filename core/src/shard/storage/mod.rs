@@ -1,14 +1,13 @@
-//! The disk of a shard: partition files that follow the log, retention, deleted files, and the end of the
-//! WAL.
+//! A shard's storage: writing partition files, retention, file deletion and WAL recycling.
 //!
 //! ```text
 //! applied entries ─▶ write_behind ─▶ partition files ─▶ synced ─▶ wal_recycling: the WAL segment is free again
 //! log start moves ─▶ durable ─▶ file_deletion: segments below it are deleted
 //! ```
-//! Beside that, `compaction.rs` has the closed segments of compacted topics written anew, and `ground.rs` lets
-//! large batches go straight to their files. `producers.rs` stores the producer state.
+//! In addition, `compaction.rs` rewrites the closed segments of compacted topics, `ground.rs` sets up direct
+//! writes of large batches, and `producers.rs` stores the producer state.
 //!
-//! Invariant: a partition has one job at a time that changes its files.
+//! Invariant: at most one job at a time modifies a partition's files.
 
 mod compaction;
 mod deletion_plan;
@@ -34,7 +33,7 @@ use self::ground::Grounds;
 use self::wal_recycling::Recycling;
 use self::write_behind::WriteBehind;
 
-/// The files of a shard's partitions, and what happens to them.
+/// The state of background work on a shard's partition files and WAL.
 #[derive(Default)]
 pub(super) struct Storage {
     write_behind: WriteBehind,
@@ -42,11 +41,11 @@ pub(super) struct Storage {
     recycling: Recycling,
     compactor: Compactor,
     grounds: Grounds,
-    /// Files of removed replicas on which a job still works.
+    /// Files of removed replicas that a job is still using.
     in_use: BTreeMap<RaftGroupId, PartitionLog>,
-    /// Removed replicas whose files are still there, by topic and number.
+    /// Removed replicas whose files still exist, with their topic id and partition index.
     removed: BTreeMap<RaftGroupId, (Uuid, i32)>,
-    /// When retention was last looked at.
+    /// When retention was last checked.
     retention_at_ms: u64,
 }
 
@@ -57,7 +56,7 @@ impl Storage {
         !self.in_use.is_empty()
     }
 
-    /// Whether files of the group are to be deleted before it is written again.
+    /// Whether files of the Raft group must be deleted before it is written again.
     pub(super) fn is_deletion_due(&self, group: RaftGroupId) -> bool {
         self.deletions.is_in_the_way(group)
     }

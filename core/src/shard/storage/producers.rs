@@ -1,13 +1,14 @@
 //! Stores the producer state of a shard's partitions, and keeps it within its limits.
 //!
-//! When the log start moves, the state that only the deleted log could restore goes into the Raft group's state
-//! in the WAL. That is written again with every vote, so a large one spills to a snapshot file:
+//! When the log start moves, the state that could only be rebuilt from the deleted log is stored in the Raft
+//! group's state in the WAL. The Raft group's state is rewritten with every vote, so a large producer state
+//! spills to a snapshot file:
 //!
 //! ```text
 //! large state in the WAL ─▶ snapshot file is durable ─▶ the WAL keeps only the transactions that span the log start
 //! ```
-//! Invariant: the WAL's copy is complete unless a durable snapshot file at or above the log start exists. A Raft
-//! snapshot is therefore never taken from the WAL's copy, but from the state in memory.
+//! Invariant: the WAL's copy is complete unless a durable snapshot file at or above the log start exists. A
+//! Raft snapshot is therefore never taken from the WAL's copy, but from the state in memory.
 
 use bytes::Bytes;
 use chronik_net::peer::frame::{BODY_BYTES_MAX, PIECE_BODY_BYTES_MAX, PIECES_FROM};
@@ -21,11 +22,11 @@ use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 use crate::shard::partition::{Partition, encode_start_state};
 
-/// Room in a frame for what surrounds the producer state.
+/// Bytes of a frame reserved for everything other than the producer state.
 const FRAME_RESERVE_BYTES: usize = 2 << 20;
 
 impl Storage {
-    /// The producer state for the WAL, when the partition's first batch is to be at `start`.
+    /// Returns the producer state to store in the WAL for a log whose first batch will be at `start`.
     pub(super) fn start_state(
         &self,
         context: &ShardContext,
@@ -58,7 +59,7 @@ impl Storage {
         };
         let (start, applied) = (state.log_start.base_offset, partition.applied);
         if partition.files.has_kept_snapshot(start) {
-            // Very many transactions may span the log start: then there is nothing to gain.
+            // If very many transactions span the log start, spilling saves nothing.
             if self.start_state(context, partition, start).len() < state.snapshot_data.len() {
                 self.log_start_moved(context, group, partition.log_start);
             }
@@ -69,11 +70,11 @@ impl Storage {
         }
     }
 
-    /// The partition's files are synced: writes a snapshot file if a restart would have much to replay without
-    /// one, or if the WAL's copy waits for one.
+    /// Called after the partition's files are synced. Writes a producer snapshot if a restart would otherwise
+    /// replay too much, or if a large state in the WAL is waiting to be spilled.
     pub(super) fn keep_producers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
-        // A large state is not written more often than the records justify.
+        // A large state is written only after at least as many bytes of records as its own size.
         let bytes = context.limits.producer_replay_bytes.max(partition.producers.snapshot_bytes_max() as u64);
         let start = context.driver.log_start(group).unwrap_or_default().base_offset;
         let is_awaited =
@@ -119,8 +120,9 @@ pub(crate) fn complete_snapshot(
     });
 }
 
-/// The log start state, for a frame of `frame_bytes`. Beyond two million batches it does not fit: then the older
-/// batches of each producer are left out, and if that is not enough, the producers outside transactions.
+/// Encodes the log start state so that it fits a frame of `frame_bytes`. Beyond two million batches it does
+/// not fit. Then each producer's older batches are omitted and, if that is not enough, the producers outside
+/// transactions too.
 fn start_state_within(
     context: &ShardContext,
     partition: &Partition,

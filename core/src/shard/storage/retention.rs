@@ -1,5 +1,5 @@
-//! What only time changes in partition files: expired segments, expired producers, renamed files to unlink,
-//! logs that are dirty enough to be compacted.
+//! Time-driven maintenance of partition files: expires segments and producers, unlinks renamed files, and
+//! looks for logs to compact.
 
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::RaftGroupId;
@@ -14,7 +14,7 @@ use crate::shard::{Job, JobOwner};
 const LOW_SPACE_CHECK_MS: u64 = 5_000;
 
 impl Storage {
-    /// Unlinks files that were renamed long enough ago, and from time to time looks at retention.
+    /// Unlinks the renamed files whose deletion delay has passed, and checks retention when it is due.
     pub(crate) fn check_retention(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
@@ -44,7 +44,7 @@ impl Storage {
     }
 }
 
-/// Proposes the log start that retention asks for, and forgets producers that were quiet for too long.
+/// Proposes the log start that retention requires, and removes expired producers.
 fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
     expire_producers(context, group);
     let wall_ms = context.now.wall_ms;

@@ -1,8 +1,8 @@
-//! Freeing the oldest WAL segment, a little in each turn (core/docs/safety.md, rule 4).
+//! Frees the oldest WAL segment, with a bounded amount of work per shard step (core/docs/safety.md, rule 4).
 //!
 //! ```text
-//! what does the oldest segment hold that nothing else does? ─▶ write and sync those files, put those states and entries
-//! again ─▶ checkpoint ─▶ once it is durable: release
+//! find data that is only in the oldest segment ─▶ write and sync those files, or rewrite those states and entries to the WAL
+//! ─▶ checkpoint ─▶ once it is durable: release
 //! ```
 //! [`ShardWal::release_oldest`] checks everything again, so a mistake here can only keep a segment too long.
 //!
@@ -16,31 +16,33 @@ use chronik_wal::types::{RaftGroupId, RaftIndex, TurnNumber};
 use super::Storage;
 use crate::shard::context::ShardContext;
 
-/// Things put again or asked for in one turn.
+/// Maximum number of rewrites and flush requests per step.
 const STEP_MAX: usize = 256;
 
-/// A group whose unwritten entries take no more than this has them put again rather than flushed.
+/// Unwritten entries of a Raft group up to this total size are rewritten to the WAL instead of being flushed
+/// to files.
 const COPY_BYTES_MAX: u64 = 1024;
 
-/// How long files are given to be written and synced before the WAL is asked again what it needs.
+/// Time allowed for files to be written and synced before the oldest segment's dependencies are checked
+/// again.
 const ASK_EVERY_MS: u64 = 5;
 
-/// Bytes of uncommitted entries put again in one go: more than a shard keeps in memory. A segment may name
-/// more than it holds itself, since batches are placed elsewhere.
+/// Maximum bytes of uncommitted entries rewritten at once: more than a shard keeps in memory. A segment can
+/// refer to more bytes than it holds, because of direct writes.
 const REWRITE_BYTES_MAX: u64 = 1 << 30;
 
-/// Where recycling stands.
+/// The progress of WAL recycling.
 #[derive(Debug, Default)]
 pub struct Recycling {
-    /// The turn of the last checkpoint, until a segment was released by it.
+    /// The WAL write of the last checkpoint, until it has been used to release a segment.
     checkpoint: Option<TurnNumber>,
-    /// What the oldest segment needs is asked again at this time: with thousands of groups the question is
-    /// not free.
+    /// When the oldest segment's dependencies are checked next. With thousands of Raft groups the check is
+    /// not cheap.
     ask_at_ms: u64,
 }
 
 impl Storage {
-    /// One step, if the WAL wants a segment back.
+    /// Advances recycling, if the WAL needs a free segment.
     pub(crate) fn recycle(&mut self, context: &mut ShardContext) {
         context.wal.pin(self.is_damage_in_wal(context));
         if let Some(turn) = self.recycling.checkpoint {
@@ -66,8 +68,8 @@ impl Storage {
         self.may_recycle(context).then_some(self.recycling.ask_at_ms)
     }
 
-    /// While damage is in the WAL nothing of it goes. At twice the WAL's bound produce then waits for the
-    /// repair.
+    /// Returns whether to recycle now. Nothing is recycled while the WAL is retained after corruption. At
+    /// twice the WAL's size limit, produce requests then wait for the repair.
     fn may_recycle(&self, context: &ShardContext) -> bool {
         context.wal.recycle_wanted() && !self.is_damage_in_wal(context)
     }
@@ -84,9 +86,9 @@ impl Storage {
             let flushed = partition.map(|p| p.files.synced()).or_else(kept).unwrap_or_default().index;
             let applied = driver.applied(group).unwrap_or_default();
             let written = partition.map_or(RaftIndex(0), |p| p.files.written().index);
-            // A few hundred bytes are put again rather than written to a file of their own and synced: as if
-            // they were not committed yet. They must all be in memory still, so only where nothing waits for
-            // its sync.
+            // Treat a few hundred bytes as uncommitted, so that they are rewritten to the WAL instead of
+            // being written to their own file and synced. They must all still be in memory, so this applies
+            // only if no written entries are waiting for a sync.
             let is_small =
                 partition.is_some_and(|p| p.unwritten_bytes <= COPY_BYTES_MAX) && written == flushed;
             let committed = if is_small { flushed } else { applied };
@@ -115,8 +117,8 @@ impl Storage {
             };
             let (low, high) = (RaftIndex(*range.start()), RaftIndex(range.end() + 1));
             if low < tail.first_index() || high > tail.last_index().next() {
-                // The log start has just moved over them; with the state that says so they are needed no
-                // more.
+                // The log start has just moved past these entries. They are obsolete once the state with the
+                // new log start is written.
                 continue;
             }
             let entries: Vec<LogEntry> = tail.entries(low, high, REWRITE_BYTES_MAX).cloned().collect();
@@ -124,13 +126,14 @@ impl Storage {
         }
     }
 
-    /// Writes down how far the files of every partition are synced.
+    /// Writes a checkpoint with the synced position of every partition's files.
     pub(crate) fn checkpoint(&mut self, context: &mut ShardContext) {
         let damaged = context.damaged.iter().filter_map(|(group, damaged)| Some((*group, damaged.flushed?)));
         let points: Vec<(RaftGroupId, FlushPoint)> = context
             .partitions
             .iter()
-            // The metadata group has a place here before it is made: of that, recovery must find nothing.
+            // The metadata Raft group is in `partitions` before it is created. Recovery must find no trace of
+            // it until then.
             .filter(|(group, _)| context.driver.contains(**group))
             .map(|(group, partition)| (*group, partition.files.synced()))
             .chain(damaged)

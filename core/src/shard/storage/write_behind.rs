@@ -1,13 +1,14 @@
-//! Write-behind: applied entries go from Raft's tail into the partitions' files, in large pieces, off the
-//! shard.
+//! Write-behind: helper threads write applied entries from Raft's tail to the partition files, in large
+//! chunks.
 //!
-//! Nothing waits for it but memory: an entry may leave the tail once it is in its file, and a WAL segment may
-//! be used again once the files that it covers are synced (`wal_recycling.rs`). A partition is written when
-//! it has a piece of `write_behind_bytes`, when its oldest unwritten entry has reached `write_behind_age_ms`,
-//! when memory runs short, or when recycling asks for it.
+//! Acknowledgements do not wait for it; only freeing resources does. An entry may leave the tail once it is
+//! in its file, and a WAL segment may be reused once the files that it covers are synced
+//! (`wal_recycling.rs`). A partition is written when it has `write_behind_bytes` of unwritten entries, when
+//! its oldest unwritten entry reaches `write_behind_age_ms`, when memory runs short, or when recycling
+//! requires it.
 //!
-//! ORDER: only applied, hence committed, entries are written (core/docs/safety.md, rule 6); none while the
-//! files are about to begin anew (`deletion_plan.rs`).
+//! ORDER: only applied, hence committed, entries are written (core/docs/safety.md, rule 6). Nothing is
+//! written while the files are about to be reset (`deletion_plan.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -23,25 +24,25 @@ use crate::shard::memory::MemoryUse;
 use crate::shard::topics::roll_policy;
 use crate::shard::{Job, JobOwner};
 
-/// Jobs on partition files in flight at once: enough to keep the helper threads busy.
+/// Maximum number of concurrent jobs on partition files: enough to keep the helper threads busy.
 const FILE_JOBS_MAX: usize = 16;
 
-/// Most entries looked at for one append.
+/// Maximum bytes of entries considered for one append.
 const APPEND_BYTES_MAX: u64 = 8 << 20;
 
-/// A consumer that is behind what is in memory will soon want what is written now: as long as one has read a
-/// partition's files within this time, what is written to them stays in the page cache. Else it is of no use
-/// there, and large pieces are written past it. Measured, 64 KiB batches: 2.1 against 1.55 s of CPU a GB on
-/// one node, 4.25 against 3.15 on three together.
+/// Time after a consumer's last file read during which writes to that partition go through the page cache,
+/// because a consumer that is behind the tail will soon read them. Otherwise caching is useless, and large
+/// chunks bypass the page cache. Measured CPU per GB with 64 KiB batches, with and without the page cache:
+/// 2.1 and 1.55 s on one node, 4.25 and 3.15 s on three nodes together.
 const READ_LATELY_MS: u64 = 60_000;
 
-/// After the disk was full, files are tried again after this long.
+/// Retry delay for file writes after the disk was full.
 const FULL_RETRY_MS: u64 = 1_000;
 
-/// While the files of a deleted topic of the same name are in the way, files are tried again after this long.
+/// Retry delay for file writes while a deleted topic of the same name still occupies the directory.
 const OCCUPIED_RETRY_MS: u64 = 20;
 
-/// What is to be written, and what is on its way.
+/// The state of pending and running write-behind jobs.
 #[derive(Debug, Default)]
 pub struct WriteBehind {
     /// Partitions to be written now.
@@ -51,30 +52,29 @@ pub struct WriteBehind {
     /// Partitions whose files are to be synced once they are written up to this index.
     to_sync: BTreeMap<RaftGroupId, RaftIndex>,
     in_flight: usize,
-    /// The disk was full; files are tried again then.
+    /// When file jobs are retried after the disk was full.
     retry_at_ms: Option<u64>,
-    /// Partitions for whose files the disk had no room; none once anything has been written since.
+    /// Partitions whose file writes found the disk full. Cleared by any successful write.
     without_room: BTreeSet<RaftGroupId>,
-    /// The partition that was written last: the others have their turn before it has another.
+    /// The partition that was written last, for round-robin order.
     last: RaftGroupId,
 }
 
 impl WriteBehind {
-    /// Notes for the budget of memory how the disk keeps up: at the end of everything that may have changed
-    /// it.
+    /// Publishes the write-behind state to the memory budget. Call after anything that may have changed it.
     pub(crate) fn note(&self, memory: &mut MemoryUse) {
         let has_none = self.urgent.is_empty() && self.by_age.is_empty() && self.to_sync.is_empty();
         memory.files_are_busy = self.in_flight > 0 || !has_none;
         memory.files_are_full = !self.without_room.is_empty();
     }
 
-    /// Urgent partitions, the one after the last written first.
+    /// Returns the urgent partitions in round-robin order, starting after the one written last.
     fn urgent_in_turn(&self) -> impl Iterator<Item = RaftGroupId> {
         let after = (Bound::Excluded(self.last), Bound::Unbounded);
         self.urgent.range(after).chain(self.urgent.range(..=self.last)).copied()
     }
 
-    /// The partition is gone.
+    /// Drops the state of a removed partition.
     pub(crate) fn forget(&mut self, group: RaftGroupId) {
         self.urgent.remove(&group);
         self.to_sync.remove(&group);
@@ -83,21 +83,21 @@ impl WriteBehind {
 }
 
 impl Storage {
-    /// Notes that entries of the group were applied.
+    /// Schedules the write of a Raft group's newly applied entries.
     pub(crate) fn unwritten(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
         let Some(since_ms) = partition.unwritten_since_ms else { return };
         if partition.unwritten_bytes >= context.limits.write_behind_bytes {
             self.write_behind.urgent.insert(group);
         } else if partition.unwritten_bytes > 0 {
-            // An entry that only opens a term waits for the first batch: thousands of empty partitions make
-            // no file.
+            // The empty entry that starts a term is not written until the first batch, so that thousands of
+            // empty partitions create no files.
             self.write_behind.by_age.insert((since_ms, group));
         }
         self.write_behind.note(&mut context.memory);
     }
 
-    /// Has the group's files written up to an applied entry and synced as soon as may be.
+    /// Schedules the Raft group's files to be written up to an applied entry and synced as soon as possible.
     pub(crate) fn flush_soon(&mut self, context: &mut ShardContext, group: RaftGroupId, up_to: RaftIndex) {
         let Some(partition) = context.partitions.get(&group) else { return };
         if partition.files.written().index < up_to {
@@ -108,8 +108,8 @@ impl Storage {
         self.write_behind.note(&mut context.memory);
     }
 
-    /// Starts as many jobs as may run. `is_short` says that clients, or leaders on other nodes, wait for room
-    /// in memory.
+    /// Starts jobs up to the concurrency limit. `is_short` means that clients, or leaders on other nodes, are
+    /// waiting for memory.
     pub(crate) fn write_files(&mut self, context: &mut ShardContext, is_short: bool) {
         self.start_file_jobs(context, is_short);
         self.write_behind.note(&mut context.memory);
@@ -152,7 +152,7 @@ impl Storage {
         [due, self.write_behind.retry_at_ms].into_iter().flatten().min()
     }
 
-    /// Whether a job on the group's files may be started.
+    /// Returns whether a job on the Raft group's files may be started.
     pub(crate) fn may_start(&self, context: &ShardContext, group: RaftGroupId) -> bool {
         let busy = context.partitions.get(&group).is_none_or(|partition| partition.files.is_busy());
         !busy && self.write_behind.in_flight < FILE_JOBS_MAX
@@ -182,8 +182,8 @@ impl Storage {
         let policy = RollPolicy { jitter_ms, ..policy };
         let offset = partition.high_watermark;
         let producers = &partition.producers;
-        // Without any producer too: a start reads the log from the newest snapshot on. A large state is not
-        // written for every segment (`producers.rs`).
+        // Write a snapshot even without any producer, because recovery replays the log from the newest
+        // snapshot. A large state is not written for every segment (`producers.rs`).
         let is_small = producers.snapshot_bytes_max() <= context.limits.producer_state_bytes_max;
         let may_snapshot = is_small && partition.may_snapshot_producers(context.wal.durable_turn());
         let mut snapshot = |_| {
@@ -200,7 +200,7 @@ impl Storage {
         self.write_behind.last = group;
         match job {
             Some(job) => self.start_file_job(context, group, job),
-            // What it wanted to write is no more.
+            // The entries that were waiting to be written no longer exist.
             None => drop(self.write_behind.without_room.remove(&group)),
         }
     }
@@ -222,13 +222,13 @@ impl Storage {
         }
     }
 
-    /// Starts a job that changes a partition's files. Its end comes to [`Shard::files_done`].
+    /// Starts a job that modifies a partition's files. Its result goes to [`Shard::files_done`].
     pub(crate) fn start_file_job(&mut self, context: &mut ShardContext, group: RaftGroupId, job: FileJob) {
         self.write_behind.in_flight += 1;
         context.start_job(JobOwner::Files(group), Job::File(job));
     }
 
-    /// An append, sync or drop has ended.
+    /// Handles a finished append, sync or deletion.
     pub(crate) fn files_done(&mut self, context: &mut ShardContext, group: RaftGroupId, done: FileDone) {
         self.file_job_done(context, group, done);
         self.write_behind.note(&mut context.memory);
@@ -237,7 +237,7 @@ impl Storage {
     fn file_job_done(&mut self, context: &mut ShardContext, group: RaftGroupId, done: FileDone) {
         self.write_behind.in_flight -= 1;
         if let Some(files) = self.in_use.get_mut(&group) {
-            // The partition is deleted; what became of its last job matters no more.
+            // The partition is deleted, so the result of its last job is irrelevant.
             let _ = files.finished(done);
             return self.delete_unused_files(context, group);
         }
@@ -263,13 +263,14 @@ impl Storage {
                 return self.prepare_ground(context, group);
             }
             Ok(()) if allocated => return self.prepare_ground(context, group),
-            // Large batches go through the WAL, as all others.
+            // Without preallocation, large batches go through the WAL like all others.
             Err(FilesError::NoSpace { .. }) if allocated => return,
             Ok(()) => {}
             Err(FilesError::NoSpace { .. }) => {
                 tracing::warn!(
                     group = group.0,
-                    "no space for partition files: produce waits, reads and deletes go on"
+                    "no disk space for partition files; produce requests wait, while reads and deletes \
+                     continue"
                 );
                 self.write_behind.without_room.insert(group);
                 return self.try_files_again(context, group, dropped, FULL_RETRY_MS);
@@ -288,7 +289,7 @@ impl Storage {
         }
     }
 
-    /// Nothing has changed; the same is done again after a while.
+    /// Schedules a retry of a job that failed without changing anything.
     fn try_files_again(
         &mut self,
         context: &mut ShardContext,
@@ -304,7 +305,7 @@ impl Storage {
         }
     }
 
-    /// The files have begun anew: they go on with what the tail has.
+    /// Resumes writing from the tail after the files were reset.
     pub(crate) fn write_anew(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
         else {
@@ -316,7 +317,7 @@ impl Storage {
         self.write_behind.urgent.insert(group);
     }
 
-    /// The files hold the log up to `written` now: the tail may let go of it.
+    /// Records that the files hold the log up to `written`, so the tail may evict those entries.
     fn written(
         &mut self,
         context: &mut ShardContext,
@@ -325,7 +326,7 @@ impl Storage {
         written: RaftIndex,
     ) {
         let Some(tail) = context.driver.tail(group) else { return };
-        // A log start that moved meanwhile has taken entries out of the tail.
+        // The log start may have moved meanwhile and removed entries from the tail.
         let low = before.next().max(tail.first_index());
         let entries = || tail.entries(low, written.next().max(low), u64::MAX);
         let bytes: u64 = entries().map(|entry| entry.data.len() as u64).sum();
@@ -346,8 +347,8 @@ impl Storage {
     }
 }
 
-/// A partition's share of `segment.jitter.ms`: the same for a segment whenever it is asked, another for the
-/// next.
+/// Returns a partition's jitter within `segment.jitter.ms`. It is deterministic for a segment, and differs
+/// for the next one.
 fn jitter(group: RaftGroupId, index: u64, max_ms: u64) -> i64 {
     if max_ms == 0 {
         return 0;

@@ -1,4 +1,4 @@
-//! What acks=1 and acks=all wait for, and which replicas are in sync.
+//! Tests of acknowledgement with acks=1 and acks=all, and of the ISR.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -36,7 +36,7 @@ fn acks_1_is_answered_from_the_leaders_disk_alone() {
 }
 
 #[test]
-fn acks_1_fails_with_the_leadership() {
+fn acks_1_fails_when_leadership_is_lost() {
     let (mut cluster, group, leader) = Cluster::led();
     cluster[leader].hold_turns = true;
     let call = cluster.ask_produce(leader, group, value(), Acks::Leader);
@@ -65,7 +65,7 @@ fn acks_all_waits_for_as_many_disks_as_the_topic_wants() {
 }
 
 #[test]
-fn too_few_in_sync_are_refused_before_the_append_and_served_again_once_there_are_enough() {
+fn produce_is_rejected_before_the_append_while_the_isr_is_too_small() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
     let leader = cluster.leader(group);
@@ -87,7 +87,7 @@ fn too_few_in_sync_are_refused_before_the_append_and_served_again_once_there_are
 }
 
 #[test]
-fn no_more_replicas_are_wanted_than_there_are() {
+fn min_insync_replicas_is_capped_at_the_replica_count() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "5")]);
     let leader = cluster.leader(group);
@@ -101,7 +101,7 @@ fn no_more_replicas_are_wanted_than_there_are() {
     cluster[slow].hold_turns = true;
     let call = cluster.ask_produce(leader, group, value(), Acks::All);
     cluster.settle();
-    assert!(cluster.produced(leader, call).is_none(), "all three are wanted");
+    assert!(cluster.produced(leader, call).is_none(), "all three replicas are required");
     cluster[slow].hold_turns = false;
     cluster[slow].write_turn();
     cluster.settle();
@@ -113,7 +113,7 @@ fn no_more_replicas_are_wanted_than_there_are() {
 }
 
 #[test]
-fn a_set_that_shrinks_meanwhile_is_told_after_the_append() {
+fn isr_shrinking_after_the_append_fails_the_request() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
     let leader = cluster.leader(group);
@@ -123,7 +123,7 @@ fn a_set_that_shrinks_meanwhile_is_told_after_the_append() {
     cluster.settle();
     cluster.kill(gone, true);
     cluster.settle();
-    let outcome = cluster.produced(leader, call).expect("nobody waits for what does not come");
+    let outcome = cluster.produced(leader, call).expect("the request fails instead of waiting");
     assert_eq!(outcome.error, ErrorCode::NotEnoughReplicasAfterAppend);
     assert_eq!(cluster.high_watermark(leader, group), 1);
 }
@@ -139,7 +139,7 @@ fn a_follower_that_lags_too_long_is_out_of_sync_until_it_has_caught_up() {
         cluster.produce(leader, group, value(), Acks::All);
         cluster.advance(100);
     }
-    assert_eq!(cluster.in_sync(leader, group).len(), 3, "it has some time");
+    assert_eq!(cluster.in_sync(leader, group).len(), 3, "the allowed lag has not passed yet");
     cluster.advance(1_000);
     assert!(!cluster.in_sync(leader, group).contains(&silent));
     assert_eq!(cluster.in_sync(leader, group).len(), 2);
@@ -167,7 +167,7 @@ fn a_follower_that_is_always_a_little_behind_is_in_sync() {
 }
 
 #[test]
-fn a_group_at_rest_is_in_sync_while_the_link_is_up_and_not_looked_at() {
+fn quiescent_group_stays_in_sync_while_the_peer_connection_is_up() {
     let mut cluster = with_lag_ms("2000");
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
@@ -186,7 +186,7 @@ fn a_group_at_rest_is_in_sync_while_the_link_is_up_and_not_looked_at() {
 }
 
 #[test]
-fn a_commit_alone_is_no_message_and_followers_learn_it_by_the_next_heartbeat() {
+fn commit_sends_no_message_and_followers_learn_it_from_the_next_heartbeat() {
     let (mut cluster, group, leader) = Cluster::led();
     let sent = std::rc::Rc::new(std::cell::Cell::new(0));
     let counted = sent.clone();

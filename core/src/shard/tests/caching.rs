@@ -1,4 +1,4 @@
-//! `write.caching`: when a batch is acknowledged before its commit, and what outlives which fault.
+//! Tests of `write.caching`: when a batch is acknowledged before its commit, and which faults it survives.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -15,7 +15,8 @@ fn value() -> BytesMut {
     records_of(&[b"value"], WALL_MS)
 }
 
-/// Three nodes with a topic that has one committed record; its group and leader.
+/// Creates three nodes and a topic with one committed record. Returns the cluster, the Raft group and the
+/// leader.
 fn cached(configs: &[(&str, &str)]) -> (Cluster, RaftGroupId, i32) {
     let mut cluster = Cluster::new();
     cluster.advance(1_000);
@@ -47,7 +48,7 @@ fn only_write_caching_turns_it_on_and_the_flush_configs_turn_it_off() {
         for acks in [Acks::All, Acks::Leader] {
             assert_eq!(is_acknowledged(&mut cluster, leader, group, acks), is_early, "{configs:?}, {acks:?}");
         }
-        assert_eq!(cluster.high_watermark(leader, group), 1, "no consumer reads what can vanish");
+        assert_eq!(cluster.high_watermark(leader, group), 1, "consumers cannot read records that may still be lost");
     }
 }
 

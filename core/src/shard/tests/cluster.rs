@@ -1,4 +1,4 @@
-//! Three nodes: what is acknowledged stays, whoever leads.
+//! Three-node tests: acknowledged records survive leader changes.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::types::RaftGroupId;
@@ -25,7 +25,7 @@ fn a_record_is_on_every_node_and_outlives_each() {
 }
 
 #[test]
-fn a_leader_cut_off_acknowledges_nothing_and_its_rest_gives_way() {
+fn isolated_leader_acknowledges_nothing_and_its_uncommitted_tail_is_replaced() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
@@ -33,7 +33,7 @@ fn a_leader_cut_off_acknowledges_nothing_and_its_rest_gives_way() {
     cluster.isolate(old);
     let lost = cluster.ask_produce(old, group, records_of(&[b"lost"], WALL_MS), Acks::All);
     cluster.advance(1_500);
-    let outcome = cluster.produced(old, lost).expect("answered once it knows that it leads no more");
+    let outcome = cluster.produced(old, lost).expect("answered once the leader has stepped down");
     assert_eq!(outcome.error, ErrorCode::NotLeaderOrFollower);
     let new = cluster.leader(group);
     assert!(cluster.others(old).contains(&new));
@@ -46,7 +46,7 @@ fn a_leader_cut_off_acknowledges_nothing_and_its_rest_gives_way() {
 }
 
 #[test]
-fn a_node_that_slept_catches_up() {
+fn suspended_node_catches_up() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
@@ -59,8 +59,8 @@ fn a_node_that_slept_catches_up() {
     assert_eq!(cluster.leader(group), new);
 }
 
-/// The last entry of the metadata log may not be known as committed when all start again: what belongs to the
-/// topic that it made must wait for it.
+/// After all nodes restart, the last entry of the metadata log may not be known to be committed. The data of
+/// the topic that it created must be kept until it is.
 #[test]
 fn a_new_topic_and_its_records_outlive_a_power_cut_of_all() {
     let (mut cluster, group, leader) = Cluster::led();

@@ -1,7 +1,7 @@
-//! Three nodes of one shard each, wired by hand: what a shard writes to another node comes to that node's
-//! shard at once, in order, unless the link is cut, or the node is down or paused.
+//! A test cluster of three nodes with one shard each. Messages between nodes are delivered immediately and in
+//! order, unless the connection is cut or the receiver is down or paused.
 //!
-//! Time stands still but for [`Cluster::advance`]. Nodes are named by their ids, from 1.
+//! Time advances only through [`Cluster::advance`]. Nodes are identified by their ids, starting at 1.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Index, IndexMut};
@@ -19,25 +19,25 @@ use crate::shard::controller::{ControllerReply, ControllerRequest};
 use crate::shard::message::*;
 use crate::shard::{Event, Now};
 
-/// How long [`Cluster`] waits for something that needs elections at most.
+/// Maximum time that [`Cluster`] waits for a condition that may need elections.
 const PATIENCE_MS: u64 = 10_000;
 
-/// Says whether a message from one node to another is lost.
+/// Decides whether a message from one node to another is dropped.
 pub(crate) type Loss = Box<dyn FnMut(NodeId, NodeId, &PeerMessage) -> bool>;
 
-/// A message on its way: from, to, what.
+/// A message in transit: sender, receiver and content.
 type OnTheWay = (NodeId, NodeId, PeerMessage);
 
-/// Some nodes, the links between them and their common clock.
+/// The nodes, the connections between them, and their shared clock.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Rig>,
     pub(crate) now: Now,
     down: BTreeSet<NodeId>,
-    /// Nodes that are stopped in their tracks, as by SIGSTOP: what comes for them waits.
+    /// Nodes that are paused, as by SIGSTOP. Messages for them are queued.
     paused: BTreeSet<NodeId>,
     cut: BTreeSet<(NodeId, NodeId)>,
     mail: VecDeque<OnTheWay>,
-    /// Messages for which this says so are lost.
+    /// Messages for which this returns true are dropped.
     pub(crate) lose: Option<Loss>,
 }
 
@@ -56,12 +56,12 @@ impl IndexMut<i32> for Cluster {
 }
 
 impl Cluster {
-    /// Three nodes with a leader of the metadata group.
+    /// Creates three nodes and waits for an active controller.
     pub(crate) fn new() -> Self {
         Self::with(&Setup::default())
     }
 
-    /// With a topic of one partition; its group, and who leads it.
+    /// Creates a cluster with a single-partition topic. Also returns the partition's Raft group and leader.
     pub(crate) fn led() -> (Self, RaftGroupId, i32) {
         let mut cluster = Self::new();
         let group = cluster.topic(TOPIC, 1, &[]);
@@ -69,14 +69,14 @@ impl Cluster {
         (cluster, group, leader)
     }
 
-    /// As [`Cluster::new`], each node set up like this.
+    /// Like [`Cluster::new`], with this setup for each node.
     pub(crate) fn with(setup: &Setup) -> Self {
         let mut cluster = Self::start(setup);
         cluster.leader(RaftGroupId::METADATA);
         cluster
     }
 
-    /// As [`Cluster::with`], before anything has happened.
+    /// Like [`Cluster::with`], but returns before any node has run.
     pub(crate) fn start(setup: &Setup) -> Self {
         let now = Now { mono_ms: 1_000_000, wall_ms: WALL_MS };
         let names: Vec<NodeId> = (1..=3).map(NodeId).collect();
@@ -101,7 +101,7 @@ impl Cluster {
         cluster
     }
 
-    /// A killed node starts again with an empty disk.
+    /// Restarts a killed node with an empty disk.
     pub(crate) fn restart_wiped(&mut self, node: i32) {
         assert!(self.down.remove(&NodeId(node)), "it was killed");
         let place = node as usize - 1;
@@ -134,7 +134,7 @@ impl Cluster {
 
     // --- faults
 
-    /// The machine of a node loses power. `noticed`: the others see at once that its port refuses
+    /// Cuts the power of a node. If `noticed`, the other nodes immediately see that its port refuses
     /// connections.
     pub(crate) fn kill(&mut self, node: i32, noticed: bool) {
         let node = NodeId(node);
@@ -145,7 +145,7 @@ impl Cluster {
         }
     }
 
-    /// The links of the others to a node are down.
+    /// Tells the other nodes that their connections to a node are down.
     pub(crate) fn notice_down(&mut self, node: NodeId, refused: bool) {
         for other in self.names().into_iter().map(NodeId) {
             if other != node && !self.down.contains(&other) {
@@ -154,12 +154,12 @@ impl Cluster {
         }
     }
 
-    /// A killed node starts again on what its disk kept.
+    /// Restarts a killed node with only the data that was synced.
     pub(crate) fn restart(&mut self, node: i32) {
         self.start_again(node, Survival::SyncedOnly);
     }
 
-    /// A killed node starts again on a machine that has kept running.
+    /// Restarts a killed node as if only its process had died, so unsynced data survives.
     pub(crate) fn restart_process(&mut self, node: i32) {
         self.start_again(node, Survival::All);
     }
@@ -172,37 +172,37 @@ impl Cluster {
         self.links_up(NodeId(node));
     }
 
-    /// A node is stopped in its tracks.
+    /// Pauses a node.
     pub(crate) fn pause(&mut self, node: i32) {
         self.paused.insert(NodeId(node));
     }
 
-    /// A paused node goes on. What came for it meanwhile waits in its mailbox; the clock has moved.
+    /// Resumes a paused node. Its queued messages are still waiting, and its clock jumps to the present.
     pub(crate) fn resume(&mut self, node: i32) {
         assert!(self.paused.remove(&NodeId(node)), "it was paused");
         let now = self.now;
         self[node].now = now;
     }
 
-    /// Nothing goes between two nodes any more, and nobody is told.
+    /// Silently drops all messages between two nodes.
     pub(crate) fn cut(&mut self, one: i32, other: i32) {
         self.cut.insert((NodeId(one), NodeId(other)));
         self.cut.insert((NodeId(other), NodeId(one)));
     }
 
-    /// Nothing goes from or to this node any more, and nobody is told.
+    /// Silently drops all messages to and from a node.
     pub(crate) fn isolate(&mut self, node: i32) {
         self.names().into_iter().filter(|other| *other != node).for_each(|other| self.cut(node, other));
     }
 
-    /// Every link works again.
+    /// Restores all connections.
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }
 
     // --- time
 
-    /// One turn of each node that runs, and the mail. True when something happened.
+    /// Runs one step on each running node and delivers the messages. Returns true if anything happened.
     pub(crate) fn step(&mut self) -> bool {
         let mut worked = false;
         for node in self.names() {
@@ -236,14 +236,14 @@ impl Cluster {
         delivered
     }
 
-    /// Works until nothing is left to do without time passing.
+    /// Runs until there is no work left at the current time.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
             if !self.step() {
                 return;
             }
         }
-        panic!("the cluster never comes to rest");
+        panic!("the cluster never becomes idle");
     }
 
     /// Lets time pass, from one deadline to the next.
@@ -266,7 +266,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass until this holds.
+    /// Advances time until the condition holds.
     pub(crate) fn wait_until(&mut self, what: &str, mut holds: impl FnMut(&Self) -> bool) {
         self.settle();
         let end_ms = self.now.mono_ms + PATIENCE_MS;
@@ -276,15 +276,15 @@ impl Cluster {
         }
     }
 
-    // --- what the nodes say
+    // --- queries and requests
 
-    /// Which running node leads a group; waits for one.
+    /// Waits until a running node leads the Raft group, and returns that node.
     pub(crate) fn leader(&mut self, group: RaftGroupId) -> i32 {
         self.wait_until("somebody leads", |cluster| cluster.leader_now(group).is_some());
         self.leader_now(group).expect("somebody leads")
     }
 
-    /// Which running node leads a group in the newest term.
+    /// Returns the running node that leads the Raft group in the newest term.
     pub(crate) fn leader_now(&self, group: RaftGroupId) -> Option<i32> {
         let leading = self.nodes.iter().filter(|rig| self.runs(rig.setup.node)).filter_map(|rig| {
             match rig.shard.context.driver.leadership(group) {
@@ -295,18 +295,18 @@ impl Cluster {
         leading.max().map(|(_, node)| node)
     }
 
-    /// The other nodes than this one, the running ones.
+    /// Returns the running nodes other than `node`.
     pub(crate) fn others(&self, node: i32) -> Vec<i32> {
         let names = self.names().into_iter();
         names.filter(|other| *other != node && self.runs(NodeId(*other))).collect()
     }
 
-    /// How far the group's log is committed on a node; −1 where it has no replica.
+    /// Returns the partition's high watermark on a node; −1 if the node has no replica.
     pub(crate) fn high_watermark(&self, node: i32, group: RaftGroupId) -> i64 {
         self[node].shard.context.partitions.get(&group).map_or(-1, |partition| partition.high_watermark.0)
     }
 
-    /// The replicas in sync, as the leader knows.
+    /// Returns the ISR according to the leader.
     pub(crate) fn in_sync(&self, leader: i32, group: RaftGroupId) -> Vec<i32> {
         let nodes = self[leader].shard.context.partitions[&group].in_sync.nodes();
         let mut nodes: Vec<i32> = nodes.iter().map(|node| node.0).collect();
@@ -314,12 +314,12 @@ impl Cluster {
         nodes
     }
 
-    /// Makes a topic on all nodes; its partitions lead when this returns.
+    /// Creates a topic with replicas on all nodes, and waits until its partitions have leaders.
     pub(crate) fn topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> RaftGroupId {
         self.topic_of(name, partitions, 3, configs)
     }
 
-    /// Asks the controller.
+    /// Sends a request to the active controller.
     pub(crate) fn admin(&mut self, request: ControllerRequest) -> ControllerReply {
         let controller = self.leader(RaftGroupId::METADATA);
         match self.answer(controller, Request::Controller { request: Box::new(request), timeout_ms: 10_000 })
@@ -329,7 +329,7 @@ impl Cluster {
         }
     }
 
-    /// As [`Cluster::topic`], with so many replicas of each partition.
+    /// Like [`Cluster::topic`], with `replicas` replicas per partition.
     pub(crate) fn topic_of(
         &mut self,
         name: &str,
@@ -352,13 +352,13 @@ impl Cluster {
         groups[0]
     }
 
-    /// Asks a node and waits for the answer.
+    /// Sends a request to a node and waits for the reply.
     pub(crate) fn answer(&mut self, node: i32, request: Request) -> Reply {
         let call = self[node].ask(request);
         self.answer_to(node, call)
     }
 
-    /// Waits for the answer to something asked before.
+    /// Waits for the reply to an earlier request.
     pub(crate) fn answer_to(&mut self, node: i32, call: Call) -> Reply {
         let answered = |cluster: &Self| cluster[node].replies.iter().any(|(asked, _)| *asked == call);
         self.wait_until("the request is answered", answered);
@@ -379,7 +379,7 @@ impl Cluster {
         }
     }
 
-    /// Asks a node to produce; the answer comes with a later turn.
+    /// Sends a produce request to a node. The reply comes in a later step.
     pub(crate) fn ask_produce(
         &mut self,
         node: i32,

@@ -1,5 +1,5 @@
-//! Compacted topics: what is left after a round, on one node and on three, with replicas that were away
-//! meanwhile.
+//! Tests of compacted topics: the records that remain after a round, on one node and on three, including
+//! replicas that were down meanwhile.
 
 use bytes::{Bytes, BytesMut};
 use chronik_net::codec::ErrorCode;
@@ -19,7 +19,7 @@ use crate::shard::JobOwner;
 use crate::shard::message::*;
 use crate::shard::topics::roll_policy;
 
-/// A segment for every second with records, compacted as soon as there is one.
+/// Topic configs that roll a segment for every second with records, and compact as soon as there is one.
 const COMPACTED: [(&str, &str); 4] = [
     ("cleanup.policy", "compact"),
     ("segment.ms", "900"),
@@ -27,7 +27,7 @@ const COMPACTED: [(&str, &str); 4] = [
     ("delete.retention.ms", "60000"),
 ];
 
-/// Longer than compaction rests when it has found nothing to do.
+/// Longer than the compaction back-off after it has found nothing to do.
 const ROUND_MS: u64 = 20_000;
 
 const NONE: [i64; 0] = [];
@@ -89,7 +89,7 @@ impl Cluster {
         self.advance(1_000);
     }
 
-    /// What a replica's own files and memory hold.
+    /// Returns the records in one replica's own files and memory.
     fn contents(&mut self, node: i32, group: RaftGroupId) -> Vec<Written> {
         read(|offset| {
             let slice = fetch_of(&[(group, offset)], 0);
@@ -101,7 +101,8 @@ impl Cluster {
     }
 }
 
-/// At a start as in between: a broker may compact all topics by its own config while an older one is there.
+/// A broker's own config may enable compaction for all topics while an older node is in the cluster. This
+/// holds at startup and at run time.
 #[test]
 fn no_log_is_written_that_an_older_node_cannot_read() {
     let default = ("log.cleanup.policy".to_owned(), "compact".to_owned());
@@ -141,7 +142,7 @@ fn the_newest_record_of_each_key_is_left() {
     write(&mut rig, &[("last", Some("2"))]);
     write(&mut rig, &[("last", Some("3"))]);
     rig.advance(ROUND_MS);
-    assert_eq!(offsets_of(&all(&mut rig), "a"), NONE, "its time was up");
+    assert_eq!(offsets_of(&all(&mut rig), "a"), NONE, "the tombstone has expired");
     assert_eq!(offsets_of(&all(&mut rig), "once"), [7]);
     assert!(rig.fatal.is_none());
 }
@@ -157,7 +158,7 @@ fn a_record_without_key_is_refused_by_its_index() {
     assert_eq!(outcome.record_errors.iter().map(|error| error.0).collect::<Vec<_>>(), [1]);
 }
 
-/// Both policies: whole old segments go as well, with the newest records in them.
+/// With both policies, retention also deletes whole old segments, even if they hold a key's newest record.
 #[test]
 fn retention_deletes_from_a_compacted_topic_where_it_may() {
     let mut rig = Rig::new();
@@ -178,7 +179,7 @@ fn retention_deletes_from_a_compacted_topic_where_it_may() {
     assert_eq!(rig.shard.context.partitions[&group].log_start.0, 10, "all of it has expired");
 }
 
-/// The policy of a topic with records changes, and back.
+/// Changes the cleanup policy of a topic that has records, and then changes it back.
 #[test]
 fn a_topic_may_be_compacted_later() {
     let mut rig = Rig::new();
@@ -190,7 +191,7 @@ fn a_topic_may_be_compacted_later() {
             rig.advance(1_000);
         }
     };
-    // From before it was compacted: a record without a key.
+    // A record without a key, written before the topic was compacted.
     assert_eq!(rig.produce(group, records_of(&[b"no key"], rig.now.wall_ms)).error, ErrorCode::None);
     write(&mut rig, 5);
     rig.advance(ROUND_MS);
@@ -208,8 +209,8 @@ fn a_topic_may_be_compacted_later() {
     assert!(rig.crash().fatal.is_none());
 }
 
-/// A follower misses a tombstone that its leader has removed: what it has of the key then. With the bug the
-/// leader does not wait for it.
+/// Returns a follower's offsets for a key whose tombstone was written while the follower was down. With the
+/// planted bug, the leader removes the tombstone without waiting for the follower.
 fn value_after_a_lost_tombstone(bug: Option<Bug>) -> Vec<i64> {
     plant(bug);
     let mut cluster = Cluster::new();
@@ -233,7 +234,7 @@ fn value_after_a_lost_tombstone(bug: Option<Bug>) -> Vec<i64> {
 
 #[test]
 #[cfg(debug_assertions)]
-fn a_tombstone_that_goes_too_early_is_seen() {
+fn removing_a_tombstone_too_early_is_detected() {
     assert_eq!(value_after_a_lost_tombstone(None), [1]);
     assert_eq!(value_after_a_lost_tombstone(Some(Bug::TombstoneRemovedEarly)), [0], "the key is back");
 }
@@ -263,7 +264,7 @@ fn a_replica_that_was_away_does_not_bring_a_key_back() {
         [2],
         "the value is replaced there as well"
     );
-    // Now all have it, and its time is up again.
+    // All replicas have the tombstone now. Let its retention time pass again.
     cluster.advance(60_000);
     for _ in 0..2 {
         cluster.write(group, &[("other", Some("again"))]);
@@ -294,17 +295,17 @@ fn a_replica_is_filled_from_a_compacted_log() {
     cluster.restart_wiped(other);
     cluster.advance(ROUND_MS);
     assert_eq!(cluster.contents(other, group), left);
-    // It leads, and goes on where the others were.
+    // After a failover, the new leader continues at the same offset.
     cluster.kill(leader, true);
     cluster.write(group, &[("all", Some("new"))]);
     let now_leads = cluster.leader(group);
     assert_eq!(offsets_of(&cluster.contents(now_leads, group), "all").last(), Some(&60));
 }
 
-/// The topic goes while a segment is being replaced, and while a step is under way: others are compacted all
-/// the same.
+/// The topic is deleted while a segment is being replaced or a step is running. Other topics are still
+/// compacted.
 #[test]
-fn a_deleted_topic_holds_up_no_other() {
+fn deleted_topic_does_not_block_compaction_of_others() {
     for held_jobs in 1..12 {
         let mut rig = Rig::new();
         let group = rig.topic(TOPIC, 1, &COMPACTED);
@@ -318,7 +319,7 @@ fn a_deleted_topic_holds_up_no_other() {
             }
         };
         write(&mut rig, group);
-        // Stops after so many steps and replacements of the round.
+        // Stop after `held_jobs` steps and replacements of the round.
         let mut seen = 0;
         while seen < held_jobs {
             rig.hold_jobs = true;
@@ -341,7 +342,7 @@ fn a_deleted_topic_holds_up_no_other() {
     }
 }
 
-/// A stop does not wait for a round, and the next start goes on with what there is.
+/// A shutdown does not wait for a round, and compaction resumes after the restart.
 #[test]
 fn a_stop_does_not_wait_for_a_round() {
     let mut rig = Rig::new();
@@ -356,5 +357,5 @@ fn a_stop_does_not_wait_for_a_round() {
     rig.hold_jobs = false;
     let mut rig = rig.restart();
     rig.advance(ROUND_MS);
-    assert!(read(|offset| rig.fetch(group, offset)).len() <= 6, "but for the newest segment");
+    assert!(read(|offset| rig.fetch(group, offset)).len() <= 6, "everything except the newest segment is compacted");
 }

@@ -1,4 +1,4 @@
-//! Answers that must not be stale, from leaders that were cut off, slept, or rest.
+//! Tests that leaders that were isolated, suspended or quiescent give no stale responses.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -29,7 +29,7 @@ fn offset(reply: Reply) -> (ErrorCode, i64) {
 }
 
 #[test]
-fn a_leader_that_slept_does_not_answer_from_before_its_sleep() {
+fn suspended_leader_does_not_answer_from_stale_state() {
     for slept_ms in [350, 700, 3_000] {
         let mut cluster = Cluster::new();
         let group = cluster.topic(TOPIC, 1, &[]);
@@ -43,7 +43,7 @@ fn a_leader_that_slept_does_not_answer_from_before_its_sleep() {
             1 + i64::from(outcome.error == ErrorCode::None)
         });
         cluster.resume(old);
-        // The question is there before any word of the others, and is looked at first.
+        // The request arrives before any message from the other nodes, and is handled first.
         let asked = cluster[old].ask(latest(group));
         let written = cluster.ask_produce(old, group, value(), Acks::Leader);
         let (error, end) = offset(cluster.answer_to(old, asked));
@@ -61,7 +61,7 @@ fn a_leader_that_slept_does_not_answer_from_before_its_sleep() {
 }
 
 #[test]
-fn a_leader_cut_off_says_nothing_until_it_knows() {
+fn isolated_leader_delays_responses_until_it_steps_down() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
@@ -77,11 +77,11 @@ fn a_leader_cut_off_says_nothing_until_it_knows() {
 }
 
 #[test]
-fn a_leader_at_rest_asks_its_quorum_first() {
+fn quiescent_leader_contacts_its_quorum_before_responding() {
     let (mut cluster, group, leader) = Cluster::led();
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(10_000);
-    assert!(!cluster[leader].shard.context.driver.has_quorum_contact(group, cluster.now.mono_ms), "it rests");
+    assert!(!cluster[leader].shard.context.driver.has_quorum_contact(group, cluster.now.mono_ms), "the Raft group is quiescent");
     let before_ms = cluster.now.mono_ms;
     let asked = cluster[leader].ask(latest(group));
     assert!(cluster[leader].take(asked).is_none());
@@ -90,9 +90,9 @@ fn a_leader_at_rest_asks_its_quorum_first() {
     assert_eq!(cluster.now.mono_ms, before_ms);
 }
 
-/// A consumer that has read further elsewhere would begin anew.
+/// Otherwise a consumer that has read further from another leader would reset its position.
 #[test]
-fn a_leader_asks_its_quorum_before_it_calls_an_offset_out_of_range() {
+fn leader_contacts_its_quorum_before_reporting_offset_out_of_range() {
     let (mut cluster, group, leader) = Cluster::led();
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(10_000);
@@ -107,7 +107,7 @@ fn a_leader_asks_its_quorum_before_it_calls_an_offset_out_of_range() {
 }
 
 #[test]
-fn a_replica_that_knows_of_no_leader_for_long_says_so() {
+fn replica_without_a_leader_for_long_reports_itself_orphaned() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);

@@ -1,4 +1,4 @@
-//! The metadata group: images, starts, producer ids.
+//! Tests of the controller: metadata images, restarts and producer ids.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -49,10 +49,10 @@ fn no_producer_id_is_given_twice() {
     }
 }
 
-/// Kafka answers a change without any time as timed out, and changes nothing; its time ends where the change
-/// begins.
+/// Kafka answers a change with a timeout of 0 as timed out, and changes nothing. Otherwise the timeout
+/// applies only until the change is started.
 #[test]
-fn a_change_is_not_made_when_it_is_said_to_have_timed_out_for_want_of_any_time() {
+fn change_with_zero_timeout_times_out_and_is_not_applied() {
     let mut rig = Rig::new();
     rig.topic(TOPIC, 1, &[]);
     let name = || TopicName(StrBytes::from_static_str(TOPIC));
@@ -90,15 +90,15 @@ fn a_change_is_not_made_when_it_is_said_to_have_timed_out_for_want_of_any_time()
             ControllerReply::DeleteTopics(response) => response.responses[0].error_code,
             other => panic!("{other:?}"),
         };
-        assert_eq!(code, 0, "it is begun, and a slow disk is no time-out");
+        assert_eq!(code, 0, "a started change does not time out on a slow disk");
     }
     assert_eq!(topics(&rig).into_iter().map(|(name, _)| name).collect::<Vec<_>>(), ["made"]);
 }
 
-/// The block has come with the log, the node has handed out of it, and does not live to note that the entry
-/// is committed: its next start hears of the block anew.
+/// The node receives a block through the log, assigns an id from it, and crashes before it records that the
+/// entry is committed. After the restart it applies the block's entry again.
 #[test]
-fn a_block_of_producer_ids_is_not_taken_again_by_the_next_start() {
+fn producer_id_block_is_not_reused_after_a_restart() {
     let mut cluster = Cluster::new();
     let leader = cluster.leader(RaftGroupId::METADATA);
     let node = cluster.others(leader)[0];
@@ -122,7 +122,7 @@ fn a_block_of_producer_ids_is_not_taken_again_by_the_next_start() {
 }
 
 #[test]
-fn the_metadata_log_is_cut_and_a_start_goes_on_from_its_image() {
+fn metadata_log_is_truncated_and_recovered_from_its_image() {
     let mut rig = Rig::with(short_log());
     let mut made = Vec::new();
     for number in 0..60 {
@@ -158,7 +158,7 @@ fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
             rig.step();
             steps += 1;
             assert!(steps < 1_000, "every topic is made");
-            // What has been answered is there after a cut at this very place, twice over.
+            // Every acknowledged topic survives two consecutive power cuts at this point.
             let cut = Arc::new(rig.disk.crash(Survival::SyncedOnly));
             let again = Rig::on(cut, rig.setup.clone(), rig.now).crash();
             let found = topics(&again);
@@ -172,7 +172,7 @@ fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
 }
 
 #[test]
-fn a_start_makes_no_image_of_an_entry_that_its_state_is_past() {
+fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
     let mut rig = Rig::new();
     rig.topic("before", 1, &[]);
     rig.hold_turns = true;
@@ -180,12 +180,12 @@ fn a_start_makes_no_image_of_an_entry_that_its_state_is_past() {
     rig.shard.context.propose_trim(RaftGroupId::METADATA, end);
     rig.ask(create("after"));
     rig.settle();
-    // The disk has both entries; that it has, the node does not live to hear.
-    let turn = rig.turn.take().expect("a turn with both");
+    // Both entries reach the disk, but the node crashes before it learns that.
+    let turn = rig.turn.take().expect("a WAL write with both entries");
     write_turn_blocking(&*rig.disk, &turn).expect("written");
     let mut rig = rig.crash();
     let start = rig.shard.context.driver.log_start(RaftGroupId::METADATA).expect("a log");
-    assert_eq!(start.index, RaftIndex(0), "the image would hold what comes after it too");
+    assert_eq!(start.index, RaftIndex(0), "the image would include later entries too");
     for _ in 0..2 {
         let names: Vec<String> = topics(&rig).into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["after", "before"]);
@@ -193,10 +193,10 @@ fn a_start_makes_no_image_of_an_entry_that_its_state_is_past() {
     }
 }
 
-/// A node asks twice, since it had no answer for a while. Both questions come to the controller, which
-/// refuses the first; by the second it could say yes.
+/// A node resends a request because it got no response. The controller receives both copies and rejects the
+/// first. By the time of the second, the request could succeed.
 #[test]
-fn a_copy_of_a_refused_request_is_refused_as_well() {
+fn duplicate_of_a_rejected_request_is_rejected_too() {
     let (mut cluster, group, _) = Cluster::led();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let asker = cluster.others(controller)[0];
@@ -231,19 +231,20 @@ fn a_copy_of_a_refused_request_is_refused_as_well() {
     sent.borrow_mut().clear();
     cluster[controller].handle(Event::Peer { from: NodeId(asker), message: question.clone() });
     cluster.advance(1_000);
-    assert_eq!(topics(&cluster[controller]), [], "its client was told no");
+    assert_eq!(topics(&cluster[controller]), [], "the client already received a rejection");
     let told = sent.borrow().clone();
     assert!(
         matches!(&told[..], [PeerMessage::Answer { body, .. }] if body == answer),
         "the same answer, not {told:?}"
     );
-    // What is asked anew is another matter.
+    // A new request succeeds.
     assert_eq!(code(cluster.answer(asker, create(TOPIC))), 0);
 }
 
-/// DeleteTopics names its topic. By the time that a copy of it arrives, the name belongs to another one.
+/// DeleteTopics identifies the topic by name. By the time a duplicate arrives, the name belongs to a new
+/// topic.
 #[test]
-fn a_copy_of_a_deletion_leaves_a_recreated_topic_alone() {
+fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
     let (mut cluster, ..) = Cluster::led();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let asker = cluster.others(controller)[0];
@@ -268,7 +269,8 @@ fn a_copy_of_a_deletion_leaves_a_recreated_topic_alone() {
     assert_eq!(topics(&cluster[controller]).len(), 1);
 }
 
-/// Coordinators delete the offsets of topics that a successful catch-up leaves unknown.
+/// This matters because coordinators delete the offsets of topics that are still unknown after a successful
+/// catch-up.
 #[test]
 fn a_catch_up_fails_while_the_node_lacks_metadata_although_the_controller_has_responded() {
     let mut cluster = Cluster::new();

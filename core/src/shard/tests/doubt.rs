@@ -1,4 +1,4 @@
-//! Batches out of sequence: only a leader that its quorum has just confirmed says so.
+//! Tests that only a leader just confirmed by its quorum rejects a batch as out of sequence.
 
 use chronik_net::codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
@@ -8,7 +8,7 @@ use super::*;
 use crate::shard::message::*;
 
 #[test]
-fn a_deposed_leader_calls_nothing_out_of_order() {
+fn deposed_leader_never_reports_out_of_order_sequence() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
@@ -21,7 +21,7 @@ fn a_deposed_leader_calls_nothing_out_of_order() {
     let believes = cluster[old].shard.context.driver.leadership(group);
     assert!(matches!(believes, Some(Leadership::Leader { .. })), "{believes:?}");
 
-    // What it has heard of its quorum is young still, but from before.
+    // The old leader's quorum contact is still recent, but predates the election.
     let outcome = cluster.produce(old, group, idempotent(5, 0, 3, 1), Acks::All);
     assert_eq!(outcome.error, ErrorCode::NotLeaderOrFollower);
     assert_eq!(cluster.produce(new, group, idempotent(5, 0, 3, 1), Acks::All).error, ErrorCode::None);
@@ -29,12 +29,12 @@ fn a_deposed_leader_calls_nothing_out_of_order() {
 }
 
 #[test]
-fn a_leader_says_so_once_its_quorum_has_answered() {
+fn leader_reports_out_of_order_sequence_after_quorum_contact() {
     let (mut cluster, group, leader) = Cluster::led();
     assert_eq!(cluster.produce(leader, group, idempotent(5, 0, 0, 2), Acks::All).error, ErrorCode::None);
     for rest_ms in [0, 10_000] {
         cluster.advance(rest_ms);
-        // The second comes while the question for the first is under way.
+        // The second batch arrives while the quorum check for the first is in progress.
         let asked = [9, 12]
             .map(|sequence| cluster.ask_produce(leader, group, idempotent(5, 0, sequence, 1), Acks::All));
         let retried = cluster.ask_produce(leader, group, idempotent(5, 0, 0, 2), Acks::All);

@@ -1,4 +1,4 @@
-//! Leaders that a client asks for, by way of a node that has nothing to do with it.
+//! Tests of leader elections that a client requests through a node that is not involved in the transfer.
 
 use chronik_wal::types::{NodeId, RaftGroupId};
 
@@ -19,7 +19,7 @@ fn elect(cluster: &mut Cluster, at: i32, elections: Vec<Election>) -> Vec<Electi
 }
 
 #[test]
-fn a_leader_is_asked_to_hand_over_wherever_it_is() {
+fn election_reaches_the_leader_from_any_node() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     for _ in 0..2 {
@@ -35,7 +35,7 @@ fn a_leader_is_asked_to_hand_over_wherever_it_is() {
 }
 
 #[test]
-fn a_wanted_leader_that_leads_already_is_answered_at_once_and_a_deleted_partition_too() {
+fn election_of_the_current_leader_or_a_deleted_partition_completes_immediately() {
     let (mut cluster, group, leader) = Cluster::led();
     let there = election(&cluster, group, leader);
     let gone = Election { partition: 7, ..there };
@@ -43,7 +43,7 @@ fn a_wanted_leader_that_leads_already_is_answered_at_once_and_a_deleted_partitio
 }
 
 #[test]
-fn an_election_that_fails_is_told_when_the_time_is_up() {
+fn failed_election_is_reported_at_the_timeout() {
     let (mut cluster, group, leader) = Cluster::led();
     let to = cluster.others(leader)[0];
     cluster.kill(to, true);

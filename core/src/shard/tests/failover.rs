@@ -1,4 +1,4 @@
-//! What a new leader knows at once: idempotent producers and leader epochs.
+//! Tests that a new leader immediately has the state of idempotent producers and leader epochs.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::types::{LeaderEpoch, NodeId, RaftGroupId};
@@ -12,7 +12,7 @@ fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId, sequence: i32) -> 
     (outcome.error, outcome.base_offset.0)
 }
 
-/// Hands the leadership to a node.
+/// Transfers leadership to a node.
 fn transfer(cluster: &mut Cluster, group: RaftGroupId, to: i32) {
     let leader = cluster.leader(group);
     cluster.wait_until("it is in sync", |cluster| cluster.in_sync(leader, group).contains(&to));
@@ -36,22 +36,22 @@ fn a_new_leader_knows_what_the_old_one_has_acknowledged() {
     assert_eq!(cluster.read_all(group, 0), [0, 1, 2]);
 }
 
-/// As librdkafka does when the old leader's refusal of the earlier batch comes after the later one went to
-/// the new leader.
+/// librdkafka does this when the old leader's rejection of the earlier batch arrives after the later one was
+/// sent to the new leader.
 #[test]
-fn a_batch_that_overtakes_another_after_a_change_of_leader_is_to_come_again() {
+fn batch_that_overtakes_another_after_a_leader_change_gets_a_retriable_error() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
     assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 0));
-    assert_eq!(send(&mut cluster, old, group, 2).0, ErrorCode::OutOfOrderSequenceNumber, "it has led alone");
+    assert_eq!(send(&mut cluster, old, group, 2).0, ErrorCode::OutOfOrderSequenceNumber, "there has been no leader change");
     cluster.kill(old, true);
     let new = cluster.leader(group);
     assert_eq!(send(&mut cluster, new, group, 2).0, ErrorCode::NotLeaderOrFollower);
     assert_eq!(send(&mut cluster, new, group, 1), (ErrorCode::None, 1));
     assert_eq!(send(&mut cluster, new, group, 2), (ErrorCode::None, 2));
 
-    // A producer of which nothing has come yet, too: its first batch is on its way.
+    // The same applies to an unknown producer, whose first batch may still be in transit.
     let first = |cluster: &mut Cluster, sequence| {
         let outcome = cluster.produce(new, group, idempotent(6, 0, sequence, 1), Acks::All);
         (outcome.error, outcome.base_offset.0)
@@ -60,7 +60,8 @@ fn a_batch_that_overtakes_another_after_a_change_of_leader_is_to_come_again() {
     assert_eq!(first(&mut cluster, 0), (ErrorCode::None, 3));
     assert_eq!(first(&mut cluster, 1), (ErrorCode::None, 4));
 
-    // What does not close by itself is told, and what was idle for a day is taken.
+    // After the grace period, a gap that has not closed is rejected, and a producer whose state has expired
+    // is accepted.
     assert_eq!(send(&mut cluster, new, group, 9).0, ErrorCode::NotLeaderOrFollower);
     let idle = |cluster: &mut Cluster| cluster.produce(new, group, idempotent(7, 0, 9, 1), Acks::All).error;
     assert_eq!(idle(&mut cluster), ErrorCode::NotLeaderOrFollower);
@@ -71,11 +72,11 @@ fn a_batch_that_overtakes_another_after_a_change_of_leader_is_to_come_again() {
 }
 
 #[test]
-fn what_was_in_flight_and_survived_is_a_duplicate_at_the_new_leader() {
+fn replicated_in_flight_batch_is_a_duplicate_at_the_new_leader() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
-    // The followers get the batch; the old leader never hears of it.
+    // The followers get the batch, but the old leader never receives their responses.
     cluster.lose = Some(Box::new(move |_, to, _| to == NodeId(old)));
     let call = cluster.ask_produce(old, group, idempotent(5, 0, 0, 1), Acks::All);
     cluster.settle();
@@ -101,7 +102,7 @@ fn what_was_in_flight_and_is_lost_is_forgotten_with_its_offset() {
     let new = cluster.leader(group);
     cluster.produce(new, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
     cluster.heal();
-    cluster.wait_until("its tail has given way", |cluster| cluster.high_watermark(old, group) == 3);
+    cluster.wait_until("its uncommitted tail is replaced", |cluster| cluster.high_watermark(old, group) == 3);
     transfer(&mut cluster, group, old);
     assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 3), "it is new");
     assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 3), "and known from then on");

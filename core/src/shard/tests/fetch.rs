@@ -94,7 +94,7 @@ fn old_records_come_from_files_and_new_ones_from_memory() {
     assert_eq!(rig.read_all(group, 0), (0..32).collect::<Vec<_>>());
 }
 
-/// Lets all jobs run but reads, until nothing is left to do now. Gives the reads.
+/// Runs all jobs except reads until the shard is idle, and returns the reads.
 fn settle_but_reads(rig: &mut Rig) -> Vec<(JobId, Job)> {
     let mut reads = Vec::new();
     rig.hold_jobs = true;
@@ -113,7 +113,7 @@ fn settle_but_reads(rig: &mut Rig) -> Vec<(JobId, Job)> {
     }
 }
 
-/// Has it that the record at an offset belongs to a transaction that was aborted.
+/// Marks the record at `offset` as part of an aborted transaction.
 fn abort(rig: &mut Rig, group: RaftGroupId, offset: i64) {
     let mut record = BatchBuilder::new().producer(7, 0, 0).transactional();
     record.push(0, None, Some(b"aborted"));
@@ -126,10 +126,10 @@ fn abort(rig: &mut Rig, group: RaftGroupId, offset: i64) {
     }
 }
 
-/// A fetch that waits is read again whenever its partition has grown, also before the read from files before
-/// has come back.
+/// A waiting fetch is reread whenever its partition grows, even while an earlier file read is still in
+/// flight.
 #[test]
-fn an_older_read_takes_no_aborted_transaction_from_the_answer() {
+fn older_read_does_not_drop_aborted_transactions_from_the_response() {
     let limits = ShardLimits { tail_bytes_max: 64 << 10, write_behind_bytes: 1, ..Setup::default().limits };
     let mut rig = Rig::with(Setup { limits, ..Setup::default() });
     let group = rig.topic(TOPIC, 1, &[]);
@@ -167,12 +167,12 @@ fn offsets_outside_the_log_are_refused() {
     for offset in [-1, 0, 4] {
         assert_eq!(rig.fetch(group, offset).error, ErrorCode::OffsetOutOfRange, "{offset}");
     }
-    assert_eq!(rig.fetch(group, 3).error, ErrorCode::None, "the end is within");
+    assert_eq!(rig.fetch(group, 3).error, ErrorCode::None, "the end offset is in range");
     assert_eq!(rig.fetch(RaftGroupId(999), 0).error, ErrorCode::UnknownTopicOrPartition);
 }
 
 #[test]
-fn a_client_with_another_epoch_is_told_so() {
+fn fetch_with_another_leader_epoch_is_rejected() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.fill(group, 2, 10);
@@ -221,7 +221,7 @@ fn a_fetch_ends_with_its_topic() {
         let group = rig.topic(TOPIC, 1, &[]);
         rig.fill(group, 10, 10 << 10);
         rig.advance(2_000);
-        // With jobs held, a read from files and a write are under way when the topic goes.
+        // With jobs held, a file read and a write are in flight when the topic is deleted.
         rig.hold_jobs = held;
         let from = if held { 0 } else { 10 };
         let call = rig.ask(Request::Fetch(fetch_of(&[(group, from)], 60_000)));
@@ -264,7 +264,7 @@ fn a_segment_dropped_while_it_is_read_is_out_of_range() {
     assert_eq!(outcomes(rig.take(call))[0].error, ErrorCode::OffsetOutOfRange);
 }
 
-// --- how much there has to be
+// --- min_bytes
 
 /// A fetch of one partition that wants `min_bytes` of at most `max_bytes`.
 fn wanting(group: RaftGroupId, offset: i64, min_bytes: u32, max_bytes: u32) -> FetchSlice {
@@ -274,7 +274,7 @@ fn wanting(group: RaftGroupId, offset: i64, min_bytes: u32, max_bytes: u32) -> F
 }
 
 #[test]
-fn a_fetch_waits_for_what_is_there_not_for_what_one_answer_holds() {
+fn min_bytes_counts_available_bytes_not_the_response_size() {
     let limits = ShardLimits { tail_bytes_max: 256 << 10, ..Setup::default().limits };
     for (limits, is_in_files) in [(Setup::default().limits, false), (limits, true)] {
         let mut rig = Rig::with(Setup { limits, ..Setup::default() });
@@ -283,14 +283,14 @@ fn a_fetch_waits_for_what_is_there_not_for_what_one_answer_holds() {
         rig.advance(3_000);
         let is_evicted = rig.shard.context.driver.tail(group).unwrap().first_offset() > KafkaOffset(0);
         assert_eq!(is_evicted, is_in_files);
-        // Whole batches of 60 KB never make 100 KB to the byte.
+        // Whole batches of 60 KB never add up to exactly 100 KB.
         let outcome = rig.fetch_slice(wanting(group, 0, 100_000, 100_000)).remove(0);
         assert_eq!(offsets_in(&outcome.records), [0], "in files: {is_in_files}");
         let there = 20 * u32::try_from(outcome.bytes()).unwrap();
-        // Nor does one read of a file give as much as a client may want.
+        // One file read may also return less than the client's minimum.
         let outcome = rig.fetch_slice(wanting(group, 0, there, 8 << 20)).remove(0);
         assert!(outcome.bytes() > 900_000, "in files: {is_in_files}: {}", outcome.bytes());
-        // From the files on into memory it is counted to the byte.
+        // The count is exact across the boundary between files and memory.
         let call = waiting(&mut rig, wanting(group, 0, there + 1, 8 << 20));
         rig.fill(group, 1, 1);
         assert!(rig.take(call).is_some(), "in files: {is_in_files}");
@@ -298,7 +298,7 @@ fn a_fetch_waits_for_what_is_there_not_for_what_one_answer_holds() {
 }
 
 #[test]
-fn a_partition_counts_for_no_more_than_it_may_give() {
+fn partition_counts_towards_min_bytes_only_up_to_its_max_bytes() {
     let mut rig = Rig::new();
     let first = rig.topic(TOPIC, 2, &[]);
     let second = rig.group(TOPIC, 1);
@@ -325,7 +325,7 @@ fn a_fetch_in_an_older_segment_does_not_wait() {
 }
 
 #[test]
-fn shards_count_together() {
+fn min_bytes_is_counted_across_shards() {
     let mut rig = Rig::new();
     let first = rig.topic(TOPIC, 2, &[]);
     let second = rig.group(TOPIC, 1);
@@ -338,7 +338,7 @@ fn shards_count_together() {
     assert!(rig.replies.is_empty());
     rig.fill(second, 1, 500);
     assert!(rig.take(other).is_some());
-    // The one that asked ends the wait of the rest.
+    // The requesting shard ends the wait of the other parts.
     rig.handle(Event::Request { call: other, request: Request::FetchNow { fetch: one } });
     rig.settle();
     assert_eq!(offsets_in(&outcomes(rig.take(one))[0].records), [0]);

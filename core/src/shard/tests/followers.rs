@@ -1,4 +1,4 @@
-//! Reading from replicas that do not lead (KIP-392), and leader epochs.
+//! Tests of fetching from followers (KIP-392), and of leader epochs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -126,11 +126,11 @@ fn a_fetch_that_waits_at_a_follower_is_woken_by_the_commit() {
     }
 }
 
-/// A quorum without the leader's own disk commits: followers may show what the leader has yet to apply.
-/// A client that goes on from there at the leader waits a moment, and must not be told that there is no such
-/// offset: a consumer would begin elsewhere.
+/// A quorum can commit without the leader's own disk, so followers may return records that the leader has not
+/// applied yet. A client that continues at the leader must wait briefly instead of getting
+/// OFFSET_OUT_OF_RANGE, which would reset its position.
 #[test]
-fn a_leader_with_a_slow_disk_never_calls_out_of_range_what_a_follower_has_shown() {
+fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
     let mut cluster = rack_aware();
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
@@ -138,7 +138,7 @@ fn a_leader_with_a_slow_disk_never_calls_out_of_range_what_a_follower_has_shown(
     cluster[leader].hold_turns = true;
     let call = cluster.ask_produce(leader, group, value(), Acks::All);
     cluster.wait_until("it is committed", |cluster| cluster.high_watermark(near, group) == 1);
-    assert_eq!(cluster.high_watermark(leader, group), 0, "its own disk has yet to have it");
+    assert_eq!(cluster.high_watermark(leader, group), 0, "the leader's own disk does not have the record yet");
     assert!(cluster.produced(leader, call).is_none());
     let read = fetch_from(&mut cluster, near, fetch_item(group, 0), rack_of(near));
     assert_eq!((read.error, offsets_in(&read.records)), (ErrorCode::None, vec![0]));

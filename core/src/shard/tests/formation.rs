@@ -1,5 +1,5 @@
-//! Three nodes that begin with nothing: they find each other, take changes anywhere, and name the same
-//! leaders.
+//! Tests of three nodes that start empty: they form a cluster, accept changes on any node, and report the
+//! same leaders.
 
 use chronik_wal::types::{NodeId, RaftGroupId};
 
@@ -11,7 +11,8 @@ fn fresh() -> Setup {
     Setup { fresh: true, ..Setup::default() }
 }
 
-/// Every running node knows all three brokers, and group 0 has three voters and no change under way.
+/// Returns whether every node knows all three brokers, and Raft group 0 has three voters and no change in
+/// progress.
 fn is_whole(cluster: &Cluster) -> bool {
     cluster.names().iter().all(|node| {
         let shard = &cluster[*node].shard;
@@ -30,7 +31,7 @@ fn formed() -> Cluster {
     cluster
 }
 
-/// Makes a topic through this node; its error code.
+/// Creates a topic through this node and returns the error code.
 fn create_through(cluster: &mut Cluster, node: i32, name: &str, replicas: i16) -> i16 {
     let Reply::Controller(reply) = cluster.answer(node, creation_of(name, 3, replicas, &[])) else {
         panic!("an answer of the controller")
@@ -41,7 +42,7 @@ fn create_through(cluster: &mut Cluster, node: i32, name: &str, replicas: i16) -
     }
 }
 
-/// The leaders that a node names.
+/// Returns a topic's leaders according to a node.
 fn leaders(cluster: &Cluster, node: i32, topic: &str) -> Vec<Option<NodeId>> {
     let topic = cluster[node].shard.context.snapshot.topic(topic).cloned();
     topic
@@ -59,7 +60,7 @@ fn fresh_nodes_form_one_cluster_and_any_of_them_takes_changes() {
     for node in cluster.names() {
         let name = format!("through-{node}");
         assert_eq!(create_through(&mut cluster, node, &name, 3), 0);
-        // Who made it there finds it there.
+        // The topic is immediately visible on the node that it was created through.
         assert!(cluster[node].shard.context.snapshot.topic(&name).is_some());
         assert_eq!(create_through(&mut cluster, node, &name, 3), 36, "it exists by now");
         cluster.advance(50);
@@ -73,7 +74,7 @@ fn fresh_nodes_form_one_cluster_and_any_of_them_takes_changes() {
 }
 
 #[test]
-fn leaders_are_named_by_every_node_within_a_second_of_a_change() {
+fn every_node_reports_new_leaders_within_a_second() {
     let mut cluster = formed();
     assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
     let victim = cluster.leader(RaftGroupId::METADATA);
@@ -83,7 +84,7 @@ fn leaders_are_named_by_every_node_within_a_second_of_a_change() {
     let named = leaders(&cluster, others[0], TOPIC);
     assert!(named.iter().all(|leader| leader.is_some_and(|leader| leader.0 != victim)), "{named:?}");
     assert_eq!(leaders(&cluster, others[1], TOPIC), named);
-    // The one that is gone is left out after a while, and listed again at once when it comes back.
+    // The failed node is fenced after a while, and is listed again as soon as it returns.
     let fenced =
         |cluster: &Cluster, node: i32| cluster[node].shard.context.snapshot.fenced.contains(&NodeId(victim));
     assert!(!fenced(&cluster, others[0]));
@@ -96,12 +97,12 @@ fn leaders_are_named_by_every_node_within_a_second_of_a_change() {
 }
 
 #[test]
-fn a_change_finds_the_next_leader_and_is_made_once() {
+fn change_is_resent_to_the_next_controller_and_applied_once() {
     let mut cluster = formed();
     let old = cluster.leader(RaftGroupId::METADATA);
     let asker = cluster.others(old)[0];
     let topic = |name: &str| creation_of(name, 1, 2, &[]);
-    // It reaches the leader; the answer does not come back.
+    // The request reaches the active controller, but the response is lost.
     cluster.lose = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Answer { .. })));
     let call = cluster[asker].ask(topic("once"));
     cluster.advance(300);
@@ -114,8 +115,8 @@ fn a_change_finds_the_next_leader_and_is_made_once() {
     let ControllerReply::CreateTopics(made) = *reply else {
         panic!("an answer to CreateTopics, not {reply:?}")
     };
-    assert_eq!(made.topics[0].error_code, 0, "its own retry is not told that it exists: {made:?}");
-    // Without a majority nothing is decided, and the asker is told so in time.
+    assert_eq!(made.topics[0].error_code, 0, "the retry must not fail with TOPIC_ALREADY_EXISTS: {made:?}");
+    // Without a majority nothing is committed, and the request fails at its timeout.
     let other = cluster.others(asker)[0];
     cluster.kill(other, true);
     let request = ControllerRequest::AutoCreate(vec!["never".to_owned()]);
@@ -166,9 +167,9 @@ fn a_node_with_an_empty_disk_comes_back_as_another_peer() {
     }
 }
 
-/// The one who drives it restarts meanwhile, and finds the node that is filled anew twice among the members.
+/// The leader restarts during the refill, and then finds two replicas of the wiped node among the members.
 #[test]
-fn a_node_is_filled_anew_though_the_leader_restarts_meanwhile() {
+fn wiped_node_is_refilled_despite_a_leader_restart() {
     let mut cluster = formed();
     assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
     let group = cluster[1].group(TOPIC, 0);
@@ -176,7 +177,7 @@ fn a_node_is_filled_anew_though_the_leader_restarts_meanwhile() {
     let victim = cluster.others(leader)[0];
     cluster.kill(victim, true);
     cluster.advance(200);
-    // Nothing of the partitions comes to the wiped node yet.
+    // Drop all partition traffic to the wiped node for now.
     let is_held = move |_: NodeId, to: NodeId, message: &PeerMessage| {
         let is_data = match message {
             PeerMessage::Raft { group, .. } => *group != RaftGroupId::METADATA,
@@ -186,7 +187,7 @@ fn a_node_is_filled_anew_though_the_leader_restarts_meanwhile() {
     };
     cluster.lose = Some(Box::new(is_held));
     cluster.restart_wiped(victim);
-    cluster.wait_until("it is to be filled", |cluster| {
+    cluster.wait_until("the new replica is assigned", |cluster| {
         cluster[leader].shard.context.partitions[&group].members.len() == 4
     });
     cluster.kill(leader, true);
@@ -195,7 +196,7 @@ fn a_node_is_filled_anew_though_the_leader_restarts_meanwhile() {
     cluster.advance(100);
     let told = cluster[leader].shard.context.replicas_on(NodeId(victim));
     let told = told.iter().filter(|(of, _)| *of == group).count();
-    assert_eq!(told, 2, "what becomes of the node is told of both");
+    assert_eq!(told, 2, "node events reach both of its replicas");
     cluster.lose = None;
     cluster.wait_until("all partitions are whole", |cluster| {
         let views = cluster[1].shard.context.snapshot.topic(TOPIC).expect("it is there").partitions.clone();
@@ -203,9 +204,9 @@ fn a_node_is_filled_anew_though_the_leader_restarts_meanwhile() {
     });
 }
 
-/// Strangers that write are remembered up to a bound; then room is made for those who come.
+/// Unassigned replicas that send messages are remembered up to a limit, and then evicted for new ones.
 #[test]
-fn a_former_member_takes_no_room_from_a_new_one() {
+fn former_members_do_not_crowd_out_a_new_one() {
     let mut cluster = formed();
     assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
     let group = cluster[1].group(TOPIC, 0);
@@ -228,7 +229,7 @@ fn a_former_member_takes_no_room_from_a_new_one() {
 }
 
 #[test]
-fn internal_topics_have_what_replicas_there_are_nodes_for() {
+fn internal_topics_get_as_many_replicas_as_the_nodes_allow() {
     let mut cluster = formed();
     let request = ControllerRequest::AutoCreate(vec!["__consumer_offsets".to_owned()]);
     let request = Request::Controller { request: Box::new(request), timeout_ms: 5_000 };
@@ -240,7 +241,7 @@ fn internal_topics_have_what_replicas_there_are_nodes_for() {
 
 const OFFSETS: &str = "__consumer_offsets";
 
-/// Takes the replicas of an internal topic off one of three nodes, as `cluster drain --shrink` does.
+/// Removes an internal topic's replicas from one of three nodes, as `cluster drain --shrink` does.
 fn shrink_off(cluster: &mut Cluster, drained: i32) {
     use chronik_net::codec::messages::alter_partition_reassignments_request::{
         ReassignablePartition, ReassignableTopic,
@@ -259,7 +260,8 @@ fn shrink_off(cluster: &mut Cluster, drained: i32) {
     };
 }
 
-/// Nothing of the internal topic is on the node, or is to be, as this one knows.
+/// Returns whether, according to node `says`, the internal topic has no current or planned replica on node
+/// `drained`.
 fn is_shrunk_off(cluster: &Cluster, drained: i32, says: i32) -> bool {
     let views = &cluster[says].shard.context.snapshot.topic(OFFSETS).expect("it is there").partitions;
     views.iter().all(|view| {
@@ -267,8 +269,7 @@ fn is_shrunk_off(cluster: &Cluster, drained: i32, says: i32) -> bool {
     })
 }
 
-/// The growth of internal topics does not undo what an operator does who drains a node and lets partitions go
-/// on with fewer replicas.
+/// The automatic growth of internal topics does not undo a drain that reduced their replica count.
 #[test]
 fn internal_topics_do_not_grow_back_onto_a_node_that_is_drained() {
     let mut cluster = formed();
@@ -282,7 +283,7 @@ fn internal_topics_do_not_grow_back_onto_a_node_that_is_drained() {
     assert!(is_shrunk_off(&cluster, drained, staying), "and nothing comes back");
 }
 
-/// Nor by that of the next controller, which has only the metadata log to know it from.
+/// The next controller does not undo the drain either, although it knows of it only from the metadata log.
 #[test]
 fn a_drain_goes_on_when_the_controller_changes_in_the_middle_of_it() {
     let mut cluster = formed();
@@ -304,7 +305,7 @@ fn a_drain_goes_on_when_the_controller_changes_in_the_middle_of_it() {
     }));
 }
 
-/// Takes a node that holds nothing out of the cluster.
+/// Removes a node without replicas from the cluster.
 fn remove(cluster: &mut Cluster, node: i32) {
     use chronik_net::codec::messages::{BrokerId, UnregisterBrokerRequest};
     let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
@@ -319,9 +320,10 @@ fn obstacle(cluster: &Cluster, node: i32) -> String {
     host.obstacle.clone().unwrap_or_default()
 }
 
-/// One that was down meanwhile cannot know, but the others do, and say so on the link (`runtime/links/`).
+/// A node that was down during its removal learns of it from the other nodes, over the peer connection
+/// (`runtime/links/`).
 #[test]
-fn a_node_that_was_removed_says_so_and_is_not_let_back_in() {
+fn removed_node_reports_its_removal_and_cannot_rejoin() {
     for was_down in [false, true] {
         let mut cluster = formed();
         let controller = cluster.leader(RaftGroupId::METADATA);
@@ -332,7 +334,7 @@ fn a_node_that_was_removed_says_so_and_is_not_let_back_in() {
         }
         remove(&mut cluster, removed);
         let directory = uuid::Uuid::from_bytes(cluster[removed].shard.context.directory);
-        cluster.wait_until("the others talk to it no more", |cluster| {
+        cluster.wait_until("the other nodes have completed the removal", |cluster| {
             [controller, other]
                 .iter()
                 .all(|node| cluster[*node].shard.context.snapshot.departures.removed.contains(&directory))
@@ -340,7 +342,8 @@ fn a_node_that_was_removed_says_so_and_is_not_let_back_in() {
         if !was_down {
             cluster.kill(removed, true);
         }
-        // The network of this test lets everything pass, the edge does not.
+        // The real runtime rejects a removed node's connections. The test network does not, so isolate the
+        // node.
         cluster.isolate(removed);
         cluster.restart(removed);
         cluster.advance(1_000);
@@ -354,7 +357,7 @@ fn a_node_that_was_removed_says_so_and_is_not_let_back_in() {
         cluster.advance(20_000);
         let removed_leads = cluster[removed].shard.context.driver.leadership(RaftGroupId::METADATA);
         assert!(!matches!(removed_leads, Some(chronik_raft::leadership::Leadership::Leader { .. })));
-        // Even were it heard, it would not be registered.
+        // Even if its registration reached the controller, it would be rejected.
         let broker = cluster[removed].shard.controller.as_ref().expect("shard 0").own.clone();
         let reply = cluster.admin(ControllerRequest::Register(NodeId(removed), Box::new(broker)));
         assert!(
@@ -371,10 +374,10 @@ fn a_node_that_was_removed_says_so_and_is_not_let_back_in() {
     }
 }
 
-/// Its successor on the node would throw each message away; and were both voters, one more lost node would be
-/// one too many.
+/// The new replica on that node would discard every message for the old one. And if both were voters, losing
+/// one more node would cost the quorum.
 #[test]
-fn a_replica_that_went_with_the_disk_of_its_node_goes_first_and_is_sent_nothing() {
+fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     use std::cell::Cell;
     use std::rc::Rc;
     let mut cluster = formed();
@@ -387,7 +390,7 @@ fn a_replica_that_went_with_the_disk_of_its_node_goes_first_and_is_sent_nothing(
         placed.iter().find(|replica| replica.node == NodeId(victim)).expect("a replica on each node").peer;
     cluster.kill(victim, true);
     cluster.advance(8_000);
-    // The new replica is not filled for now.
+    // Keep the new replica from catching up for now.
     let sent = Rc::new(Cell::new(0));
     let count = Rc::clone(&sent);
     cluster.lose = Some(Box::new(move |_, to, message| {
@@ -401,13 +404,13 @@ fn a_replica_that_went_with_the_disk_of_its_node_goes_first_and_is_sent_nothing(
         to == NodeId(victim) && messages.iter().any(|(of, message)| *of == group && message.to != old.0)
     }));
     cluster.restart_wiped(victim);
-    cluster.wait_until("its successor is to come", |cluster| {
+    cluster.wait_until("its replacement is assigned", |cluster| {
         cluster[leader].shard.context.partitions[&group].members.len() == 4
     });
     let voters = |cluster: &Cluster| {
         cluster[leader].shard.context.driver.configuration(group).unwrap().get_voters().to_vec()
     };
-    assert!(voters(&cluster).contains(&old.0), "it goes by a change of the group");
+    assert!(voters(&cluster).contains(&old.0), "the old replica is a voter until a membership change removes it");
     cluster.wait_until("it is gone", |cluster| !voters(cluster).contains(&old.0));
     for _ in 0..10 {
         let records = records_of(&[b"value"], WALL_MS);
@@ -416,7 +419,7 @@ fn a_replica_that_went_with_the_disk_of_its_node_goes_first_and_is_sent_nothing(
         cluster.advance(200);
     }
     assert_eq!(voters(&cluster).len(), 2, "its successor has no vote yet");
-    assert_eq!(sent.get(), 0, "messages to what is no more");
+    assert_eq!(sent.get(), 0, "no messages are sent to the lost replica");
     cluster.lose = None;
     cluster.wait_until("it is whole", |cluster| {
         let view = &cluster[leader].shard.context.snapshot.topic(TOPIC).expect("it is there").partitions[0];

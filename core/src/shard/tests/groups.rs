@@ -1,4 +1,4 @@
-//! Coordinators on their partitions: commits, loads, compaction.
+//! Tests of group coordinators on their partitions: commits, loading and compaction.
 
 use chronik_net::codec::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
 use chronik_net::codec::messages::join_group_request::JoinGroupRequestProtocol;
@@ -85,7 +85,7 @@ fn committed(rig: &mut Rig, partition: RaftGroupId, group: &str) -> i64 {
 }
 
 #[test]
-fn a_commit_goes_out_with_the_turn_that_takes_it_in() {
+fn offset_commit_is_written_in_the_step_that_receives_it() {
     let (mut rig, partition) = rig(setup());
     rig.hold_turns = true;
     let call = rig.ask(commit(partition, "g", 7));
@@ -157,10 +157,10 @@ fn a_member_joins_and_its_group_is_there_after_a_start() {
     assert_eq!(joined.leader, joined.member_id);
 }
 
-/// A member that waits for others to join is refused: no requests are taken any more. A commit that is being
-/// written is answered by what becomes of it.
+/// At shutdown, a member that waits for others to join gets an error, because no more requests are accepted.
+/// A commit that is being written gets its real result.
 #[test]
-fn a_stop_sends_waiting_members_away_and_finishes_commits() {
+fn shutdown_rejects_waiting_members_and_finishes_commits() {
     let mut setup = setup();
     setup.configs.insert("group.initial.rebalance.delay.ms".into(), "60000".into());
     let (mut rig, partition) = rig(setup);
@@ -208,9 +208,9 @@ fn groups_end_with_their_partition_and_without_a_leak() {
 }
 
 #[test]
-fn commits_do_not_take_the_room_that_the_wal_needs_to_free_segments() {
+fn commits_leave_the_wal_enough_space_to_recycle_segments() {
     let (mut rig, partition) = rig(Setup { segments_kept: 1, wal_max_bytes: 4 << 20, ..setup() });
-    // Nothing is freed while the clock stands still.
+    // No segment is freed while the clock does not advance.
     let calls: Vec<Call> = (0..3_000)
         .map(|number| {
             let call = rig.ask(commit(partition, "g", number));
@@ -252,7 +252,7 @@ fn of_group(reply: Reply) -> GroupResponse {
     }
 }
 
-/// Joins a group alone and gets an assignment. Gives the member's id.
+/// Joins a group as its only member and gets an assignment. Returns the member id.
 fn join_and_sync(cluster: &mut Cluster, node: i32, partition: RaftGroupId) -> StrBytes {
     let protocol = JoinGroupRequestProtocol::default().with_name(text("range"));
     let body = JoinGroupRequest::default()
@@ -315,7 +315,7 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
     cluster.kill(first, true);
     let second = cluster.leader(partition);
     assert_eq!(committed_at(&mut cluster, second, partition), (0, 5));
-    assert_eq!(heartbeat(&mut cluster, second, partition, &member), 0, "member and generation go on");
+    assert_eq!(heartbeat(&mut cluster, second, partition, &member), 0, "the member and its generation survive");
     assert_eq!(commit_code(Some(cluster.answer(second, commit(partition, "h", 6)))), 0);
     cluster.restart(first);
     cluster.wait_until("it follows", |cluster| {
@@ -333,7 +333,7 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
 }
 
 #[test]
-fn what_a_coordinator_cut_off_has_under_way_is_answered_not_coordinator() {
+fn pending_requests_of_an_isolated_coordinator_get_not_coordinator() {
     let (mut cluster, partition) = cluster();
     let old = cluster.leader(partition);
     assert_eq!(commit_code(Some(cluster.answer(old, commit(partition, "h", 1)))), 0);
@@ -353,7 +353,7 @@ fn what_a_coordinator_cut_off_has_under_way_is_answered_not_coordinator() {
     assert_eq!(committed_at(&mut cluster, new, partition), (0, 3));
 }
 
-// --- topics that come and go
+// --- topic creation and deletion
 
 fn delete(cluster: &mut Cluster, topic: &str) {
     let state = DeleteTopicState::default().with_name(Some(TopicName(text(topic))));
@@ -364,7 +364,7 @@ fn delete(cluster: &mut Cluster, topic: &str) {
     }
 }
 
-/// Hands a group's leadership to a node.
+/// Transfers a Raft group's leadership to a node.
 pub(super) fn move_leader(cluster: &mut Cluster, partition: RaftGroupId, to: i32) {
     let from = cluster.leader(partition);
     cluster.wait_until("it is in sync", |cluster| cluster.in_sync(from, partition).contains(&to));
@@ -403,14 +403,14 @@ fn a_commit_after_the_deletion_does_not_reach_the_next_topic_of_that_name() {
 }
 
 #[test]
-fn a_topic_that_goes_while_its_coordinator_moves_takes_its_offsets_with_it() {
+fn offsets_are_deleted_with_a_topic_deleted_during_coordinator_failover() {
     for made_again in [false, true] {
         let (mut cluster, partition) = cluster();
         let controller = cluster.leader(RaftGroupId::METADATA);
         let old = controller % 3 + 1;
         move_leader(&mut cluster, partition, old);
         assert_eq!(commit_code(Some(cluster.answer(old, commit(partition, "h", 5)))), 0);
-        // It never hears of the deletion, so it is left to the next one.
+        // The old coordinator never sees the deletion, so the next one must handle it.
         cluster.kill(old, true);
         delete(&mut cluster, TOPIC);
         if made_again {
@@ -429,7 +429,7 @@ fn a_topic_that_goes_while_its_coordinator_moves_takes_its_offsets_with_it() {
     }
 }
 
-/// A node that hears nothing of the metadata log; not the one that leads it.
+/// Blocks metadata replication to one follower, and returns that node.
 fn leave_behind(cluster: &mut Cluster) -> i32 {
     let behind = cluster.leader(RaftGroupId::METADATA) % 3 + 1;
     cluster.lose = Some(Box::new(move |_, to, message| {
@@ -440,14 +440,14 @@ fn leave_behind(cluster: &mut Cluster) -> i32 {
 }
 
 #[test]
-fn a_commit_for_a_topic_that_was_made_by_way_of_another_node_is_not_refused() {
+fn commit_for_a_topic_created_through_another_node_is_accepted() {
     let (mut cluster, partition) = cluster();
     let behind = cluster.leader(RaftGroupId::METADATA) % 3 + 1;
     move_leader(&mut cluster, partition, behind);
     assert_eq!(leave_behind(&mut cluster), behind);
     delete(&mut cluster, TOPIC);
     cluster.topic(TOPIC, 3, &[]);
-    // By what it knows, there is one partition.
+    // In this node's outdated metadata, the topic has only one partition.
     let Request::Group { partition: _, mut request } = commit(partition, "h", 7) else { unreachable!() };
     let RequestKind::OffsetCommit(body) = &mut request.kind else { unreachable!() };
     body.topics[0].partitions[0].partition_index = 2;
@@ -460,7 +460,7 @@ fn a_commit_for_a_topic_that_was_made_by_way_of_another_node_is_not_refused() {
 }
 
 #[test]
-fn a_coordinator_that_has_not_heard_of_a_topic_yet_keeps_its_offsets() {
+fn coordinator_with_outdated_metadata_keeps_the_offsets_of_a_new_topic() {
     let (mut cluster, partition) = cluster();
     let controller = cluster.leader(RaftGroupId::METADATA);
     move_leader(&mut cluster, partition, controller);

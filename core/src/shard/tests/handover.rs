@@ -1,4 +1,4 @@
-//! Leadership given away on purpose.
+//! Tests of leadership transfers.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -20,13 +20,13 @@ fn transfer(cluster: &mut Cluster, at: i32, group: RaftGroupId, to: Option<i32>)
     }
 }
 
-/// Whom the placement names first.
+/// Returns the node of the preferred replica.
 fn preferred(cluster: &Cluster, group: RaftGroupId) -> i32 {
     cluster[1].shard.context.partitions[&group].members[0].node.0
 }
 
 #[test]
-fn a_stop_hands_over_everything_and_clients_only_hear_of_the_new_leaders() {
+fn shutdown_transfers_all_leaderships_and_redirects_clients() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 6, &[]);
     let stopping = cluster.leader(group);
@@ -49,7 +49,7 @@ fn a_stop_hands_over_everything_and_clients_only_hear_of_the_new_leaders() {
             );
         }
     }
-    assert!(produced > 0, "what it led when the stop began is written");
+    assert!(produced > 0, "batches for partitions that it led when the shutdown began are written");
     for group in groups.into_iter().chain([RaftGroupId::METADATA]) {
         let leader = cluster.leader_now(group).expect("somebody leads at once");
         assert_ne!(leader, stopping);
@@ -64,7 +64,7 @@ fn a_stop_hands_over_everything_and_clients_only_hear_of_the_new_leaders() {
 }
 
 #[test]
-fn a_stop_without_a_successor_ends_all_the_same() {
+fn shutdown_completes_without_a_successor() {
     let (mut cluster, _, leader) = Cluster::led();
     for other in cluster.others(leader) {
         cluster.kill(other, true);
@@ -91,7 +91,7 @@ fn a_leadership_is_transferred_on_request() {
     assert_eq!(
         transfer(&mut cluster, others[0], group, Some(leader)),
         Err(ErrorCode::PreferredLeaderNotAvailable),
-        "nothing comes of it"
+        "the transfer times out"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Proposals while a group hands its leadership over.
+//! Tests of proposals during a leadership transfer.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -11,7 +11,7 @@ fn value() -> BytesMut {
     records_of(&[b"value"], WALL_MS)
 }
 
-/// A cluster whose topic's leader has begun to hand over to a node that does not answer.
+/// Creates a cluster in which the topic's leader has started a transfer to an unresponsive node.
 fn handing_over() -> (Cluster, RaftGroupId, i32, i32) {
     let (mut cluster, group, leader) = Cluster::led();
     let other = cluster.others(leader)[0];
@@ -23,7 +23,7 @@ fn handing_over() -> (Cluster, RaftGroupId, i32, i32) {
 }
 
 #[test]
-fn proposals_wait_and_are_refused_with_the_new_leader_when_it_is_there() {
+fn held_proposals_are_rejected_with_the_new_leader_after_the_transfer() {
     let (mut cluster, group, leader, other) = handing_over();
     let call = cluster.ask_produce(leader, group, value(), Acks::All);
     cluster.advance(20);
@@ -38,7 +38,7 @@ fn proposals_wait_and_are_refused_with_the_new_leader_when_it_is_there() {
 }
 
 #[test]
-fn proposals_go_on_in_order_when_nothing_comes_of_the_transfer() {
+fn held_proposals_resume_in_order_when_the_transfer_fails() {
     let (mut cluster, group, leader, _) = handing_over();
     let calls: Vec<Call> = (0..3).map(|_| cluster.ask_produce(leader, group, value(), Acks::All)).collect();
     cluster.advance(20);
@@ -52,7 +52,7 @@ fn proposals_go_on_in_order_when_nothing_comes_of_the_transfer() {
 }
 
 #[test]
-fn what_timed_out_while_it_waited_is_never_written() {
+fn held_proposal_that_timed_out_is_never_written() {
     let (mut cluster, group, leader, _) = handing_over();
     let slice = ProduceSlice { timeout_ms: 100, ..slice(vec![(group, value())], Acks::All) };
     let call = cluster[leader].ask(Request::Produce(slice));

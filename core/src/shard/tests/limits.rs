@@ -1,4 +1,5 @@
-//! At a limit the shard rejects the request and counts that. What it has accepted before keeps its guarantees.
+//! At a limit the shard rejects the request and counts the rejection. Previously accepted data keeps its
+//! guarantees.
 
 use chronik_net::codec::ErrorCode;
 

@@ -1,4 +1,5 @@
-//! Many topics at once come into being a few at a time, and answers do not wait for leaders that cannot be.
+//! Tests that many new topics are created a few at a time, and that responses do not wait for leaders that
+//! cannot be elected.
 
 use chronik_net::codec::messages::CreateTopicsRequest;
 use chronik_net::codec::messages::create_topics_request::CreatableTopic;
@@ -27,7 +28,7 @@ fn made(cluster: &Cluster, node: i32) -> usize {
 }
 
 #[test]
-fn many_topics_are_made_a_few_at_a_time_and_all_come_to_rest() {
+fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
     let mut cluster = Cluster::new();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let call = cluster[controller].ask(many());
@@ -46,7 +47,7 @@ fn many_topics_are_made_a_few_at_a_time_and_all_come_to_rest() {
     let Reply::Controller(reply) = cluster.answer_to(controller, call) else { panic!("an answer") };
     let ControllerReply::CreateTopics(response) = *reply else { panic!("an answer to CreateTopics") };
     assert!(response.topics.iter().all(|topic| topic.error_code == 0));
-    cluster.wait_until("all are made, led and at rest everywhere", |cluster| {
+    cluster.wait_until("all partitions are created, have a leader and are quiescent on every node", |cluster| {
         cluster.names().into_iter().all(|node| {
             let driver = &cluster[node].shard.context.driver;
             let topics = &cluster[node].shard.context.snapshot.topics;
@@ -61,11 +62,11 @@ fn many_topics_are_made_a_few_at_a_time_and_all_come_to_rest() {
 }
 
 #[test]
-fn a_topic_without_a_quorum_is_answered_as_made_soon() {
+fn creating_a_topic_without_a_quorum_succeeds_after_a_short_wait() {
     let mut cluster = Cluster::new();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let others = cluster.others(controller);
-    // The others have not noticed yet that this one is gone.
+    // The other nodes have not noticed yet that this node is down.
     cluster.kill(others[1], false);
     let begun_ms = cluster.now.mono_ms;
     let mut request = creation_of(TOPIC, 1, 2, &[]);
@@ -87,7 +88,7 @@ fn a_topic_without_a_quorum_is_answered_as_made_soon() {
     let waited_ms = cluster.now.mono_ms - begun_ms;
     assert!(
         (1_000..2_000).contains(&waited_ms),
-        "it waited for {waited_ms} ms of the clock that the test moves"
+        "it waited for {waited_ms} ms of simulated time"
     );
     let group = cluster[controller].group(TOPIC, 0);
     assert_eq!(cluster.leader_now(group), None, "it has no quorum");

@@ -1,4 +1,4 @@
-//! Replicas that come and go while clients work.
+//! Tests of adding and removing replicas while clients are active.
 
 use bytes::BytesMut;
 use chronik_net::codec::messages::AlterPartitionReassignmentsRequest;
@@ -20,7 +20,7 @@ fn value(bytes: usize) -> BytesMut {
     records_of(&[&vec![7; bytes]], WALL_MS)
 }
 
-/// Asks for other replicas of the topic's partition 0.
+/// Reassigns partition 0 of the topic to these nodes.
 pub(super) fn reassign(cluster: &mut Cluster, nodes: &[i32]) {
     reassign_partition(cluster, 0, nodes);
 }
@@ -50,7 +50,7 @@ fn holders(cluster: &Cluster, group: RaftGroupId) -> Vec<i32> {
     cluster.names().into_iter().filter(holds).collect()
 }
 
-/// Waits until the placement is complete, producing all the while. Gives how many records were acknowledged.
+/// Produces continuously until the reassignment is complete. Returns the number of acknowledged records.
 fn reach(cluster: &mut Cluster, group: RaftGroupId, nodes: &[i32]) -> usize {
     let mut acknowledged = 0;
     for _ in 0..1_000 {
@@ -85,10 +85,10 @@ fn a_partition_grows_from_one_node_to_three() {
     assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
 }
 
-/// Kafka refuses acks=all from the moment that a move begins until the new replicas are there; here those
-/// count as they come.
+/// Kafka rejects acks=all from the start of such a reassignment until the new replicas have caught up. Here
+/// each new replica counts only once it has.
 #[test]
-fn the_replicas_wanted_in_sync_grow_with_those_there_are_and_nothing_is_refused_meanwhile() {
+fn required_isr_size_grows_with_the_replicas_and_no_write_is_rejected() {
     let mut cluster = Cluster::new();
     let group = cluster.topic_of(TOPIC, 1, 1, &[("min.insync.replicas", "3")]);
     let leader = cluster.leader(group);
@@ -107,7 +107,7 @@ fn the_replicas_wanted_in_sync_grow_with_those_there_are_and_nothing_is_refused_
     assert_eq!(outcome.error, ErrorCode::NotEnoughReplicas, "three are wanted now that there are three");
 }
 
-/// Whether all partitions of the topic have these replicas, as node 1 says.
+/// Returns whether all partitions of the topic have these replicas, according to node 1.
 fn all_are_on(cluster: &Cluster, nodes: &[i32]) -> bool {
     let views = &cluster[1].shard.context.snapshot.topic(TOPIC).expect("it is there").partitions;
     let mut nodes: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
@@ -119,9 +119,9 @@ fn all_are_on(cluster: &Cluster, nodes: &[i32]) -> bool {
     })
 }
 
-/// More partitions than are filled at a time, each with two replicas to come, and nobody who produces.
+/// There are more partitions than may catch up at a time, each gains two replicas, and nothing is produced.
 #[test]
-fn many_partitions_that_rest_grow_from_one_node_to_three() {
+fn many_quiescent_partitions_grow_from_one_node_to_three() {
     let mut cluster = Cluster::new();
     cluster.topic_of(TOPIC, 24, 1, &[]);
     cluster.advance(1_000);
@@ -131,9 +131,9 @@ fn many_partitions_that_rest_grow_from_one_node_to_three() {
     cluster.wait_until("all have grown", |cluster| all_are_on(cluster, &[1, 2, 3]));
 }
 
-/// What is to come to a node that is down holds up nothing that comes to another.
+/// New replicas on a node that is down do not delay new replicas on other nodes.
 #[test]
-fn a_node_that_is_down_holds_up_only_what_is_to_come_there() {
+fn node_that_is_down_delays_only_its_own_new_replicas() {
     let mut cluster = Cluster::new();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let victim = cluster.others(controller)[0];
@@ -187,10 +187,10 @@ fn a_partition_moves_to_other_nodes_and_its_leader_goes_last() {
     assert_eq!(cluster.produce(leader, group, value(10), Acks::All).error, ErrorCode::None);
 }
 
-/// Whenever it is wanted back: it may be out of Raft by then, and the metadata then list nothing that is to
-/// come.
+/// The removal is cancelled at various times. The replica may have left the Raft group by then, although the
+/// metadata lists no replica as being added.
 #[test]
-fn a_replica_that_was_to_go_comes_back_when_it_is_wanted_after_all() {
+fn replica_comes_back_when_its_removal_is_cancelled() {
     for wait_ms in [0, 40, 80, 120, 160, 200, 300] {
         let mut cluster = Cluster::new();
         let group = cluster.topic_of(TOPIC, 1, 3, &[]);
@@ -214,10 +214,10 @@ fn a_replica_that_was_to_go_comes_back_when_it_is_wanted_after_all() {
     }
 }
 
-/// The members are those that are wanted while the one that was called off is on its way into Raft: once it
-/// is in, it has to go.
+/// While the cancelled replica is still being added, the Raft configuration already matches the target. The
+/// replica must be removed once it has joined.
 #[test]
-fn a_replica_that_is_called_off_while_it_joins_is_not_left_behind() {
+fn replica_whose_addition_is_cancelled_while_it_joins_is_removed() {
     let mut cluster = Cluster::new();
     let group = cluster.topic_of(TOPIC, 1, 2, &[]);
     let leader = cluster.leader(group);
@@ -226,7 +226,7 @@ fn a_replica_that_is_called_off_while_it_joins_is_not_left_behind() {
     };
     let stay: Vec<i32> = views(&cluster).replicas.iter().map(|replica| replica.node.0).collect();
     let comes = cluster.names().into_iter().find(|node| !stay.contains(node)).expect("a third node");
-    // Nothing is committed, and everybody hears from the leader.
+    // Drop appends but not heartbeats, so that nothing is committed and the leader stays.
     cluster.lose = Some(Box::new(move |_, _, message| match message {
         PeerMessage::Raft { group: of, message } => {
             *of == group && message.get_msg_type() == MessageType::MsgAppend
@@ -235,7 +235,7 @@ fn a_replica_that_is_called_off_while_it_joins_is_not_left_behind() {
     }));
     reassign(&mut cluster, &[stay[0], stay[1], comes]);
     let is_changing = |cluster: &Cluster| cluster[leader].shard.context.driver.is_changing_members(group);
-    cluster.wait_until("it is to come", is_changing);
+    cluster.wait_until("the replica is being added", is_changing);
     reassign(&mut cluster, &stay);
     cluster.advance(400);
     assert!(is_changing(&cluster) && cluster.leader(group) == leader, "it is still on its way");
@@ -248,8 +248,8 @@ fn a_replica_that_is_called_off_while_it_joins_is_not_left_behind() {
     assert_eq!((members.get_voters().len(), members.get_learners()), (2, &[][..]), "{members:?}");
 }
 
-/// What is below the log start, and what only files have, comes to a new replica as a snapshot and as reads
-/// from files.
+/// A new replica gets the state below the log start as a snapshot, and the entries that are only in files
+/// through file reads.
 #[test]
 fn a_new_replica_is_filled_from_the_log_start_on() {
     let limits = crate::shard::ShardLimits { tail_bytes_max: 512 << 10, ..Setup::default().limits };
@@ -281,10 +281,10 @@ fn a_new_replica_is_filled_from_the_log_start_on() {
     assert_eq!(cluster[target[1]].shard.context.partitions[&group].log_start, KafkaOffset(15));
 }
 
-/// It would take the members that it was told for others on the way, had it no word of how far they are
-/// behind it.
+/// Without the configuration index of its initial members, the joining replica would replace them with older
+/// configurations while it replays the log.
 #[test]
-fn a_joiner_that_is_filled_from_the_log_does_not_live_through_old_members_again() {
+fn joining_replica_does_not_reapply_old_configurations() {
     let mut cluster = Cluster::new();
     let group = cluster.topic_of(TOPIC, 1, 1, &[]);
     let first = cluster.leader(group);
@@ -299,7 +299,7 @@ fn a_joiner_that_is_filled_from_the_log_does_not_live_through_old_members_again(
         driver.state(group).map(|state| (state.configuration_index, driver.log_start(group)))
     };
     let Some((told, log_start)) = state_of(&cluster, second) else { panic!("it leads") };
-    assert!(told.0 >= 5, "a learner, a voter, another learner less and so on: {told}");
+    assert!(told.0 >= 5, "several configuration changes have been applied: {told}");
     assert_eq!(log_start.map(|start| start.index.0), Some(0), "no snapshot will be sent");
     reassign(&mut cluster, &[second, third]);
     cluster.wait_until("it begins", |cluster| state_of(cluster, third).is_some());
@@ -327,8 +327,8 @@ fn a_joiner_that_is_filled_from_the_log_does_not_live_through_old_members_again(
     assert_eq!(cluster.read_all(group, 0).len(), acknowledged);
 }
 
-/// The snapshot was taken where the log ended later than it does here until its entries have come. A power
-/// cut in between, at whichever step, must not make the producers unknown whose batches are all below the log
+/// When the snapshot was taken, the leader's log ended later than this replica's log does until the entries
+/// arrive. A power cut at any step in between must not lose the producers whose batches are all below the log
 /// start.
 #[test]
 fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is_installed() {
@@ -398,10 +398,10 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
     }
 }
 
-/// With its log its vote is gone: an empty one under the same id could vote and acknowledge again
-/// (core/docs/safety.md, rule 8).
+/// A replica that lost its log also lost its vote. An empty replica under the same id could vote and
+/// acknowledge again (core/docs/safety.md, rule 8).
 #[test]
-fn a_damaged_replica_begins_nothing_anew_under_its_old_id_when_others_come_or_go() {
+fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     let (mut cluster, group, leader) = Cluster::led();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let damaged =
@@ -421,7 +421,7 @@ fn a_damaged_replica_begins_nothing_anew_under_its_old_id_when_others_come_or_go
     let needle = b"the value of number 3";
     let at = contents.windows(needle.len()).position(|window| window == needle).expect("it is there");
     cluster[damaged].disk.flip_bit(&path, at as u64, 1);
-    // It cannot ask for another id for now.
+    // Block its requests for a new peer id for now.
     cluster.lose = Some(Box::new(move |from, _, message| {
         from == NodeId(damaged) && matches!(message, PeerMessage::Ask { .. })
     }));

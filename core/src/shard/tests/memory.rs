@@ -1,4 +1,4 @@
-//! Nodes that are short of memory, because of their disks or of each other.
+//! Tests of nodes that run short of memory because they wait for their disks or for each other.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -54,7 +54,7 @@ pub(super) fn transfer(cluster: &mut Cluster, from: i32, group: RaftGroupId, to:
 }
 
 impl Slow {
-    /// Produces to the partition that `slow` follows; the others are quorum enough.
+    /// Produces to the partition that `slow` follows. The other two nodes form a quorum.
     fn produce(&mut self, count: usize) {
         for _ in 0..count {
             let outcome = self.cluster.produce(self.leader, self.followed, value(), Acks::All);
@@ -88,7 +88,7 @@ impl Slow {
         count.get()
     }
 
-    /// It gets and keeps all that was acknowledged.
+    /// Checks that `slow` catches up and keeps every acknowledged record.
     fn catches_up(&mut self, records: i64) {
         let Self { slow, followed, .. } = *self;
         self.cluster
@@ -107,14 +107,14 @@ fn a_follower_whose_files_lag_keeps_within_its_memory() {
     test.cluster[slow].prepare_wal();
     test.cluster[slow].hold_jobs = true;
     test.produce(40);
-    assert!(tail_bytes(&test.cluster, slow) > BUDGET / 2, "it takes what it has room for");
+    assert!(tail_bytes(&test.cluster, slow) > BUDGET / 2, "it accepts as much as fits");
     assert!(test.refused() > 0);
     assert!(test.cluster.high_watermark(slow, test.followed) < 40);
-    // The leader neither sends in vain nor reads what it would send from its files.
+    // The leader neither sends entries that would be rejected nor reads them from its files.
     let read = test.cluster[test.leader].shard.context.metrics.catch_up_bytes.get();
     assert_eq!(test.appends_in(2_000), 0);
     assert_eq!(test.cluster[test.leader].shard.context.metrics.catch_up_bytes.get(), read);
-    // What it leads itself has a share of its own.
+    // The partitions that the node leads have their own share of the budget.
     let own = test.cluster.produce(slow, test.led, value(), Acks::All);
     assert_eq!(own.error, ErrorCode::None);
     assert!(tail_bytes(&test.cluster, slow) <= BUDGET);
@@ -123,7 +123,7 @@ fn a_follower_whose_files_lag_keeps_within_its_memory() {
 }
 
 #[test]
-fn a_follower_whose_wal_stands_still_keeps_within_its_memory() {
+fn follower_with_a_stalled_wal_keeps_within_its_memory() {
     let mut test = slow();
     let slow = test.slow;
     test.cluster[slow].hold_turns = true;
@@ -133,8 +133,8 @@ fn a_follower_whose_wal_stands_still_keeps_within_its_memory() {
     test.catches_up(40);
 }
 
-/// Each of two nodes, the third being gone, has its memory full of what it leads, for which it needs the
-/// other.
+/// The third node is down. Each of the other two has filled its memory with entries of the partition it
+/// leads, and needs the other node to commit them.
 #[test]
 fn nodes_that_are_full_of_what_they_lead_still_follow_each_other() {
     let mut test = slow();
@@ -152,7 +152,7 @@ fn nodes_that_are_full_of_what_they_lead_still_follow_each_other() {
     for node in [slow, leader] {
         let bytes = tail_bytes(&test.cluster, node);
         assert!((BUDGET / 2..BUDGET * 3 / 4 + VALUE).contains(&bytes), "{bytes}");
-        assert!(test.cluster[node].shard.clients.waits_for_room(), "what has no room waits");
+        assert!(test.cluster[node].shard.clients.waits_for_room(), "batches that do not fit are waiting");
     }
     test.cluster.heal();
     for (node, call) in calls {

@@ -1,5 +1,5 @@
-//! A whole shard on a simulated disk, driven from outside: requests in, replies out, time and crashes as the
-//! test says.
+//! Tests of a whole shard on a simulated disk. Each test sends requests, checks replies, and controls time
+//! and crashes.
 
 mod acks;
 mod caching;

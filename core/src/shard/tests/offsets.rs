@@ -1,4 +1,4 @@
-//! ListOffsets, DeleteRecords, retention, epochs: where the log begins and ends.
+//! Tests of the log's start and end offsets: ListOffsets, DeleteRecords, retention and leader epochs.
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ fn by_time_looks_past_records_below_the_log_start() {
     rig.advance(2_000);
     rig.delete_records(group, 1).expect("deleted");
     at_times(&mut rig, group, &[4_000]);
-    assert_eq!(by_time(&mut rig, group, 3_000), 2, "what the files have of that time is deleted");
+    assert_eq!(by_time(&mut rig, group, 3_000), 2, "the matching record in the files is deleted");
     let batch = records_of(&[b"a", b"b", b"c"], WALL_MS + 9_000);
     assert_eq!(rig.produce(group, batch).base_offset.0, 3);
     rig.delete_records(group, 5).expect("deleted");
@@ -105,9 +105,9 @@ fn deleted_records_stay_deleted() {
     assert_eq!(rig.read_all(group, 15), (15..25).collect::<Vec<_>>());
 }
 
-/// Kafka's time-out is for other replicas: what is deleted is not called timed out.
+/// Kafka's timeout applies only to the other replicas, so a completed deletion is not reported as timed out.
 #[test]
-fn a_deletion_without_time_says_that_it_is_done() {
+fn delete_records_with_zero_timeout_succeeds() {
     let delete = |group| {
         let items = vec![DeleteItem { group, before: KafkaOffset(1) }];
         Request::DeleteRecords { items, timeout_ms: 0 }
@@ -135,11 +135,11 @@ fn a_deletion_without_time_says_that_it_is_done() {
     assert!(done[0].is_err(), "nobody else has it");
 }
 
-/// Everything goes, the segment that was still growing too; the end offset stays.
+/// Checks that all segments are deleted, including the active one, and that the end offset is kept.
 fn emptied(mut rig: Rig, group: RaftGroupId, end: i64) {
     for round in 0..3 {
         assert_eq!(rig.list_offset(group, -2).offset.0, end, "round {round}");
-        // After a crash the WAL alone has what is left.
+        // After a crash, the remaining state is only in the WAL.
         let below = rig.files(TOPIC, 0, "").iter().any(|name| name.as_str() < format!("{end:020}").as_str());
         assert!(!below, "round {round}: {:?}", rig.files(TOPIC, 0, ""));
         rig = if round == 1 { rig.restart() } else { rig.crash() };
@@ -168,14 +168,14 @@ fn a_crash_anywhere_in_a_deletion_damages_nothing() {
     base.advance(2_000);
     base.checkpoint(group);
     for (survival, held_for, steps) in places() {
-        let case = format!("{survival:?}, turns held for {held_for} of {steps} steps");
+        let case = format!("{survival:?}, WAL writes held for {held_for} of {steps} steps");
         let disk = Arc::new(base.disk.crash(Survival::All));
         let mut rig = Rig::on(disk, base.setup.clone(), base.now);
         let items = vec![DeleteItem { group, before: KafkaOffset(-1) }];
         let call = rig.ask(Request::DeleteRecords { items, timeout_ms: 60_000 });
         rig.settle_once();
         for step in 0..steps {
-            // Files go on while the turn with the durable log start is on its way.
+            // File jobs continue while the WAL write with the new log start is in flight.
             rig.hold_turns = step < held_for;
             rig.step();
             rig.now.mono_ms += 300;
@@ -192,7 +192,7 @@ fn a_crash_anywhere_in_a_deletion_damages_nothing() {
 }
 
 #[test]
-fn files_go_no_further_than_the_durable_log_start() {
+fn files_are_deleted_only_up_to_the_durable_log_start() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &SEGMENTS);
     rig.fill(group, 25, 100 << 10);
@@ -203,8 +203,8 @@ fn files_go_no_further_than_the_durable_log_start() {
         timeout_ms: 60_000,
     });
     rig.step();
-    // The turn that moves the durable log start to the last segment is held; meanwhile that segment is
-    // closed, so that it may go too, but only with the turn after.
+    // Hold the WAL write that moves the durable log start to the last segment. Meanwhile that segment is
+    // closed and becomes deletable too, but only with the following WAL write.
     rig.hold_turns = true;
     for _ in 0..4 {
         rig.step();
@@ -272,7 +272,8 @@ fn deleted_records_stay_deleted_when_a_start_writes_the_log_to_files() {
         rig.hold_turns = true;
         let items = vec![DeleteItem { group, before: KafkaOffset(7) }];
         let call = rig.ask(Request::DeleteRecords { items, timeout_ms: 5_000 });
-        // In the same WAL write, so that the start finds more than it keeps in memory behind the deletion.
+        // Put this batch in the same WAL write, so that recovery finds more data after the deletion than it
+        // keeps in memory.
         rig.ask(Request::Produce(slice(
             vec![(group, records_of(&[&vec![1; batch_bytes]], WALL_MS))],
             Acks::All,
@@ -284,6 +285,6 @@ fn deleted_records_stay_deleted_when_a_start_writes_the_log_to_files() {
             matches!(rig.take(call), Some(Reply::Deleted(outcomes)) if outcomes[0] == Ok(KafkaOffset(7)))
         );
         // The state with the new log start is in the next WAL write.
-        assert_eq!(rig.crash().list_offset(group, -2).offset, KafkaOffset(7), "{batch_bytes} bytes a batch");
+        assert_eq!(rig.crash().list_offset(group, -2).offset, KafkaOffset(7), "{batch_bytes} bytes per batch");
     }
 }

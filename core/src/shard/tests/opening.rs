@@ -1,5 +1,4 @@
-//! Compressed batches whose header is not to be believed: what is stored, found and kept is what Kafka
-//! stores, finds and keeps.
+//! Tests that compressed batches with an untrusted header are stored, searched and retained as in Kafka.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -15,7 +14,7 @@ const HOUR_MS: i64 = 3_600_000;
 const CODECS: [Compression; 5] =
     [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
-/// Records of these times, under a header that names `max_timestamp`.
+/// Builds a batch with these record timestamps and `max_timestamp` in its header.
 fn batch_of(codec: Compression, times: &[i64], max_timestamp: i64) -> BytesMut {
     let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
     for time in times {
@@ -27,7 +26,8 @@ fn batch_of(codec: Compression, times: &[i64], max_timestamp: i64) -> BytesMut {
     made
 }
 
-/// The times of a batch that kafkajs (the last record's time) and old versions of sarama (none) send.
+/// Builds batches with the wrong maximum timestamps that kafkajs (the last record's) and old versions of
+/// sarama (none) send.
 fn wrongly_headed(codec: Compression) -> [BytesMut; 2] {
     let times = [WALL_MS, WALL_MS - HOUR_MS];
     [batch_of(codec, &times, WALL_MS - HOUR_MS), batch_of(codec, &times, -1)]
@@ -77,7 +77,7 @@ fn retention_keeps_fresh_records_whatever_the_header_says() {
         rig.advance(700_000);
         assert_eq!(rig.list_offset(group, -2).offset.0, 0, "{codec:?}");
         rig.advance(1_500_000);
-        assert_eq!(rig.list_offset(group, -2).offset.0, 4, "{codec:?}: their time has come");
+        assert_eq!(rig.list_offset(group, -2).offset.0, 4, "{codec:?}: the records have expired");
     }
 }
 
@@ -112,14 +112,14 @@ fn times_out_of_bounds_are_refused_record_by_record() {
 }
 
 #[test]
-fn what_cannot_be_read_is_refused() {
+fn undecodable_batch_is_rejected() {
     for codec in CODECS {
         let mut rig = Rig::new();
         let group = rig.topic(TOPIC, 1, &[]);
         let mut records = batch_of(codec, &[WALL_MS, WALL_MS], -1);
         let info = batch::peek(&records).expect("a header");
         records[batch::HEADER_BYTES..].fill(0xa5);
-        // Gives the damage a right CRC.
+        // Give the corrupt batch a valid CRC.
         batch::store_max_timestamp(&mut records, &BatchInfo { max_timestamp: WALL_MS, ..info });
         assert_eq!(rig.produce(group, records).error, ErrorCode::InvalidRecord, "{codec:?}");
         assert_eq!(rig.list_offset(group, -1).offset.0, 0);
@@ -127,7 +127,7 @@ fn what_cannot_be_read_is_refused() {
 }
 
 #[test]
-fn batches_behind_one_that_is_opened_wait_for_it_and_others_do_not() {
+fn validation_delays_later_batches_of_the_same_partition_only() {
     let mut rig = Rig::new();
     let (group, other) = (rig.topic(TOPIC, 1, &[]), rig.topic("other", 1, &[]));
     rig.hold_jobs = true;
@@ -147,7 +147,7 @@ fn batches_behind_one_that_is_opened_wait_for_it_and_others_do_not() {
 }
 
 #[test]
-fn what_timed_out_while_it_was_opened_is_never_written() {
+fn batch_that_times_out_during_validation_is_never_written() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.hold_jobs = true;

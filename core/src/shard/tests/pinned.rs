@@ -1,5 +1,6 @@
-//! A WAL with damage in it releases nothing and fills up. What ends that, a fresh replica or a deleted topic, is an
-//! entry of the metadata, which has to get into this very log: on a follower, on the controller, on a node alone.
+//! A WAL that is retained after corruption releases no segment and fills up. Only a metadata change (a new
+//! replica or a topic deletion) ends that, and it must be written to this same WAL. These tests cover a
+//! follower, the active controller and a single node.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -11,9 +12,9 @@ use crate::shard::message::*;
 use crate::shard::open::Damaged;
 
 const WAL_MAX: u64 = 5 << 20;
-/// Larger batches would go straight to their files.
+/// Larger batches would be written directly to their files.
 const VALUE: usize = 30 << 10;
-/// Enough for three times the bound.
+/// Enough batches for three times the WAL's size limit.
 const BATCHES: i64 = 520;
 
 fn setup() -> Setup {
@@ -24,7 +25,7 @@ fn batch(bytes: usize) -> BytesMut {
     records_of(&[&vec![7; bytes]], WALL_MS)
 }
 
-/// Of a replica that no topic has, so that it stays until the test takes it away.
+/// Adds a corrupt replica that belongs to no topic, so that it stays until the test removes it.
 fn damage(rig: &mut Rig) {
     let group = RaftGroupId(u64::from(u32::MAX));
     let damaged = Damaged {
@@ -82,14 +83,14 @@ fn a_full_node_alone_still_deletes_topics() {
     rig.topic(TOPIC, 1, &[]);
     let group = rig.topic("busy", 1, &[]);
     damage(&mut rig);
-    // Large ones first, then small ones for the room that is left.
+    // Large batches first, then small ones to fill the remaining space.
     for bytes in [VALUE, 1] {
         let waits = (0..BATCHES).any(|_| {
             let call = rig.ask(Request::Produce(slice(vec![(group, batch(bytes))], Acks::All)));
             rig.advance(10_000);
             !matches!(rig.take(call), Some(Reply::Produce(all)) if all[0].error == ErrorCode::None)
         });
-        assert!(waits, "there is no end of room");
+        assert!(waits, "the WAL never fills up");
     }
     assert_full(&rig);
     super::topics::delete(&mut rig);

@@ -1,4 +1,4 @@
-//! Produce: what is acknowledged, when, and what is refused or waits.
+//! Tests of Produce: when batches are acknowledged, rejected or delayed.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -30,7 +30,7 @@ fn value(bytes: usize) -> BytesMut {
 }
 
 #[test]
-fn nothing_is_acknowledged_before_its_turn_is_durable() {
+fn nothing_is_acknowledged_before_its_wal_write_is_durable() {
     for acks in [Acks::None, Acks::Leader, Acks::All] {
         let mut rig = Rig::new();
         let group = rig.topic(TOPIC, 1, &[]);
@@ -70,9 +70,10 @@ fn a_batch_sent_again_is_stored_once() {
     assert_eq!(rig.read_all(group, 0), [0, 1, 2, 3]);
 }
 
-/// Mirrors and stream processors write the times of old events, and what compaction leaves of a batch has none.
+/// Mirroring tools and stream processors write old event timestamps, and a batch emptied by compaction has no
+/// timestamp.
 #[test]
-fn a_producer_that_a_start_finds_in_the_files_is_kept_whatever_time_its_records_have() {
+fn producer_recovered_from_files_is_kept_regardless_of_record_timestamps() {
     const DAY_MS: u64 = 86_400_000;
     for timestamp in [WALL_MS, WALL_MS - 30 * DAY_MS as i64, -1] {
         let mut rig = Rig::new();
@@ -94,7 +95,7 @@ fn a_producer_that_a_start_finds_in_the_files_is_kept_whatever_time_its_records_
 }
 
 #[test]
-fn a_batch_sent_again_while_it_is_in_flight_waits_for_the_very_entry() {
+fn retry_of_a_batch_in_flight_waits_for_the_same_entry() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.hold_turns = true;
@@ -113,7 +114,7 @@ fn a_batch_sent_again_while_it_is_in_flight_waits_for_the_very_entry() {
 }
 
 #[test]
-fn a_batch_sent_again_is_told_the_time_that_the_first_one_got() {
+fn retry_gets_the_log_append_time_of_the_original_batch() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[("message.timestamp.type", "LogAppendTime")]);
     let send = || Request::Produce(slice(vec![(group, idempotent(5, 0, 0, 1))], Acks::All));
@@ -145,7 +146,7 @@ fn a_batch_beyond_the_topics_limit_is_refused() {
 }
 
 #[test]
-fn the_topics_codec_and_clock_win() {
+fn topic_compression_and_timestamp_type_override_the_batch() {
     let mut rig = Rig::new();
     let configs = [("compression.type", "gzip"), ("message.timestamp.type", "LogAppendTime")];
     let group = rig.topic(TOPIC, 1, &configs);
@@ -163,7 +164,7 @@ fn the_topics_codec_and_clock_win() {
 }
 
 #[test]
-fn one_replica_is_enough_where_there_is_but_one() {
+fn single_replica_satisfies_a_higher_min_insync_replicas() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[("min.insync.replicas", "2")]);
     for acks in [Acks::All, Acks::Leader] {
@@ -175,7 +176,7 @@ fn one_replica_is_enough_where_there_is_but_one() {
 }
 
 #[test]
-fn batches_wait_for_room_in_order_and_time_out_each_by_itself() {
+fn stalled_batches_keep_their_order_and_time_out_individually() {
     let mut rig = Rig::with(small_memory());
     let group = rig.topic(TOPIC, 1, &[]);
     rig.hold_jobs = true;
@@ -200,7 +201,7 @@ fn batches_wait_for_room_in_order_and_time_out_each_by_itself() {
 }
 
 #[test]
-fn a_request_larger_than_the_wal_ever_has_room_for_goes_through() {
+fn request_larger_than_the_wal_capacity_succeeds() {
     let mut rig = Rig::new();
     rig.topic(TOPIC, 4, &[]);
     let batches = (0..4).map(|number| (rig.group(TOPIC, number), value(700 << 10))).collect();
@@ -211,7 +212,7 @@ fn a_request_larger_than_the_wal_ever_has_room_for_goes_through() {
 }
 
 #[test]
-fn requests_of_one_turn_share_the_room_there_is() {
+fn requests_in_one_step_share_the_memory_budget() {
     let mut rig = Rig::with(small_memory());
     let group = rig.topic(TOPIC, 1, &[]);
     rig.hold_jobs = true;

@@ -15,7 +15,8 @@ use crate::shard::message::*;
 
 const PRODUCERS: i64 = 40;
 
-/// Limits under which the state of [`PRODUCERS`] is too large for the WAL, or is not.
+/// Returns two setups: in the first the state of [`PRODUCERS`] is too large for the WAL, in the second it
+/// fits.
 fn setups() -> [Setup; 2] {
     let mut spilling = Setup::default();
     spilling.limits.producer_state_bytes_max = 200;
@@ -120,7 +121,7 @@ fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snaps
 
     let (disk, end) = (rig.disk.clone(), KafkaOffset(RECORDS + 1));
     let partition = rig.shard.context.partitions.get_mut(&group).unwrap();
-    // A snapshot that was taken at the offset, and a later one that is cut back to it.
+    // Try both a snapshot taken at the offset, and a later one that is cut back to it.
     for (offset, bytes) in (0..).zip(&states).flat_map(|(offset, bytes)| [(offset, bytes), (offset, &last)]) {
         let snapshot = Some(ProducerSnapshot { offset: KafkaOffset(offset), bytes: bytes.clone().into() });
         let limits = ProducerLimits::default();

@@ -1,4 +1,4 @@
-//! Read-ahead: a backlog comes from it, and a fetch never gets from it what a read of its own would not return.
+//! Tests that read-ahead serves a backlog, and never returns data that a fetch's own read would not.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::partition::log_path;
@@ -49,7 +49,7 @@ fn the_next_fetch_of_a_backlog_needs_no_read() {
     assert_eq!(read(&mut rig, group, 0, FETCH_BYTES), Ok(vec![0, 1, 2, 3]));
     rig.hold_jobs = true;
     assert_eq!(read(&mut rig, group, 4, FETCH_BYTES), Ok(vec![4, 5, 6, 7]));
-    // This one finds its read still running, and starts no other.
+    // This fetch finds its read-ahead still running, and starts no other read.
     let call = rig.ask(Request::Fetch(request(group, 8, FETCH_BYTES)));
     rig.settle();
     assert!(rig.take(call).is_none() && rig.jobs.len() == 1);
@@ -84,13 +84,13 @@ fn a_flipped_bit_and_a_deletion_are_not_hidden() {
 
 #[cfg(debug_assertions)]
 #[test]
-fn records_that_compaction_has_removed_do_not_come_from_it() {
+fn read_ahead_does_not_return_records_that_compaction_removed() {
     for bug in [None, Some(Bug::AheadOfOldSegment)] {
         plant(bug);
         let compacted = [("cleanup.policy", "compact"), ("min.compaction.lag.ms", "30000")];
         let (mut rig, group) = backlog(&compacted);
         while rig.shard.metrics().compactions.get() == 0 {
-            // A smaller fetch uses the older read ahead up, so that the one at offset 4 is always new.
+            // A smaller fetch consumes the older read-ahead, so that the one at offset 4 is always new.
             read(&mut rig, group, 4, 1).unwrap();
             read(&mut rig, group, 0, FETCH_BYTES).unwrap();
             rig.advance(1_000);

@@ -1,4 +1,5 @@
-//! How long the nodes of a cluster go on by the rights that they know (core/docs/safety.md, rule 30).
+//! Tests of how long the nodes of a cluster authorize clients with the metadata they have
+//! (core/docs/safety.md, rule 30).
 
 use chronik_wal::types::RaftGroupId;
 
@@ -6,7 +7,7 @@ use super::*;
 use crate::metadata::recency::{RIGHTS_HOLD_MS, Recency, SURVEY_EVERY_MS};
 use crate::shard::message::PeerMessage;
 
-/// How long a node may take to hear of everything once it can.
+/// Time allowed for a reconnected node to catch up.
 const SOON_MS: u64 = 1_000;
 
 fn judging() -> Cluster {
@@ -23,7 +24,7 @@ fn holds(cluster: &Cluster, node: i32) -> bool {
     recency(&cluster[node]).holds(cluster.now.mono_ms)
 }
 
-/// Lets time pass; these nodes trust what they know all the while.
+/// Advances time, and checks that these nodes consider their metadata fresh throughout.
 fn hold_for(cluster: &mut Cluster, nodes: &[i32], ms: u64) {
     for passed_ms in (0..ms).step_by(100) {
         cluster.advance(100);
@@ -55,7 +56,7 @@ fn a_majority_serves_its_clients_whoever_is_away() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_trusts_what_it_knows_for_so_long() {
+fn isolated_node_trusts_its_metadata_for_a_limited_time() {
     let mut cluster = judging();
     for node in cluster.names() {
         cluster.isolate(node);
@@ -68,7 +69,7 @@ fn a_node_that_is_cut_off_trusts_what_it_knows_for_so_long() {
     }
 }
 
-/// Two of three answer each other, but a node counts only what it has published itself.
+/// A majority responds, but a node counts only the entries that it has published itself.
 #[test]
 fn a_node_that_lacks_entries_is_not_recent() {
     let mut cluster = judging();
@@ -85,9 +86,9 @@ fn a_node_that_lacks_entries_is_not_recent() {
     cluster.wait_until("it has caught up", |cluster| holds(cluster, behind));
 }
 
-/// The metadata group rests all the same (rule 16), and nobody asks where no client is judged.
+/// The metadata Raft group stays quiescent (rule 16), and no requests are sent if authorization is disabled.
 #[test]
-fn questions_are_few_and_wake_no_group() {
+fn freshness_requests_are_few_and_wake_no_raft_group() {
     for judges in [false, true] {
         let mut cluster = Cluster::with(&Setup { judges, ..Setup::default() });
         cluster.advance(3 * SOON_MS);
@@ -105,13 +106,13 @@ fn questions_are_few_and_wake_no_group() {
         cluster.advance(10 * SURVEY_EVERY_MS);
         let (asks, of_raft) = asked.get();
         assert_eq!(of_raft, 0);
-        // Each of three nodes asks two, ten times.
+        // Each of the three nodes queries the other two ten times.
         assert!(if judges { (50..=60).contains(&asks) } else { asks == 0 }, "{asks}");
     }
 }
 
 #[test]
-fn a_node_of_its_own_never_waits_for_anybody() {
+fn single_node_always_has_fresh_metadata() {
     let mut rig = Rig::with(Setup { judges: true, ..Setup::default() });
     rig.settle();
     for now_ms in [rig.now.mono_ms, rig.now.mono_ms + 100 * RIGHTS_HOLD_MS] {
@@ -119,7 +120,8 @@ fn a_node_of_its_own_never_waits_for_anybody() {
     }
 }
 
-/// As when a cluster forms: members that do not have the group yet pass over the question.
+/// This happens while a cluster forms: members that have not created the metadata Raft group yet ignore the
+/// request.
 #[test]
 fn a_node_that_was_not_answered_asks_again_long_before_its_next_survey() {
     let mut cluster = Cluster::start(&Setup { judges: true, ..Setup::default() });

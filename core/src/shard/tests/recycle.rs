@@ -30,7 +30,7 @@ fn the_wal_stays_within_its_bound() {
     );
     let mut rig = rig.crash();
     assert_eq!(rig.read_all(group, 0), (0..150).collect::<Vec<_>>());
-    assert_eq!(rig.read_all(others[0], 0), [0], "what nobody has written since is kept");
+    assert_eq!(rig.read_all(others[0], 0), [0], "the idle partition's record is kept");
     assert_eq!(rig.read_all(others[1], 0), (0..15).collect::<Vec<_>>());
     rig.fill(group, 30, 100 << 10);
     assert_eq!(rig.read_all(group, 150), (150..180).collect::<Vec<_>>());
@@ -56,7 +56,7 @@ fn segments_are_freed_while_their_partition_is_written_all_the_time() {
 }
 
 #[test]
-fn a_power_cut_at_any_turn_of_recycling_loses_nothing() {
+fn power_cut_at_any_step_of_recycling_loses_nothing() {
     let mut rig = Rig::with(tight());
     let group = rig.topic(TOPIC, 2, &[]);
     let quiet = rig.group(TOPIC, 1);

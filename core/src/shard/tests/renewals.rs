@@ -1,4 +1,4 @@
-//! Heartbeats at rest, which are answered between turns.
+//! Tests of heartbeats of stable groups, which are answered between shard steps.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::coordinator::{GroupResponse, RequestKind};
 use crate::shard::Event;
 use crate::shard::message::{Reply, Request};
 
-/// After two intervals without a change a group is at rest.
+/// A group is stable after two heartbeat intervals without a change.
 const REST_MS: u64 = 10_000;
 const SESSION_MS: u64 = 45_000;
 
@@ -43,7 +43,7 @@ fn epoch_in(reply: Reply) -> i32 {
     }
 }
 
-/// Whether a heartbeat is answered so long after the shard's last turn.
+/// Returns whether a heartbeat sent `after_ms` after the shard's last step is answered without a step.
 fn is_renewed(rig: &mut Rig, partition: RaftGroupId, epoch: i32, after_ms: u64) -> bool {
     let beat = beat("g", epoch);
     let renewal = Renewal::of(&beat, "client", "/127.0.0.1").unwrap();
@@ -71,7 +71,7 @@ fn a_session_lasts_by_renewals_alone_and_ends_without_them() {
 }
 
 #[test]
-fn an_open_append_new_metadata_and_a_stop_each_need_a_turn() {
+fn pending_append_new_metadata_and_shutdown_each_require_a_step() {
     let changes: [fn(&mut Rig, RaftGroupId); 3] = [
         |rig, partition| {
             rig.hold_turns = true;
@@ -89,7 +89,7 @@ fn an_open_append_new_metadata_and_a_stop_each_need_a_turn() {
 }
 
 #[test]
-fn only_a_leader_that_has_just_heard_its_quorum_renews() {
+fn only_a_leader_with_recent_quorum_contact_renews() {
     let (mut cluster, partition) = cluster();
     let leader = cluster.leader(partition);
     let epoch = epoch_in(cluster.answer(leader, in_turn(partition, "g", 0)));

@@ -1,4 +1,4 @@
-//! Requests and batches for the tests, and what is in the answers.
+//! Test helpers that build requests and batches, and inspect replies.
 
 use bytes::{Bytes, BytesMut};
 use chronik_net::codec::StrBytes;

@@ -1,4 +1,4 @@
-//! Files that begin anew: after a new image of the metadata, after a snapshot.
+//! Tests of resetting a log's files after a new metadata image or a Raft snapshot.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -11,7 +11,7 @@ fn value(bytes: usize) -> BytesMut {
     records_of(&[&vec![7; bytes]], WALL_MS)
 }
 
-/// Has every member drop the metadata log before here.
+/// Makes every member replace the metadata log so far with an image.
 fn ask_for_image(cluster: &mut Cluster) {
     let leader = cluster.leader(RaftGroupId::METADATA);
     let shard = &mut cluster[leader].shard;
@@ -19,7 +19,7 @@ fn ask_for_image(cluster: &mut Cluster) {
     shard.context.propose_trim(RaftGroupId::METADATA, end);
 }
 
-/// Where the group's log begins on a node, or will once that is durable.
+/// Returns where the Raft group's log starts on a node, even if that start is not durable yet.
 fn log_start(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
     cluster[node].shard.context.driver.log_start(group).expect("it is there").index
 }
@@ -28,10 +28,10 @@ fn written(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
     cluster[node].shard.context.partitions[&group].files.written().index
 }
 
-/// A follower is still dropping its files for one image when the next one comes: nothing may be written, and
-/// leave memory, until it has dropped them for that one as well.
+/// A follower is still deleting its files for one image when the next one arrives. No entry may be written to
+/// files and evicted from memory until the deletion for the second image is done too.
 #[test]
-fn an_image_of_the_metadata_comes_while_the_files_are_dropped_for_the_one_before() {
+fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
     let mut cluster = Cluster::new();
     let leader = cluster.leader(RaftGroupId::METADATA);
     let follower = cluster.others(leader)[0];
@@ -42,7 +42,7 @@ fn an_image_of_the_metadata_comes_while_the_files_are_dropped_for_the_one_before
     let first = log_start(&cluster, follower, RaftGroupId::METADATA);
     cluster.topic("two", 1, &[]);
     ask_for_image(&mut cluster);
-    // The turn with the second image stays on its way while the files are dropped for the first.
+    // Keep the WAL write with the second image in flight while the files are deleted for the first.
     cluster[follower].hold_turns = true;
     loop {
         cluster.step();
@@ -54,7 +54,7 @@ fn an_image_of_the_metadata_comes_while_the_files_are_dropped_for_the_one_before
     cluster[follower].hold_jobs = false;
     cluster.settle();
     cluster.advance(1_000);
-    assert_eq!(written(&cluster, follower, RaftGroupId::METADATA), first, "what would be dropped at once");
+    assert_eq!(written(&cluster, follower, RaftGroupId::METADATA), first, "nothing is written that the next reset would delete");
     cluster[follower].hold_turns = false;
     cluster[follower].write_turn();
     cluster.topic("three", 1, &[]);
@@ -64,14 +64,14 @@ fn an_image_of_the_metadata_comes_while_the_files_are_dropped_for_the_one_before
     let shard = &cluster[follower].shard;
     let partition = &shard.context.partitions[&RaftGroupId::METADATA];
     assert_eq!(partition.files.start().index, second);
-    assert_eq!(partition.files.written().index, partition.applied, "it is written as ever");
+    assert_eq!(partition.files.written().index, partition.applied, "writing has resumed");
     cluster.kill(follower, true);
     cluster.restart(follower);
     let snapshot = &cluster[follower].shard.context.snapshot;
     assert!(["one", "two", "three"].iter().all(|name| snapshot.topic(name).is_some()), "all are there");
 }
 
-/// A follower whose files hold more than one segment gets a snapshot from far above them.
+/// Makes a follower whose files hold several segments receive a snapshot far beyond them.
 fn snapshot_over_old_segments(cluster: &mut Cluster) -> (RaftGroupId, i32, i32) {
     let group = cluster.topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
     let leader = cluster.leader(group);
@@ -104,7 +104,7 @@ fn delete_before(cluster: &mut Cluster, leader: i32, group: RaftGroupId, before:
     cluster.advance(1_000);
 }
 
-/// The segments that are about to go say nothing of the log that goes on elsewhere.
+/// The segments that are about to be deleted must not affect the log start of the reset log.
 #[test]
 fn the_log_start_moves_while_the_files_are_dropped_for_a_snapshot() {
     let mut cluster = Cluster::new();
@@ -119,7 +119,7 @@ fn the_log_start_moves_while_the_files_are_dropped_for_a_snapshot() {
     cluster[follower].hold_jobs = false;
     cluster.advance(2_000);
     let partition = &cluster[follower].shard.context.partitions[&group];
-    assert_eq!(partition.files.written().index, partition.applied, "it is written as ever");
+    assert_eq!(partition.files.written().index, partition.applied, "writing has resumed");
     assert_eq!(cluster[follower].files(TOPIC, 0, ".log").len(), 1, "what was before is gone");
     cluster.kill(follower, true);
     cluster.restart(follower);

@@ -1,4 +1,5 @@
-//! One node of one shard: what the pump does, without glommio. Several of them make a [`super::Cluster`].
+//! A test node with one shard, which does the pump's work without glommio. Several of them form a
+//! [`super::Cluster`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -39,23 +40,23 @@ pub(crate) const WALL_MS: i64 = 1_700_000_000_000;
 /// The topic that most tests use.
 pub(crate) const TOPIC: &str = "orders";
 
-/// How often [`Rig::answer`] lets 5 ms pass.
+/// Maximum number of times that [`Rig::answer`] advances time by 5 ms.
 const ANSWER_TRIES: usize = 20;
 
-/// How a rig differs from the usual.
+/// The configuration of a rig.
 #[derive(Clone)]
 pub(crate) struct Setup {
     pub(crate) node: NodeId,
-    /// The nodes that begin as voters of the metadata group; none for a node on its own.
+    /// The initial voters of the metadata quorum; empty for a single node.
     pub(crate) cluster: Vec<NodeId>,
-    /// They begin with nothing instead, and have to find each other.
+    /// Whether the nodes start empty and must form the cluster themselves.
     pub(crate) fresh: bool,
-    /// How often the node has got another disk.
+    /// Number of times that the node's disk has been replaced.
     pub(crate) disks: u64,
     pub(crate) racks: BTreeMap<NodeId, String>,
     pub(crate) limits: ShardLimits,
     pub(crate) configs: ConfigMap,
-    /// Clients are judged by their rights.
+    /// Whether authorization is enabled.
     pub(crate) judges: bool,
     pub(crate) wal_max_bytes: u64,
     pub(crate) segments_kept: usize,
@@ -85,13 +86,13 @@ pub(crate) struct Rig {
     pub(crate) disk: Arc<SimDisk>,
     pub(crate) now: Now,
     pub(crate) replies: VecDeque<(Call, Reply)>,
-    /// While set, WAL turns stay in [`Rig::turn`].
+    /// While set, WAL writes stay in [`Rig::turn`].
     pub(crate) hold_turns: bool,
     pub(crate) turn: Option<TurnWrite>,
     /// While set, jobs stay in [`Rig::jobs`].
     pub(crate) hold_jobs: bool,
     pub(crate) jobs: VecDeque<(JobId, Job)>,
-    /// What goes to other nodes, until [`super::Cluster`] takes it.
+    /// Messages for other nodes, until [`super::Cluster`] takes them.
     pub(crate) peer: Vec<PeerOut>,
     pub(crate) fatal: Option<String>,
     pub(crate) setup: Setup,
@@ -109,7 +110,7 @@ impl Rig {
         Self::start(Arc::new(SimDisk::new(7)), setup, now, 1)
     }
 
-    /// A node on what another one has left on its disk.
+    /// Starts a node on an existing disk.
     pub(crate) fn on(disk: Arc<SimDisk>, setup: Setup, now: Now) -> Self {
         Self::start(disk, setup, now, 1_000)
     }
@@ -135,19 +136,19 @@ impl Rig {
         rig
     }
 
-    /// The machine loses power; the node starts again on what the disk kept.
+    /// Cuts the power and restarts the node with the data that was synced.
     pub(crate) fn crash(self) -> Self {
         let now = self.now;
         self.crash_at(now, Survival::SyncedOnly)
     }
 
-    /// As [`Rig::crash`], with the start at another time.
+    /// Like [`Rig::crash`], but restarts at time `now`.
     pub(crate) fn crash_at(self, now: Now, survival: Survival) -> Self {
         let disk = Arc::new(self.disk.crash(survival));
         Self::start(disk, self.setup, now, self.starts + 1)
     }
 
-    /// A clean stop and a start.
+    /// Stops the node cleanly and starts it again.
     pub(crate) fn restart(mut self) -> Self {
         self.stop();
         self.crash()
@@ -163,7 +164,7 @@ impl Rig {
         self.shard.handle(event, self.now);
     }
 
-    /// Asks; the answer comes with a later turn.
+    /// Sends a request. The reply comes in a later step.
     pub(crate) fn ask(&mut self, request: Request) -> Call {
         self.next_call += 1;
         let call = Call { origin: ShardId(0), id: self.next_call };
@@ -171,7 +172,7 @@ impl Rig {
         call
     }
 
-    /// Asks, works until there is nothing left to do, and lets a little time pass if that is not enough.
+    /// Sends a request and runs until it is answered, advancing time a little if needed.
     pub(crate) fn answer(&mut self, request: Request) -> Reply {
         let call = self.ask(request);
         self.settle();
@@ -179,7 +180,7 @@ impl Rig {
             if let Some(reply) = self.take(call) {
                 return reply;
             }
-            // What waits for room is taken up as segments are freed, a few milliseconds later.
+            // Stalled batches proceed when WAL segments are freed, a few milliseconds later.
             self.advance(5);
         }
         panic!("the request is answered")
@@ -190,7 +191,7 @@ impl Rig {
         self.replies.remove(place).map(|(_, reply)| reply)
     }
 
-    /// One turn, and what it asks for. True when there is more to do without any time passing.
+    /// Runs one shard step and executes its outputs. Returns true if there is more work at the current time.
     pub(crate) fn step(&mut self) -> bool {
         let more = self.shard.turn(self.now);
         let outputs = self.shard.take_outputs();
@@ -215,7 +216,7 @@ impl Rig {
             self.handle(event);
         }
         if let Some(turn) = turn {
-            assert!(self.turn.is_none(), "one turn is in flight at most");
+            assert!(self.turn.is_none(), "at most one WAL write is in flight");
             self.turn = Some(turn);
         }
         self.jobs.extend(jobs);
@@ -228,13 +229,13 @@ impl Rig {
         worked
     }
 
-    /// Has a full WAL segment prepared, as load does: for a test that holds all jobs back afterwards.
+    /// Prepares a full-size WAL segment, as load would. For tests that hold back all jobs afterwards.
     pub(crate) fn prepare_wal(&mut self) {
         self.shard.context.wal.hurry();
         self.settle();
     }
 
-    /// Makes the turn in flight durable.
+    /// Makes the WAL write in flight durable.
     pub(crate) fn write_turn(&mut self) -> bool {
         let Some(turn) = self.turn.take() else { return false };
         write_turn_blocking(&*self.disk, &turn).expect("the WAL is written");
@@ -252,23 +253,24 @@ impl Rig {
         any
     }
 
-    /// Works until nothing is left to do now. As with the pump, a shard that says so is not turned again.
+    /// Runs until there is no work left at the current time. Like the pump, runs no further step once the
+    /// shard reports that it is idle.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
             if !self.step() {
                 return;
             }
         }
-        panic!("the shard never comes to rest");
+        panic!("the shard never becomes idle");
     }
 
-    /// Works until the entry just proposed is applied and what it has set in motion waits for its turn.
+    /// Runs until the entry just proposed is applied and its effects wait for the next WAL write.
     pub(crate) fn settle_once(&mut self) {
         self.step();
         self.step();
     }
 
-    /// Has all of a partition synced, and writes that down.
+    /// Syncs all files of a partition and writes a checkpoint.
     pub(crate) fn checkpoint(&mut self, group: RaftGroupId) {
         let applied = self.shard.context.partitions[&group].applied;
         self.shard.storage.flush_soon(&mut self.shard.context, group, applied);
@@ -300,7 +302,7 @@ impl Rig {
         }
     }
 
-    /// Makes a topic; its partitions lead when this returns.
+    /// Creates a topic, and waits until its partitions have leaders.
     pub(crate) fn topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> RaftGroupId {
         let Reply::Controller(reply) = self.answer(creation(name, partitions, configs)) else {
             panic!("an answer of the controller")
@@ -332,7 +334,7 @@ impl Rig {
         }
     }
 
-    /// The topic as the metadata group has it.
+    /// Returns the topic from the controller's metadata state.
     pub(crate) fn state_topic(&self, name: &str) -> Arc<Topic> {
         let host = self.shard.controller.as_ref().expect("shard 0 has the controller");
         host.state().topics().get(name).expect("the topic is there").clone()
@@ -418,7 +420,7 @@ impl Rig {
         }
     }
 
-    /// Names of the partition's files as they are on the disk, by their ending.
+    /// Returns the names of the partition's files on disk that end with `ending`.
     pub(crate) fn files(&self, topic: &str, partition: i32, ending: &str) -> Vec<String> {
         let dir = data_dir().join("data").join(format!("{topic}-{partition}"));
         let listed = self.disk.list_dir(&dir).unwrap_or_default();
@@ -494,7 +496,7 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
     shard
 }
 
-/// Replicas of the metadata group.
+/// Returns the replicas of the metadata Raft group.
 fn members(setup: &Setup) -> Vec<Replica> {
     (1..).zip(&setup.cluster).map(|(peer, node)| Replica { node: *node, peer: PeerId(peer) }).collect()
 }
@@ -514,7 +516,7 @@ fn broker(setup: &Setup, node: NodeId) -> Broker {
     }
 }
 
-/// The metadata that the nodes of a cluster begin with: all of them are registered.
+/// Returns the initial metadata of a cluster in which all nodes are registered.
 fn formed(setup: &Setup) -> MetadataState {
     let member = |member: &Replica| {
         let Replica { node, peer } = *member;

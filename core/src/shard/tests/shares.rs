@@ -1,4 +1,5 @@
-//! A share group's partition and its share coordinator on two nodes, of which one fails at the worst moment.
+//! Tests with a share group's partition leader and its share coordinator on two nodes, one of which fails at
+//! the worst moment.
 
 use chronik_net::codec::modern::{Acknowledgement, Delivery};
 use chronik_wal::types::{NodeId, RaftGroupId};
@@ -17,10 +18,10 @@ const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 const LOCK_MS: u64 = 30_000;
 
-/// First offset, last offset, and what is said of them or how often they were delivered.
+/// First offset, last offset, and either the acknowledgement type or the delivery count.
 type Range<T> = (i64, i64, T);
 
-/// Ten records that may be delivered three times, and that the member `one` has.
+/// Ten records with a delivery limit of three, acquired by the member `one`.
 struct Queue {
     cluster: Cluster,
     partition: RaftGroupId,
@@ -52,7 +53,7 @@ impl Queue {
         queue
     }
 
-    /// Says this, or else fetches.
+    /// Sends these acknowledgements, or a fetch if there are none.
     fn ask(&mut self, member: &str, said: &[Range<i8>]) -> (i32, Call) {
         let batch = |&(first_offset, last_offset, kind)| Acknowledgement {
             first_offset,
@@ -100,14 +101,14 @@ impl Queue {
         acquired(&self.outcome(call))
     }
 
-    /// Writes of the window are lost, or their answers.
+    /// Drops the window's writes, or their responses.
     fn lose_writes(&mut self, of_answers: bool) {
         self.cluster.lose = Some(Box::new(
             move |_, _, sent| matches!(sent, PeerMessage::Share { message, .. } if message.is_answer == of_answers),
         ));
     }
 
-    /// The next leader knows no more than the coordinator has.
+    /// Replaces the partition leader. The new leader has only the state stored at the coordinator.
     fn replace_leader(&mut self) {
         let leader = self.cluster.leader(self.partition);
         self.cluster.kill(leader, true);
@@ -124,7 +125,7 @@ fn acquired(delivery: &Delivery) -> Vec<Range<i16>> {
 }
 
 #[test]
-fn a_write_outlives_its_coordinator_whether_that_had_it_or_not() {
+fn write_survives_a_coordinator_failure_whether_or_not_it_was_committed() {
     for was_committed in [false, true] {
         let mut queue = Queue::new(3);
         queue.lose_writes(was_committed);
@@ -141,7 +142,7 @@ fn a_write_outlives_its_coordinator_whether_that_had_it_or_not() {
 }
 
 #[test]
-fn a_record_that_is_taken_while_its_release_is_under_way_has_a_lock_that_ends() {
+fn record_acquired_during_its_release_gets_a_lock_that_expires() {
     let mut queue = Queue::new(3);
     queue.lose_writes(false);
     let calls = [queue.ask("one", &[(0, 3, RELEASE), (4, 9, ACCEPT)]), queue.ask("other", &[])];
@@ -156,13 +157,13 @@ fn a_record_that_is_taken_while_its_release_is_under_way_has_a_lock_that_ends() 
 }
 
 #[test]
-fn writes_that_fail_beyond_the_end_of_locks_add_no_delivery() {
+fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
     for (of_answers, changes_leader) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut queue = Queue::new(3);
         queue.lose_writes(of_answers);
         assert_eq!(queue.say("one", &[(0, 3, RELEASE)]), 7, "REQUEST_TIMED_OUT");
         for _ in 0..8 {
-            assert_eq!(queue.take("other"), [], "nothing leaves that is not counted");
+            assert_eq!(queue.take("other"), [], "nothing is delivered before its delivery count is committed");
         }
         queue.cluster.advance(LOCK_MS);
         queue.cluster.lose = None;
@@ -185,7 +186,7 @@ fn writes_that_fail_beyond_the_end_of_locks_add_no_delivery() {
 }
 
 #[test]
-fn a_leader_that_slept_through_the_end_of_locks_takes_no_late_acknowledgement() {
+fn leader_suspended_past_lock_expiry_rejects_a_late_acknowledgement() {
     let mut queue = Queue::new(1);
     let leader = queue.cluster.leader(queue.partition);
     queue.cluster.pause(leader);

@@ -1,4 +1,4 @@
-//! The clean stop.
+//! Tests of the clean shutdown.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::disk::sim::SimFaults;
@@ -21,8 +21,8 @@ fn a_stop_answers_what_is_in_flight_and_closes_the_wal() {
     rig.settle();
     rig.handle(Event::Stop);
     rig.settle();
-    assert!(matches!(rig.take(fetch), Some(Reply::Fetch(_))), "nobody waits for a node that stops");
-    assert!(rig.take(produce).is_none() && !rig.shard.has_stopped(), "what is on its way is waited for");
+    assert!(matches!(rig.take(fetch), Some(Reply::Fetch(_))), "a shutdown completes waiting fetches");
+    assert!(rig.take(produce).is_none() && !rig.shard.has_stopped(), "a shutdown waits for batches in flight");
     let refused = rig.ask(Request::Produce(slice(vec![(group, records_of(&[b"x"], WALL_MS))], Acks::All)));
     rig.settle();
     assert!(matches!(rig.take(refused), Some(Reply::Unavailable)));
@@ -40,7 +40,7 @@ fn a_stop_answers_what_is_in_flight_and_closes_the_wal() {
     assert_eq!(rig.read_all(group, 0), [0, 1, 2, 3]);
 }
 
-/// A batch whose verification is lost, as when the coordinator's shard has stopped first.
+/// Produces a batch whose verification request is lost, as when the coordinator's shard has stopped first.
 fn unverified() -> (Rig, Call) {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
@@ -81,7 +81,7 @@ fn a_stop_ends_on_a_full_disk() {
     assert_eq!(rig.read_all(group, 0), [0, 1, 2]);
 }
 
-/// A batch that waits for memory when the stop begins: only files that are written make room for it.
+/// A batch waits for memory when the shutdown begins, and only writing partition files frees that memory.
 #[test]
 fn a_stop_does_not_wait_for_a_batch_that_waits_for_memory() {
     let limits = ShardLimits { tail_bytes_max: 64 << 10, ..Setup::default().limits };
@@ -101,8 +101,8 @@ fn a_stop_does_not_wait_for_a_batch_that_waits_for_memory() {
     assert_eq!(rig.read_all(group, 0), [0, 1, 2]);
 }
 
-/// Another shard of the node may take long to answer what it has in flight. The others elect new leaders
-/// meanwhile, and terms ask for no room in the WAL.
+/// Another shard of the node may take long to complete its requests. Meanwhile the other nodes elect new
+/// leaders, and term changes are written to the WAL without a check for space.
 #[test]
 fn a_stop_ends_though_the_others_fill_the_wal() {
     let limits = ShardLimits { tail_bytes_max: 16 << 20, ..Setup::default().limits };
@@ -137,8 +137,8 @@ fn every_start_and_stop_keeps_everything() {
     }
 }
 
-/// The newest turn of a node that has stopped cleanly is a mark for all before it: else damage to what was
-/// acknowledged last would pass for a torn tail.
+/// The last WAL write of a clean shutdown is a closing mark for all earlier writes. Without it, corruption in
+/// the last acknowledged data would be mistaken for a torn tail.
 #[test]
 fn the_closing_mark_comes_after_what_others_still_send() {
     let (mut cluster, group, leader) = Cluster::led();
@@ -151,8 +151,8 @@ fn the_closing_mark_comes_after_what_others_still_send() {
             break;
         }
     }
-    assert!(cluster[follower].shard.has_stopped(), "a stop ends though others go on");
-    // One more comes before the process has ended.
+    assert!(cluster[follower].shard.has_stopped(), "a shutdown completes although other nodes keep sending");
+    // One more entry arrives before the process exits.
     cluster.ask_produce(leader, group, records_of(&[b"x"], WALL_MS), Acks::All);
     for _ in 0..100 {
         cluster.step();

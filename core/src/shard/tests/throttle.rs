@@ -1,4 +1,4 @@
-//! Catching up at a limited rate, counted in bytes over the tests' own clock.
+//! Tests of throttled catch-up, measured in bytes over simulated time.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -48,7 +48,8 @@ fn fill(cluster: &mut Cluster, leader: i32, group: RaftGroupId) {
     }
 }
 
-/// Whether a record is acknowledged within a few heartbeats: far sooner than a throttled append is paid for.
+/// Returns whether a record is acknowledged within a few heartbeats, which is far sooner than a throttled
+/// append would allow.
 fn is_acknowledged_soon(cluster: &mut Cluster, leader: i32, group: RaftGroupId) -> bool {
     let call = cluster.ask_produce(leader, group, value(10), Acks::All);
     cluster.settle();
@@ -59,10 +60,10 @@ fn is_acknowledged_soon(cluster: &mut Cluster, leader: i32, group: RaftGroupId) 
     })
 }
 
-/// One append, and what a new voter may lack.
+/// Allowed burst: one append, plus what a new voter may lack.
 const BURST_BYTES: u64 = 2 << 20;
 
-/// A partition grows onto a second node at a rate, and is written to meanwhile.
+/// Adds a replica on a second node at a throttled rate, while the partition receives writes.
 fn grows_at(rate_config: &str, replicas_config: &str) {
     const RATE: u64 = 2_000_000;
     let mut cluster = with_rate(rate_config, RATE);
@@ -119,7 +120,7 @@ fn a_replica_in_sync_or_needed_is_never_held_back() {
         let has = cluster.high_watermark(late, group);
         assert!(has < all, "{side}: it catches up slowly: {has} of {all}");
         assert!(is_acknowledged_soon(&mut cluster, leader, group));
-        // Without the other one nothing is committed that the late one does not have.
+        // With the other follower down, every commit needs the lagging replica.
         cluster.kill(other, true);
         cluster.wait_until("what it lacks has come", |cluster| {
             cluster.in_sync(leader, group).len() == 2 && cluster.high_watermark(late, group) >= all

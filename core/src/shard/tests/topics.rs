@@ -1,4 +1,4 @@
-//! Topics come, change and go.
+//! Tests of creating, changing and deleting topics.
 
 use bytes::BytesMut;
 use chronik_net::codec::messages::create_partitions_request::CreatePartitionsTopic;
@@ -27,7 +27,7 @@ fn value() -> BytesMut {
 }
 
 #[test]
-fn a_topic_made_again_has_nothing_of_its_namesake() {
+fn recreated_topic_has_no_data_of_the_deleted_one() {
     let mut rig = Rig::new();
     let old = rig.topic(TOPIC, 2, &[]);
     rig.fill(old, 3, 10);
@@ -56,7 +56,7 @@ fn what_waits_for_a_deleted_partition_is_answered() {
     let deletion = rig.ask(Request::DeleteRecords { items, timeout_ms: 60_000 });
     rig.settle();
     assert!(rig.replies.is_empty());
-    // The deletion of the topic overtakes their turn.
+    // The topic is deleted before the WAL write of these requests completes.
     let change = Change::TopicDeleted(rig.state_topic(TOPIC));
     let snapshot = rig.shard.context.snapshot.clone();
     rig.handle(Event::Metadata(snapshot, vec![change].into()));
@@ -72,7 +72,7 @@ fn what_waits_for_a_deleted_partition_is_answered() {
 }
 
 #[test]
-fn a_drop_that_waits_for_a_deleted_partition_is_forgotten() {
+fn pending_file_deletion_of_a_deleted_partition_is_dropped() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
     rig.fill(group, 25, 100 << 10);
@@ -91,7 +91,7 @@ fn a_drop_that_waits_for_a_deleted_partition_is_forgotten() {
     rig.stop();
 }
 
-/// Else the next topic of that name could never write its files, nor its shard free its WAL.
+/// Otherwise the next topic of that name could never write its files, and its shard could never free its WAL.
 #[test]
 fn the_files_of_a_damaged_partition_go_with_its_topic() {
     let mut rig = Rig::new();

@@ -12,7 +12,7 @@ use crate::shard::message::*;
 const LARGE: [(&str, &str); 1] = [("max.message.bytes", "50000000")];
 const COMPACT: [(&str, &str); 1] = [("cleanup.policy", "compact")];
 
-/// The error code for a topic of batches above 32 MiB.
+/// Tries to create a topic that allows batches above 32 MiB, and returns the error code.
 fn try_large(cluster: &mut Cluster, name: &str) -> i16 {
     try_topic(cluster, name, &LARGE)
 }
@@ -26,7 +26,7 @@ fn try_topic(cluster: &mut Cluster, name: &str, configs: &[(&str, &str)]) -> i16
     made.topics[0].error_code
 }
 
-/// Why the end of a token that is not there is refused, when it is asked of this node.
+/// Asks this node to expire a delegation token that does not exist, and returns the error.
 fn try_security(cluster: &mut Cluster, node: i32) -> ResponseError {
     let change =
         TokenChange::End { fingerprint: String::new(), user: String::new(), now_ms: 0, after_ms: None };
@@ -57,15 +57,14 @@ fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     }
     cluster.kill(3, true);
     cluster.advance(1_000);
-    assert_eq!(try_large(&mut cluster, "early"), INVALID_CONFIG, "it may come back as it was");
+    assert_eq!(try_large(&mut cluster, "early"), INVALID_CONFIG, "the node may return with the older version");
     cluster.restart(3);
     cluster.advance(1_000);
     assert_eq!(try_large(&mut cluster, "large"), 0);
     for node in 1..=3 {
         assert_eq!(try_security(&mut cluster, node), ResponseError::DelegationTokenNotFound);
     }
-    // It goes back to the older version: what has not been used is not allowed any more, until it is newer
-    // again.
+    // The node is downgraded. Features that have not been used yet are disabled until it is upgraded again.
     for node in [1, 2] {
         cluster[node].handle(Event::OlderNode(NodeId(3), 1));
     }
@@ -89,11 +88,11 @@ fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     assert_eq!(cluster[leader].shard.context.partitions[&group].config.max_message_bytes, 50_000_000);
     cluster.kill(3, true);
     cluster.advance(1_000);
-    assert_eq!(try_large(&mut cluster, "later"), 0, "once let in they stay so");
+    assert_eq!(try_large(&mut cluster, "later"), 0, "an enabled feature stays enabled");
 }
 
 #[test]
-fn a_node_of_the_version_before_groups_holds_up_these_and_nothing_else() {
+fn node_without_new_group_protocols_blocks_only_those_features() {
     let mut cluster = Cluster::start(&Setup::default());
     cluster.advance(1_000);
     let use_groups = |cluster: &mut Cluster| {

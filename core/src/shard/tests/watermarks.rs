@@ -11,13 +11,13 @@ use super::*;
 use crate::shard::Event;
 use crate::shard::message::*;
 
-/// Nodes 2 and 3 each lead more than is asked of them at a time.
+/// Enough partitions that nodes 2 and 3 each lead more than the limit of concurrent requests.
 const PARTITIONS: i32 = 240;
 
-/// What is asked about, who leads it, and where it ends.
+/// A partition, its leader and its high watermark.
 type Led = ((Uuid, i32), i32, i64);
 
-/// Partitions of one replica; those that node 1 does not lead.
+/// Creates single-replica partitions, and returns those that node 1 does not lead.
 fn spread() -> (Cluster, Vec<Led>) {
     let mut cluster = Cluster::new();
     cluster.topic_of(TOPIC, PARTITIONS, 1, &[]);
@@ -36,7 +36,7 @@ fn spread() -> (Cluster, Vec<Led>) {
     (cluster, elsewhere)
 }
 
-/// What node 1 finds out, and how long that takes.
+/// Queries high watermarks through node 1. Returns the results and the elapsed time.
 fn ask(cluster: &mut Cluster, partitions: impl Iterator<Item = (Uuid, i32)>) -> (Vec<Option<i64>>, u64) {
     let begun_ms = cluster.now.mono_ms;
     match cluster.answer(1, Request::Watermarks(partitions.collect())) {
@@ -48,7 +48,7 @@ fn ask(cluster: &mut Cluster, partitions: impl Iterator<Item = (Uuid, i32)>) -> 
 }
 
 #[test]
-fn each_leader_tells_its_own_and_one_that_cannot_holds_up_no_other() {
+fn each_leader_reports_its_watermarks_and_a_silent_one_delays_no_other() {
     let (mut cluster, all) = spread();
     let partitions = || all.iter().map(|(partition, ..)| *partition);
     let without =
@@ -66,7 +66,7 @@ fn each_leader_tells_its_own_and_one_that_cannot_holds_up_no_other() {
     }));
     assert_eq!(ask(&mut cluster, partitions()), (without(3), 500));
     assert!(all.iter().filter(|(_, leader, _)| *leader == 3).count() > 64);
-    assert_eq!(lost.take(), 64, "a link is not flooded");
+    assert_eq!(lost.take(), 64, "the peer connection is not flooded");
 
     cluster[1].handle(Event::OlderNode(NodeId(3), GROUPS_FROM - 1));
     assert_eq!((ask(&mut cluster, partitions()), lost.get()), ((without(3), 0), 0), "it could not read that");

@@ -1,4 +1,4 @@
-//! What leaves memory is in files; every partition has its turn.
+//! Tests that entries evicted from memory are in files, and that no partition is starved.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ fn low_numbers_do_not_starve_the_others() {
 }
 
 #[test]
-fn a_start_goes_on_where_files_and_wal_end() {
+fn recovery_resumes_at_the_end_of_files_and_wal() {
     let limits = ShardLimits { tail_bytes_max: 512 << 10, ..Setup::default().limits };
     let mut rig = Rig::with(Setup { limits, segments_kept: 1, ..Setup::default() });
     let group = rig.topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
@@ -94,20 +94,20 @@ fn what_consumers_read_from_the_files_stays_in_the_page_cache() {
     assert!(past_cache(&mut rig), "nobody has read");
     let end = rig.shard.context.partitions[&group].high_watermark;
     rig.fetch(group, end.0);
-    assert!(past_cache(&mut rig), "who reads at the end reads from memory");
+    assert!(past_cache(&mut rig), "a consumer at the end reads from memory");
     assert!(!rig.read_all(group, 0).is_empty());
     assert!(!past_cache(&mut rig), "somebody is behind");
     rig.advance(60_000);
     assert!(past_cache(&mut rig), "nobody is any more");
 }
 
-/// The partition that found the disk full is deleted, and nothing else is to be written: what it could not
-/// write does not count any more.
+/// The partition whose write found the disk full is deleted, and nothing else needs writing. Its failed write
+/// must stop counting.
 #[test]
 fn a_disk_that_was_full_for_a_deleted_partition_is_not_full_any_more() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
-    // The metadata are written by then: they would be a success.
+    // Let the metadata be written first, because its successful write would clear the full-disk state.
     rig.advance(1_000);
     rig.disk.set_faults(SimFaults { capacity: Some(1), ..SimFaults::default() });
     rig.fill(group, 1, 1_000);

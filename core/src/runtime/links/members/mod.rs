@@ -1,4 +1,4 @@
-//! Which nodes there are and where they are found, from the configured peers and the metadata. Pure.
+//! Derives the cluster's nodes and their addresses from the configured peers and the metadata. Does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,47 +10,48 @@ use uuid::Uuid;
 use crate::config::endpoint::Endpoint;
 use crate::metadata::snapshot::Snapshot;
 
-/// Unknown nodes that are dialled because they dialled this one: more than join at once.
+/// Maximum number of unknown nodes that this node connects back to after they connected to it. More than ever
+/// join at once.
 const HEARD_MAX: usize = 64;
 
-/// Where the other nodes are found.
+/// The addresses of the other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Addresses {
-    /// By the metadata and the configuration.
+    /// Addresses from the metadata and the configuration.
     known: BTreeMap<NodeId, Arc<str>>,
-    /// The addresses that nodes gave when they dialled this one: nodes that have yet to register, or have
-    /// moved. An address counts until its node is not found there.
+    /// Addresses that nodes advertised when they connected to this one. Needed for nodes that have not
+    /// registered yet or have moved. An address is used until its node is unreachable there.
     heard: BTreeMap<NodeId, Arc<str>>,
 }
 
 impl Addresses {
-    /// Takes in the addresses of the metadata. An address that has changed there is newer than the one heard
-    /// before.
+    /// Applies the addresses from the metadata. An address that changed in the metadata replaces the one
+    /// advertised earlier.
     pub(crate) fn learn(&mut self, known: BTreeMap<NodeId, Arc<str>>) {
         self.heard.retain(|node, _| known.get(node) == self.known.get(node));
         self.known = known;
     }
 
-    /// Notes the address that a node gives for itself. Ignored when there are too many unknown nodes.
+    /// Records the address that a node advertises. Ignored when there are too many unknown nodes.
     pub(crate) fn hear(&mut self, node: NodeId, address: Arc<str>) {
         if self.heard.len() < HEARD_MAX || self.known.contains_key(&node) {
             self.heard.insert(node, address);
         }
     }
 
-    /// A node is not where it said; true when it had said so.
+    /// Forgets the address that a node advertised, and returns whether there was one.
     pub(crate) fn forget_address(&mut self, node: NodeId) -> bool {
         self.heard.remove(&node).is_some()
     }
 
-    /// The nodes to dial, with their addresses.
+    /// Returns the nodes to connect to, with their addresses.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, Arc<str>> {
         self.known.iter().chain(&self.heard).map(|(node, address)| (*node, address.clone())).collect()
     }
 }
 
-/// The addresses of the other nodes. The metadata wins over the node file, whose address a link tries
-/// second (core/docs/safety.md, rule 18).
+/// Returns the addresses of the other nodes. The metadata takes precedence over the node file, whose address
+/// a peer connection tries second (core/docs/safety.md, rule 18).
 pub(crate) fn known_addresses(
     own: NodeId,
     configured: &BTreeMap<NodeId, Endpoint>,
@@ -67,17 +68,19 @@ fn known_endpoints<'a>(
     let from_file = configured.iter().map(|(node, endpoint)| (*node, endpoint));
     let registered = snapshot.brokers.iter();
     let registered = registered.filter_map(|(node, broker)| Some((*node, broker.raft.as_ref()?)));
-    // Until it is out of the metadata group, a removed node may have to vote there.
+    // A removed node may have to vote in the metadata quorum until it has left the quorum.
     let leaving = snapshot.departures.leaving.iter();
     let leaving = leaving.filter_map(|(node, departed)| Some((*node, departed.raft.as_ref()?)));
-    // The address that a joining node gives for itself wins.
+    // The address that a joining node advertises takes precedence.
     let guests = snapshot.guests.iter().map(|(node, endpoint)| (*node, endpoint));
     from_file.chain(leaving).chain(registered).chain(guests).collect()
 }
 
-/// The nodes that this one has links with. Until there is a cluster, any node may turn out to be one of its
-/// founders. A removed node gets no link any more, even if the file names it; a node that the metadata do not
-/// know (yet) gets one if the file names it. The metadata is outdated until it names this start's `incarnation`.
+/// Returns the nodes that this node may have peer connections with.
+///
+/// Until a cluster has formed, any node is accepted, because it may be one of the founding nodes. A removed
+/// node is rejected, even if the node file lists it. A node that is not (yet) in the metadata is accepted if
+/// the node file lists it. The metadata counts as outdated until it contains this process's `incarnation`.
 pub(crate) fn members(
     configured: &BTreeMap<NodeId, Endpoint>,
     snapshot: &Snapshot,
@@ -105,7 +108,7 @@ pub(crate) fn members(
     }
 }
 
-/// As it is dialled.
+/// Formats an endpoint as the `host:port` address to connect to.
 pub(crate) fn address(endpoint: &Endpoint) -> String {
     let Endpoint { host, port } = endpoint;
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }

@@ -35,7 +35,7 @@ fn text(addresses: &BTreeMap<NodeId, Arc<str>>) -> Vec<(i32, &str)> {
 }
 
 #[test]
-fn the_metadata_know_better_than_the_file() {
+fn metadata_addresses_override_the_node_file() {
     let known = known_addresses(NodeId(1), &configured(), &snapshot(None, &[]));
     assert_eq!(text(&known), [(2, "file:5002"), (3, "file:5003")]);
     let brokers =
@@ -45,7 +45,7 @@ fn the_metadata_know_better_than_the_file() {
 }
 
 #[test]
-fn strangers_are_let_in_until_there_is_a_cluster() {
+fn unknown_nodes_are_accepted_until_a_cluster_has_formed() {
     let before = members(&configured(), &snapshot(None, &[]), Uuid::nil());
     assert!(before.admits_strangers);
     let after = members(&configured(), &snapshot(Some("c"), &[(2, None), (4, None)]), Uuid::nil());
@@ -55,10 +55,10 @@ fn strangers_are_let_in_until_there_is_a_cluster() {
     assert_eq!(directories, [(1, false), (2, true), (3, false), (4, true)]);
 }
 
-/// If a node were cut off while it still belongs to the metadata group, the group might lack the vote that it
-/// needs to remove the node.
+/// If a node were disconnected while it is still in the metadata quorum, the quorum might lack the vote that
+/// it needs to remove the node.
 #[test]
-fn a_removed_node_is_talked_to_until_it_is_out_of_the_metadata_group() {
+fn removed_node_stays_connected_until_it_has_left_the_metadata_quorum() {
     let directory = Uuid::from_u128(4);
     let departed = Departed { node: NodeId(4), directory, raft: Some(endpoint("d", 4)) };
     let mut snapshot = snapshot(Some("c"), &[(2, None)]);
@@ -72,12 +72,12 @@ fn a_removed_node_is_talked_to_until_it_is_out_of_the_metadata_group() {
     snapshot.departures = Arc::new(Departures { removed, ..Departures::default() });
     let now = members(&configured(), &snapshot, Uuid::nil());
     assert!(!now.nodes.contains_key(&4) && now.removed.contains(&directory));
-    assert!(now.removed.contains(&Uuid::from_u128(3)), "though the file names it");
+    assert!(now.removed.contains(&Uuid::from_u128(3)), "even though the node file lists it");
     assert!(!known_addresses(NodeId(1), &configured(), &snapshot).contains_key(&NodeId(4)));
 }
 
 #[test]
-fn what_a_node_says_counts_until_it_is_not_there_or_the_metadata_say_something_new() {
+fn advertised_address_is_used_until_it_fails_or_the_metadata_changes() {
     let address = |text: &str| -> Arc<str> { text.into() };
     let known = |of_two: &str| BTreeMap::from([(NodeId(2), address(of_two)), (NodeId(3), address("three"))]);
     let mut addresses = Addresses::default();
@@ -100,11 +100,11 @@ fn what_a_node_says_counts_until_it_is_not_there_or_the_metadata_say_something_n
     }
     addresses.hear(NodeId(3), address("moved"));
     assert_eq!(addresses.all().len(), 2 + HEARD_MAX);
-    assert_eq!(addresses.all()[&NodeId(3)], address("moved"), "a member is heard all the same");
+    assert_eq!(addresses.all()[&NodeId(3)], address("moved"), "a member's address is accepted despite the limit");
 }
 
 #[test]
-fn the_members_are_outdated_until_this_start_is_registered() {
+fn members_are_outdated_until_this_incarnation_is_registered() {
     let registered = snapshot(Some("c"), &[(1, None), (2, None)]);
     assert!(members(&configured(), &registered, Uuid::from_u128(5)).is_outdated);
     assert!(!members(&configured(), &registered, Uuid::nil()).is_outdated);

@@ -1,21 +1,22 @@
-//! Turns messages between shards of different nodes into frames and back. Pure.
+//! Encodes messages between shards of different nodes as frames, and decodes them. Does no I/O.
 //!
 //! ```text
-//! kind 1  Raft        group = the group; small and parts by `chronik_raft::frames`
-//! kind 2  Heartbeats  small and parts by `chronik_raft::frames`; of groups of the target shard only
-//! kind 3  Leaders     small[0] = version 1, small[4..8] = count; one part, an event each:
-//!                     topic id [16], partition i32, term u64, leader i32, in-sync count i16 (−1: not said), nodes i32 each
-//! kind 4  Ask         group = the asking node's number; one part: the body
-//! kind 5  Answer      the same
-//! kind 6  Compacted   group = the group; one part: peer u64, offset i64                    (all little-endian)
-//! kind 7  Transaction group = the group that it is for; one part, see `transactions`
-//! kind 8  Share       the same; one part: version i16 0, then a `ShareMessage` in Kafka's flexible encoding
+//! kind 1  Raft        group = the Raft group; small and parts by `chronik_raft::frames`
+//! kind 2  Heartbeats  small and parts by `chronik_raft::frames`; only Raft groups of the target shard
+//! kind 3  Leaders     small[0] = version 1, small[4..8] = count; one part, per event:
+//!                     topic id [16], partition i32, term u64, leader i32, ISR size i16 (−1: absent), nodes i32 each
+//! kind 4  Ask         group = the sender's request id; one part: the body
+//! kind 5  Answer      same layout as Ask
+//! kind 6  Compacted   group = the Raft group; one part: peer u64, offset i64               (all little-endian)
+//! kind 7  Transaction group = the target Raft group; one part, see `transactions`
+//! kind 8  Share       group = the target Raft group; one part:
+//!                     version i16 0, then a `ShareMessage` in Kafka's flexible encoding
 //! kind 9  DiskLow     no part; one frame for each shard
-//! kind 10 LogStart    group = the group; one part: offset i64
-//! kind 11 Cached      one part, a report each: group, peer, index, term: u64 each; of the target shard only
+//! kind 10 LogStart    group = the Raft group; one part: offset i64
+//! kind 11 Cached      one part, per report: group, peer, index, term: u64 each; only Raft groups of the target shard
 //! ```
 //!
-//! Invariant: nothing from the network is trusted: a frame that does not have exactly this form is
+//! Invariant: input from the network is not trusted. A frame that does not have exactly this layout is
 //! [`Malformed`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -44,47 +45,49 @@ const KIND_DISK_LOW: u8 = 9;
 const KIND_LOG_START: u8 = 10;
 const KIND_CACHED: u8 = 11;
 
-/// For a shorter batch, computing the checksum again costs no more than using the one that it has.
+/// Minimum batch size for reusing the batch's own CRC. For a smaller batch, recomputing the checksum costs no
+/// more.
 const SUMMED_BYTES_MIN: usize = 8 << 10;
 
-/// Leaders in one frame; a longer list is cut. Some 200 KiB with three replicas in sync each.
+/// Maximum number of leader events per frame; a longer list is split. About 200 KiB with three in-sync
+/// replicas each.
 const LEADERS_PER_FRAME_MAX: usize = 4_096;
 
-/// Nodes in one in-sync set: more replicas than any placement has.
+/// Maximum number of nodes in one ISR: more than any replica assignment has.
 const IN_SYNC_MAX: usize = 1_024;
 
-/// The form of a leader list.
+/// Format version of a leader list.
 const LEADERS_VERSION: u8 = 1;
 
-/// A leader event without its in-sync set.
+/// Encoded size of a leader event without its ISR.
 const LEADER_BYTES: usize = 16 + 4 + 8 + 4 + 2;
 
-/// A replica and an offset.
+/// Encoded size of a compaction report: a replica and an offset.
 const COMPACTED_BYTES: usize = 16;
 
-/// A report of cached entries.
+/// Encoded size of a report of cached entries.
 const CACHED_BYTES: usize = 32;
 
-/// Reports in one frame; 128 KiB.
+/// Maximum number of cache reports per frame (128 KiB).
 const CACHED_PER_FRAME_MAX: usize = 4_096;
 
-/// The body of a frame is none of its kind.
+/// The body of a frame is not valid for the frame's kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// It is no message of Raft.
+    /// The body is not a valid Raft message.
     #[error(transparent)]
     Raft(#[from] FrameFault),
-    /// Something else is wrong.
+    /// Any other decoding error.
     #[error("malformed: {0}")]
     Other(&'static str),
 }
 
-/// Turns a message into frames for a node of `shard_count` shards and hands them out in order.
+/// Encodes a message as frames for a node with `shard_count` shards, and passes them to `take` in order.
 pub fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame)) {
     match message {
         PeerMessage::Raft { group, message } => take(raft_frame(group, message, shard_count)),
         PeerMessage::Heartbeats(mut list) => {
-            // A heartbeat whose contents have no place in a list goes alone.
+            // The list format has no field for a context, so a heartbeat with one gets its own frame.
             let with_context = list.extract_if(.., |(_, message)| !message.context.is_empty());
             let alone: Vec<(RaftGroupId, Message)> = with_context.collect();
             alone.into_iter().for_each(|(group, message)| take(raft_frame(group, message, shard_count)));
@@ -131,10 +134,10 @@ pub fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame
     }
 }
 
-/// What a frame says.
+/// Decodes the message in a frame.
 ///
 /// # Errors
-/// When its body is none of its kind, or there is no such kind.
+/// If the frame's kind is unknown, or its body is not valid for that kind.
 pub fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
     match frame.kind {
         KIND_RAFT => {
@@ -151,7 +154,7 @@ pub fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
             let group = RaftGroupId(frame.group);
             let mut body = sole_part(frame)?;
             if body.len() != COMPACTED_BYTES {
-                return Err(Malformed::Other("not a replica and an offset"));
+                return Err(Malformed::Other("expected a replica and an offset"));
             }
             Ok(PeerMessage::Compacted {
                 group,
@@ -161,16 +164,16 @@ pub fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
         }
         KIND_CACHED => decode_cached(&sole_part(frame)?).map(PeerMessage::Cached),
         KIND_DISK_LOW if frame.parts.is_empty() => Ok(PeerMessage::DiskLow),
-        KIND_DISK_LOW => Err(Malformed::Other("a report of low disk space with a body")),
+        KIND_DISK_LOW => Err(Malformed::Other("unexpected body in a report of low disk space")),
         KIND_LOG_START => {
             let group = RaftGroupId(frame.group);
-            let offset = sole_part(frame)?[..].try_into().map_err(|_| Malformed::Other("not an offset"))?;
+            let offset = sole_part(frame)?[..].try_into().map_err(|_| Malformed::Other("expected an offset"))?;
             Ok(PeerMessage::LogStart { group, offset: KafkaOffset(i64::from_le_bytes(offset)) })
         }
         KIND_TRANSACTION => {
             let group = RaftGroupId(frame.group);
             let message = transactions::decode(sole_part(frame)?);
-            let message = message.ok_or(Malformed::Other("no message about a transaction"))?;
+            let message = message.ok_or(Malformed::Other("invalid transaction message"))?;
             Ok(PeerMessage::Transaction { group, message })
         }
         KIND_SHARE => {
@@ -179,10 +182,10 @@ pub fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
                 part.strip_prefix(&[0, 0]).and_then(|body| Wire::read(&mut Reader::new(body, true), 0).ok());
             Ok(PeerMessage::Share {
                 group,
-                message: message.ok_or(Malformed::Other("no message about a share group"))?,
+                message: message.ok_or(Malformed::Other("invalid share group message"))?,
             })
         }
-        _ => Err(Malformed::Other("a frame of a kind that this version does not know")),
+        _ => Err(Malformed::Other("frame kind unknown to this version")),
     }
 }
 
@@ -193,8 +196,8 @@ fn raft_frame(group: RaftGroupId, message: Message, shard_count: u16) -> Frame {
     Frame { small, parts, sums, ..Frame::new(KIND_RAFT, shard_of(group, shard_count).0, group.0) }
 }
 
-/// Checksums of the batches of an append, each of which was compared with its own when it came in. The first
-/// part is no payload.
+/// Returns the CRCs of the batches in an append. Each batch was verified against its CRC when it was
+/// received. The first part is not a payload.
 fn batch_sums(parts: &[Bytes]) -> Vec<KnownSum> {
     let payloads = parts.iter().enumerate().skip(1).filter(|(_, payload)| payload.len() >= SUMMED_BYTES_MIN);
     let sums = payloads.filter_map(|(part, payload)| {
@@ -205,11 +208,11 @@ fn batch_sums(parts: &[Bytes]) -> Vec<KnownSum> {
 }
 
 fn sole_part(frame: Frame) -> Result<Bytes, Malformed> {
-    let [part]: [Bytes; 1] = frame.parts.try_into().map_err(|_| Malformed::Other("not one part"))?;
+    let [part]: [Bytes; 1] = frame.parts.try_into().map_err(|_| Malformed::Other("expected exactly one part"))?;
     Ok(part)
 }
 
-/// Heartbeats or reports by the shard that owns their group, each list in the order of the whole.
+/// Groups heartbeats or reports by the shard that owns their Raft group, preserving their order.
 fn by_shard<T>(list: Vec<(RaftGroupId, T)>, shard_count: u16) -> Vec<(ShardId, Vec<(RaftGroupId, T)>)> {
     if shard_count == 1 {
         return vec![(ShardId(0), list)];
@@ -232,7 +235,7 @@ fn encode_cached(target: ShardId, reports: &[(RaftGroupId, CacheReport)]) -> Fra
 
 fn decode_cached(body: &[u8]) -> Result<Vec<CacheReport>, Malformed> {
     if !body.len().is_multiple_of(CACHED_BYTES) || body.len() > CACHED_PER_FRAME_MAX * CACHED_BYTES {
-        return Err(Malformed::Other("not a list of cache reports"));
+        return Err(Malformed::Other("expected a list of cache reports"));
     }
     let report = |mut row: &[u8]| CacheReport {
         group: RaftGroupId(row.get_u64_le()),
@@ -253,7 +256,7 @@ fn encode_leaders(events: &[LeaderEvent]) -> Frame {
         match &event.in_sync {
             Some(nodes) => {
                 let nodes = &nodes[..nodes.len().min(IN_SYNC_MAX)];
-                // At most IN_SYNC_MAX, which fits.
+                // The length is at most `IN_SYNC_MAX`, so it fits.
                 body.put_i16_le(nodes.len() as i16);
                 nodes.iter().for_each(|node| body.put_i32_le(node.0));
             }
@@ -268,16 +271,16 @@ fn encode_leaders(events: &[LeaderEvent]) -> Frame {
 
 fn decode_leaders(frame: Frame) -> Result<Vec<LeaderEvent>, Malformed> {
     if frame.small[0] != LEADERS_VERSION {
-        return Err(Malformed::Other("a list of leaders of another version"));
+        return Err(Malformed::Other("unsupported version of the leader list"));
     }
     let count = u32::from_le_bytes([frame.small[4], frame.small[5], frame.small[6], frame.small[7]]) as usize;
     let mut body = sole_part(frame)?;
     if count > LEADERS_PER_FRAME_MAX || count * LEADER_BYTES > body.len() {
-        return Err(Malformed::Other("more leaders than its body holds"));
+        return Err(Malformed::Other("leader count exceeds the frame body"));
     }
-    let events = (0..count).map(|_| decode_leader(&mut body).ok_or(Malformed::Other("a leader")));
+    let events = (0..count).map(|_| decode_leader(&mut body).ok_or(Malformed::Other("invalid leader entry")));
     let events = events.collect::<Result<_, _>>()?;
-    if body.has_remaining() { Err(Malformed::Other("bytes behind the last leader")) } else { Ok(events) }
+    if body.has_remaining() { Err(Malformed::Other("trailing bytes after the last leader")) } else { Ok(events) }
 }
 
 fn decode_leader(body: &mut Bytes) -> Option<LeaderEvent> {

@@ -18,7 +18,7 @@ fn leader(partition: i32, in_sync: Option<&[i32]>) -> LeaderEvent {
 }
 
 #[test]
-fn leaders_come_back_as_they_were_and_long_lists_are_cut() {
+fn leaders_round_trip_and_long_lists_are_split() {
     let few = vec![leader(0, None), leader(1, Some(&[])), leader(2, Some(&[1, 2, 3]))];
     let [frame] = <[Frame; 1]>::try_from(frames(PeerMessage::Leaders(few.clone()), 4)).unwrap();
     assert_eq!(frame.target_shard, 0);
@@ -36,7 +36,7 @@ fn leaders_come_back_as_they_were_and_long_lists_are_cut() {
 }
 
 #[test]
-fn damaged_leaders_are_refused_at_any_length_and_byte() {
+fn corrupt_leader_lists_are_rejected_at_any_length_and_byte() {
     let events = vec![leader(0, Some(&[1, 2, 3])), leader(1, None)];
     let [good] = <[Frame; 1]>::try_from(frames(PeerMessage::Leaders(events), 1)).unwrap();
     let body = good.parts[0].clone();
@@ -50,7 +50,7 @@ fn damaged_leaders_are_refused_at_any_length_and_byte() {
     for at in 0..body.len() {
         let mut flipped = body.to_vec();
         flipped[at] ^= 0x80;
-        // Whatever comes of it, it neither panics nor allocates beyond the body.
+        // Whatever the result, decoding must neither panic nor allocate more than the body's size.
         let _ = decode(Frame { parts: vec![flipped.into()], ..good.clone() });
     }
     for small in [[2, 0, 0, 0, 2, 0, 0, 0], [1, 0, 0, 0, 255, 255, 255, 255], [1, 0, 0, 0, 1, 0, 0, 0]] {
@@ -63,7 +63,7 @@ fn damaged_leaders_are_refused_at_any_length_and_byte() {
 }
 
 #[test]
-fn questions_and_answers_keep_number_and_body() {
+fn requests_and_responses_keep_id_and_body() {
     let body = Bytes::from_static(b"who leads?");
     for message in [
         PeerMessage::Ask { id: u64::MAX, body: body.clone() },
@@ -79,7 +79,7 @@ fn questions_and_answers_keep_number_and_body() {
 }
 
 #[test]
-fn raft_goes_to_the_shard_that_owns_the_group_there() {
+fn raft_message_targets_the_owning_shard_of_the_receiver() {
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgAppend);
     (message.from, message.to, message.term, message.index) = (1, 2, 3, 4);
@@ -91,7 +91,7 @@ fn raft_goes_to_the_shard_that_owns_the_group_there() {
 }
 
 #[test]
-fn heartbeats_are_cut_by_owning_shard() {
+fn heartbeats_are_split_by_owning_shard() {
     let heartbeat = |group: u64| {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgHeartbeat);
@@ -118,9 +118,9 @@ fn heartbeats_are_cut_by_owning_shard() {
     assert_eq!((group, message), all[2]);
 }
 
-/// The checksum of a batch is computed when the batch comes in, and not again for each follower.
+/// The checksum of a batch is computed once when the batch is received, not again for each follower.
 #[test]
-fn an_append_tells_the_checksums_of_its_long_batches() {
+fn append_reuses_the_checksums_of_its_large_batches() {
     let batch = |value: usize| {
         let mut builder = BatchBuilder::new();
         builder.push(1, None, Some(&vec![7; value]));
@@ -135,7 +135,7 @@ fn an_append_tells_the_checksums_of_its_long_batches() {
     let append = PeerMessage::Raft { group: RaftGroupId(1), message: message(MessageType::MsgAppend) };
     let [frame] = <[Frame; 1]>::try_from(frames(append, 1)).unwrap();
     let told: Vec<usize> = frame.sums.iter().map(|sum| sum.part).collect();
-    assert_eq!(told, [1, 4], "neither the short batch nor what is none");
+    assert_eq!(told, [1, 4], "the small batch and the non-batch payload have no checksum");
     for sum in &frame.sums {
         let part = &frame.parts[sum.part];
         batch::check_crc(part).unwrap();

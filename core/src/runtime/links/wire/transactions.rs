@@ -1,4 +1,5 @@
-//! What leaders and transaction coordinators say to each other, as one part of a frame. Pure.
+//! Encodes messages between partition leaders and transaction coordinators as one part of a frame. Does no
+//! I/O.
 //!
 //! ```text
 //! 1  MayBegin  group u64, number u64, producer, partition i32, adds u8, transactional id, topic
@@ -6,8 +7,8 @@
 //! 3  End       coordinator's group u64, token u64, group u64, producer, commits u8, coordinator epoch i32, version i16
 //! 4  Ended     token u64, error i16
 //! ```
-//! After the message's number [1]; little-endian. A producer is its id i64 and epoch i16, a text its length
-//! u16 and its bytes.
+//! The fields follow the message type (1 byte) and are little-endian. A producer is its id (i64) and epoch
+//! (i16). A string is its length (u16) and its bytes.
 
 use std::sync::Arc;
 
@@ -62,7 +63,7 @@ pub(super) fn encode(message: &TransactionMessage) -> Bytes {
     body.freeze()
 }
 
-/// None for a body that is no message, or has bytes behind it.
+/// Decodes a message. Returns `None` if the body is invalid or has trailing bytes.
 pub(super) fn decode(mut body: Bytes) -> Option<TransactionMessage> {
     let message = match body.try_get_u8().ok()? {
         MAY_BEGIN => {
@@ -103,7 +104,7 @@ fn put_producer(body: &mut BytesMut, producer: ProducerEpoch) {
     body.put_i16_le(producer.epoch);
 }
 
-/// Both texts came in as strings of Kafka's protocol, whose length fits.
+/// Writes a string. Both strings of a message arrived as Kafka protocol strings, so their length fits.
 fn put_text(body: &mut BytesMut, text: &str) {
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
     body.put_u16_le(length);
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn each_message_is_read_as_it_was_written_and_no_other_length_is() {
+    fn messages_round_trip_and_other_lengths_are_rejected() {
         for message in messages() {
             let body = encode(&message);
             assert_eq!(decode(body.clone()), Some(message.clone()));
@@ -170,7 +171,7 @@ mod tests {
                 assert_eq!(decode(body.slice(..length)), None, "{message:?} cut at {length}");
             }
             let longer: Bytes = [&body[..], &[0]].concat().into();
-            assert_eq!(decode(longer), None, "{message:?} and a byte");
+            assert_eq!(decode(longer), None, "{message:?} with a trailing byte");
         }
     }
 }

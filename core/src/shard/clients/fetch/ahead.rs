@@ -1,10 +1,11 @@
-//! Read-ahead: while a response with part of a backlog is sent, the next part is read and verified. Part of the
-//! shard's [`ClientRequests`].
+//! Read-ahead: while a response with part of a backlog is sent, the next part is read and verified. Part of
+//! the shard's [`ClientRequests`].
 //!
 //! Invariants (core/docs/safety.md, rule 7):
-//! - Batches that were read ahead replace a read only if that read could have returned them: they are of the same
-//!   segment, and within its offsets and bytes. Otherwise the fetch reads by itself, and so it does after an error.
-//! - A node holds a fixed number of such reads, each for a few seconds at most.
+//! - Batches that were read ahead replace a read only if that read could have returned them: they are from
+//!   the same segment, and within its offset and byte limits. Otherwise, and after an error, the fetch does
+//!   its own read.
+//! - A node holds a bounded number of read-aheads, each for at most a few seconds.
 
 use chronik_wal::partition::{FileDone, ReadBatches};
 use chronik_wal::planted::{Bug, is_planted};
@@ -16,16 +17,17 @@ use crate::shard::context::ShardContext;
 use crate::shard::message::FetchItem;
 use crate::shard::{Job, JobOwner};
 
-/// Reads ahead on all shards together: half of the node's read buffers. Each shard may have one in any case.
+/// Maximum number of read-aheads across all shards: half of the node's read buffers. Each shard may always
+/// have one.
 const NODE_READS_MAX: usize = 16;
 
-/// Reads ahead take at most this part of the shard's memory for fetches.
+/// Read-aheads use at most the shard's fetch memory divided by this number.
 const MEMORY_PART: u64 = 16;
 
-/// A read that no fetch has asked for within this time is dropped.
+/// A read-ahead that no fetch claims within this time is dropped.
 const KEPT_MS: u64 = 3_000;
 
-/// The reads ahead of one shard.
+/// The read-aheads of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct ReadsAhead(Vec<ReadAhead>);
 
@@ -36,9 +38,9 @@ struct ReadAhead {
     from: KafkaOffset,
     segment: Option<u64>,
     begun_ms: u64,
-    /// None while it runs; holds none if it failed.
+    /// `None` while the read is running; `Some(None)` if it failed.
     outcome: Option<Option<ReadBatches>>,
-    /// The read that it is to replace.
+    /// The fetch read that has claimed this read-ahead.
     wanted_by: Option<FileRead>,
 }
 
@@ -52,7 +54,7 @@ impl ReadsAhead {
     /// Reads the batches after `read`, if that was a full read of a backlog.
     pub(super) fn follow(&mut self, context: &mut ShardContext, item: &FetchItem, read: &ReadBatches) {
         let max_bytes = FILE_READ_BYTES_MAX.min(item.max_bytes as usize);
-        // A read that the size of the response has cut short will be cut short again.
+        // If the response size limit truncated this read, it will truncate the next one too.
         let is_full = read.data.len() * 2 > max_bytes;
         let is_backlog = read.left_bytes.min(read.data.len() as u64) >= context.limits.read_ahead_from_bytes;
         let by_memory = context.limits.fetch_bytes_max / MEMORY_PART / FILE_READ_BYTES_MAX as u64;
@@ -72,7 +74,7 @@ impl ReadsAhead {
         context.start_job(JobOwner::ReadAhead(number), Job::File(job));
     }
 
-    /// Reserves a read ahead for `read`. Returns whether there is one.
+    /// Claims a matching read-ahead for `read`. Returns whether there is one.
     pub(super) fn claim(&mut self, read: FileRead) -> bool {
         let is_it = |ahead: &&mut ReadAhead| {
             (ahead.group, ahead.from) == (read.group, read.from) && ahead.wanted_by.is_none()
@@ -87,7 +89,7 @@ impl ReadsAhead {
         });
     }
 
-    /// Takes a read that has ended and is claimed.
+    /// Takes a read-ahead that has completed and is claimed.
     fn take_due(&mut self) -> Option<(FileRead, Option<u64>, Option<ReadBatches>)> {
         let at = self.0.iter().position(ReadAhead::is_due)?;
         let ReadAhead { segment, outcome, wanted_by, .. } = self.0.remove(at);
@@ -96,7 +98,7 @@ impl ReadsAhead {
 }
 
 impl ClientRequests {
-    /// A read ahead has ended.
+    /// Handles a completed read-ahead.
     pub(crate) fn read_ahead_done(&mut self, number: u64, done: FileDone) {
         let FileDone::Read(result) = done else { return };
         if let Some(ahead) = self.reads_ahead.0.iter_mut().find(|ahead| ahead.number == number) {
@@ -104,7 +106,7 @@ impl ClientRequests {
         }
     }
 
-    /// Whether [`Self::use_reads_ahead`] has something to give.
+    /// Returns whether [`Self::use_reads_ahead`] has a result to deliver.
     pub(crate) fn has_read_ahead_due(&self) -> bool {
         self.reads_ahead.0.iter().any(ReadAhead::is_due)
     }

@@ -1,9 +1,10 @@
-//! How much a fetch could read: what decides whether it waits for more, whatever one answer holds of it.
+//! Computes the bytes available to a fetch. This amount, not the size of the response, decides whether the
+//! fetch waits.
 //!
-//! As in Kafka, a fetch waits while its partitions together have fewer bytes for it than it wants, each
-//! counted up to what it may give; a partition of which an older segment is read is far behind, and is not
-//! waited for. An answer holds less: whole batches, and no more than what is brought in from a file at a
-//! time.
+//! As in Kafka, a fetch waits while its partitions together have fewer than `min_bytes` available, each
+//! counted up to its own size limit. A fetch that reads an older segment of a partition is far behind and
+//! does not wait. The response may hold less than is available: only whole batches, and at most one file
+//! read.
 
 use chronik_wal::partition::ReadBatches;
 use chronik_wal::types::KafkaOffset;
@@ -12,11 +13,11 @@ use crate::shard::clients::ClientRequests;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{FetchItem, FetchSlice, Isolation};
 
-/// What a file has beside the batches that were read from it.
+/// The part of a segment file that follows the batches that were read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rest {
     bytes: u64,
-    /// Where the file ends: what follows is in the tail.
+    /// The end offset of the file. Later records are in the tail.
     end: KafkaOffset,
 }
 
@@ -27,8 +28,8 @@ impl Rest {
 }
 
 impl ClientRequests {
-    /// Bytes that count for an item of which `read_bytes` were read: from the tail, or from a file with this
-    /// rest.
+    /// Returns the bytes that count towards `min_bytes` for an item of which `read_bytes` were read. `rest`
+    /// is `None` for a read from the tail.
     pub(crate) fn found_for(
         &self,
         context: &ShardContext,
@@ -38,8 +39,8 @@ impl ClientRequests {
         rest: Option<Rest>,
     ) -> u64 {
         let (read_bytes, wanted) = (read_bytes as u64, u64::from(slice.min_bytes));
-        // A client that wants any record at all has it with the first one that is read: most fetches cost no
-        // look at the log.
+        // Fast path for most fetches: if any record satisfies the client, there is no need to inspect the
+        // log.
         if read_bytes >= wanted || wanted <= 1 {
             return read_bytes;
         }
@@ -55,7 +56,8 @@ impl ClientRequests {
         if item.offset >= below {
             return read_bytes;
         }
-        // What has left the tail since the file was read is in a file as well, and there is much of it.
+        // If entries have left the tail since the file was read, they are in a file too, and there are many
+        // of them.
         let is_behind = partition.files.is_in_older_segment(item.offset)
             || rest.is_some_and(|rest| rest.end < tail.first_offset());
         if is_behind && read_bytes > 0 {

@@ -1,10 +1,10 @@
-//! Fetch on the shard that owns the partitions: read, and wait for more when there is too little.
+//! Fetch on the shard that owns the partitions: reads records, and waits for more if there are too few.
 //!
-//! A fetch that waits is registered with each of its partitions; when a high watermark moves, only that
-//! partition is read again. The decision to wait and the registration happen in one step on the owner, so no
-//! wake-up is lost. Records below the tail are read by a helper thread; the fetch is decided when its last
-//! read is back. Batches that compaction has emptied are passed over (`skipping.rs`). A backlog is read ahead
-//! (`ahead.rs`).
+//! A waiting fetch is registered with each of its partitions. When a high watermark moves, only that
+//! partition is read again. The decision to wait and the registration happen in one step on the owning shard,
+//! so no wake-up is lost. Records below the tail are read by a helper thread, and the fetch is evaluated when
+//! its last read completes. Batches that compaction has emptied are skipped (`skipping.rs`). A backlog is
+//! read ahead (`ahead.rs`).
 
 mod ahead;
 mod found;
@@ -29,7 +29,7 @@ use crate::shard::partition::Partition;
 use crate::shard::partition::read::{LeaderLog, Reading, Source};
 use crate::shard::{Job, JobOwner, Timer};
 
-/// A read from files takes at most this much at a time, so that little is brought in for a slow client.
+/// Maximum size of one file read, so that little data is loaded for a slow client.
 const FILE_READ_BYTES_MAX: usize = 1 << 20;
 
 /// A read from files for one item of a fetch.
@@ -49,22 +49,22 @@ struct FileRead {
 pub struct PendingFetch {
     call: Call,
     slice: FetchSlice,
-    /// Where the client is, if it says so.
+    /// The client's rack, if it sent one.
     rack: Option<Arc<str>>,
     outcomes: Vec<FetchOutcome>,
-    /// Bytes that count for each item.
+    /// Bytes that count towards `min_bytes`, per item.
     found: Vec<u64>,
-    /// Their sum, as other shards know it.
+    /// The sum of `found` as last published to the other shards.
     told: u64,
     reads: usize,
-    /// Its part of the shard's `fetch_bytes`.
+    /// This fetch's contribution to the shard's `fetch_bytes`.
     held_bytes: u64,
     deadline_ms: u64,
     registered: bool,
     now: bool,
-    /// Items to be read again: their segment went away, or had nothing for a consumer.
+    /// Items to read again, because their segment was deleted or had no visible records.
     gone: Vec<usize>,
-    /// Items whose offset has moved on, past batches without records.
+    /// Items whose offset has been advanced past empty batches.
     skipped: BTreeSet<usize>,
 }
 
@@ -73,7 +73,7 @@ impl PendingFetch {
         self.outcomes.iter().map(FetchOutcome::bytes).sum()
     }
 
-    /// Bytes found here and, for the same request, on other shards.
+    /// Returns the bytes that this shard and the other shards have found for the request.
     fn found_bytes(&mut self) -> u64 {
         let found = self.found.iter().fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
         let before = std::mem::replace(&mut self.told, found);
@@ -105,7 +105,8 @@ impl ClientRequests {
         if !context.serves() {
             return self.refuse_fetch(context, call, &slice);
         }
-        // Half of what is left, so that every fetch gets some. The first batch is returned in any case.
+        // Allow half of the remaining fetch memory, so that every fetch gets some. The first batch is always
+        // returned.
         let allowance = context.limits.fetch_bytes_max.saturating_sub(self.fetch_bytes) / 2;
         slice.max_bytes = slice.max_bytes.min(u32::try_from(allowance.max(1)).unwrap_or(u32::MAX));
         slice.min_bytes = slice.min_bytes.min(slice.max_bytes);
@@ -170,8 +171,9 @@ impl ClientRequests {
         self.decide_fetch(context, number);
     }
 
-    /// Groups of which an offset above the end of the log is asked while another leader may have a longer
-    /// one: a client that has read there would be told to begin anew (core/docs/safety.md, rule 23).
+    /// Returns the Raft groups where the fetch offset is beyond the log end and this leader lacks quorum
+    /// contact. A newer leader may have a longer log, and OFFSET_OUT_OF_RANGE would make a client that read
+    /// from it reset its position (core/docs/safety.md, rule 23).
     fn beyond_what_is_sure(
         &self,
         context: &ShardContext,
@@ -187,7 +189,7 @@ impl ClientRequests {
         beyond.map(|item| item.group).collect()
     }
 
-    /// This node is about to end: names the new leaders.
+    /// Rejects a fetch because this node is shutting down, and reports the new leaders.
     fn refuse_fetch(&mut self, context: &mut ShardContext, call: Call, slice: &FetchSlice) {
         let outcomes: Vec<_> =
             slice.items.iter().map(|item| self.fetch_elsewhere(context, item.group)).collect();
@@ -201,7 +203,7 @@ impl ClientRequests {
         refused
     }
 
-    /// Reads an item; moves its offset on while memory has only batches without records there.
+    /// Reads an item, advancing its offset as long as the tail has only empty batches at that offset.
     fn read_visible(
         &self,
         context: &ShardContext,
@@ -251,7 +253,7 @@ impl ClientRequests {
         self.name_leader(context, item.group, source)
     }
 
-    /// A client that believes in an older leader is told of the present one.
+    /// Adds the current leader to the outcome if the client's leader epoch is stale.
     fn name_leader(&self, context: &ShardContext, group: RaftGroupId, mut source: Source) -> Source {
         if let Source::Done(outcome) = &mut source
             && matches!(outcome.error, ErrorCode::FencedLeaderEpoch)
@@ -266,8 +268,8 @@ impl ClientRequests {
         source
     }
 
-    /// A replica in sync in the client's rack that has the offset, where this one is elsewhere and the broker
-    /// is to look for one.
+    /// Returns an in-sync replica in the client's rack that has the offset, if this node is in another rack
+    /// and the rack-aware replica selector is enabled.
     fn replica_near(
         &self,
         context: &ShardContext,
@@ -303,7 +305,7 @@ impl ClientRequests {
         }
     }
 
-    /// A read from files is back.
+    /// Handles a completed file read.
     pub(crate) fn fetch_read(
         &mut self,
         context: &mut ShardContext,
@@ -315,7 +317,7 @@ impl ClientRequests {
         self.item_read(context, fetch, place, Some(result));
     }
 
-    /// Takes in the result of a read. Without one the item is read again.
+    /// Applies the result of a read. If `result` is `None`, the item is read again.
     fn item_read(
         &mut self,
         context: &mut ShardContext,
@@ -340,11 +342,11 @@ impl ClientRequests {
                     rest = Some(Rest::of(&read));
                     outcome.records = vec![read.data];
                 }
-                // The segment was dropped meanwhile: the item is read anew, and then lies below the log
+                // The segment was deleted meanwhile. Read the item again; its offset is then below the log
                 // start.
                 Some(Err(FilesError::Gone { .. })) | None => pending.gone.push(place),
                 Some(Err(error)) => {
-                    // The disk says by itself that descriptors are lacking, and not for every read.
+                    // The disk layer logs a lack of file descriptors itself, with a rate limit.
                     if !error.lacks_descriptor() {
                         tracing::error!(%error, "reading a segment failed");
                     }
@@ -357,7 +359,7 @@ impl ClientRequests {
         self.decide_fetch(context, fetch);
     }
 
-    /// An item of a fetch was read again.
+    /// Updates the bytes found for a fetch item after it was read again.
     fn count_found(&mut self, context: &mut ShardContext, fetch: u64, place: usize, rest: Option<Rest>) {
         let Some(pending) = self.fetches.get(&fetch) else { return };
         let (item, outcome) = (&pending.slice.items[place], &pending.outcomes[place]);
@@ -412,7 +414,8 @@ impl ClientRequests {
         let Some(mut pending) = self.fetches.remove(&fetch) else { return };
         self.fetch_calls.remove(&pending.call);
         self.fetch_bytes -= pending.held_bytes;
-        // ORDER: not before. Another read may be under way, whose records need them.
+        // ORDER: filter the aborted transactions only now. Earlier, a read in flight could still return
+        // records that need them.
         pending.outcomes.iter_mut().for_each(FetchOutcome::leave_later_aborted);
         for place in &pending.skipped {
             let (item, outcome) = (&pending.slice.items[*place], &mut pending.outcomes[*place]);
@@ -434,20 +437,20 @@ impl ClientRequests {
         context.reply(pending.call, Reply::Fetch(pending.outcomes));
     }
 
-    /// The time is up, or another shard has enough: answer with what is there.
+    /// Completes a fetch with the available data, because it has timed out or another shard has found enough.
     pub(crate) fn fetch_due(&mut self, context: &mut ShardContext, fetch: u64) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
         pending.now = true;
         self.decide_fetch(context, fetch);
     }
 
-    /// Answers every fetch with what is there: the node stops.
+    /// Completes every fetch with the available data, because the node is shutting down.
     pub(crate) fn answer_fetches(&mut self, context: &mut ShardContext) {
         let fetches: Vec<u64> = self.fetches.keys().copied().collect();
         fetches.into_iter().for_each(|fetch| self.fetch_due(context, fetch));
     }
 
-    /// A partition is not here any more: the fetches that wait for it are told so.
+    /// Completes the fetches that wait for a partition that was removed from this shard.
     pub(crate) fn partition_removed(
         &mut self,
         context: &mut ShardContext,
@@ -467,8 +470,9 @@ impl ClientRequests {
         }
     }
 
-    /// The high watermark, the log start or the leader of these partitions changed: reads them again for the
-    /// fetches that wait. A fetch is decided after all of them, so that one response has all of a commit.
+    /// Rereads partitions whose high watermark, log start or leader has changed, for the fetches that wait on
+    /// them. A fetch is evaluated only after all its partitions are reread, so that one response includes
+    /// everything that was committed together.
     pub(crate) fn wake_fetches(&mut self, context: &mut ShardContext, groups: &BTreeSet<RaftGroupId>) {
         let mut woken: BTreeMap<u64, Vec<RaftGroupId>> = BTreeMap::new();
         for (group, partition) in groups.iter().filter_map(|group| context.partitions.get_key_value(group)) {
@@ -480,7 +484,7 @@ impl ClientRequests {
         }
     }
 
-    /// Reads the items of these groups again, in the order of the request. `groups` is sorted.
+    /// Reads the items of these Raft groups again, in request order. `groups` is sorted.
     fn read_again(&mut self, context: &mut ShardContext, fetch: u64, groups: &[RaftGroupId]) {
         let Some(pending) = self.fetches.get(&fetch) else { return };
         let items = pending.slice.items.iter().enumerate();
@@ -537,8 +541,8 @@ impl ClientRequests {
     }
 }
 
-/// Cuts the outcomes of several shards to what one response may hold, in the request's order: the first batch
-/// of the first partition with records always stays (KIP-74).
+/// Trims the outcomes of several shards to the size limit of one response, in request order. The first batch
+/// of the first partition with records is always kept (KIP-74).
 pub fn trim(outcomes: &mut [FetchOutcome], max_bytes: usize) {
     let mut budget = max_bytes;
     let mut first = true;

@@ -1,10 +1,11 @@
-//! Keeps the batches that compaction has emptied from consumers. Pure.
+//! Hides the batches that compaction has emptied from consumers. Does no I/O.
 //!
-//! The log needs them for its Raft indexes and producer state, and has far more of them than Kafka's. kafka-go
-//! panics at two in a row; kafkajs and older sarama stop at a response that has nothing else. So a fetch reads on
-//! until it has a record, and consumers see gaps in the offsets, as they do in Kafka.
+//! The partition log needs these batches for its Raft indexes and producer state, and has far more of them
+//! than a Kafka log. kafka-go panics on two in a row, and kafkajs and older sarama stall on a response that
+//! contains nothing else. A fetch therefore keeps reading until it has a record, and consumers see gaps in
+//! the offsets, as they do in Kafka.
 //!
-//! Invariant: a response has a batch without records only as the [`end_marker`] of a fetch that found no record.
+//! Invariant: a response contains an empty batch only as the [`end_marker`] of a fetch that found no record.
 
 use bytes::Bytes;
 use chronik_wal::batch::{peek, removed};
@@ -25,15 +26,16 @@ pub(super) fn hide_empty(batches: &mut Vec<Bytes>, from: KafkaOffset) -> Option<
     next.filter(|_| batches.is_empty())
 }
 
-/// Moves a fetch on to `offset`. The client's last epoch belongs to its own offset and has been checked there.
+/// Advances a fetch to `offset`. Clears the last fetched epoch, which applies to the client's original offset
+/// and was checked there.
 pub(super) fn skip_to(item: &mut FetchItem, offset: KafkaOffset) {
     item.offset = offset;
     item.last_fetched_epoch = LeaderEpoch::UNKNOWN;
 }
 
-/// One batch without records that ends at `end`, so that a consumer's position reaches the end offset although the
-/// last records are removed. Kafka's cleaner keeps one for the same reason. It takes a single offset, because older
-/// sarama moves on by one.
+/// Returns one empty batch that ends at `end`, so that a consumer's position reaches the end offset even
+/// though the last records were removed. Kafka's log cleaner keeps one for the same reason. The batch spans a
+/// single offset, because older sarama advances by one.
 pub(super) fn end_marker(partition: &Partition, end: KafkaOffset) -> Option<Bytes> {
     let last = end.plus(-1);
     Some(removed::in_place_of(last, end, partition.epochs.epoch_at(last)?))
