@@ -1,10 +1,14 @@
-//! One node, and three, in simulation, with fresh seeds at every run of the suite.
+//! Simulations of one node and of three nodes, with fresh seeds on every run of the suite. A failure prints
+//! its seed.
 //!
-//! `CHRONIK_SEED=n` runs that seed alone, `CHRONIK_SEEDS=n` so many fresh ones, of one node with the filter
-//! `fresh_seeds --exact` and of three with `fresh_seeds_of_clusters`. A failure prints its seed.
-//! `CHRONIK_FIRST=n` with `CHRONIK_SEEDS` runs that many from there on, and goes on after a failure. It
-//! prints a line for each seed, with the hash of all that happened: two builds that print the same lines
-//! behave the same.
+//! Use the filter `fresh_seeds --exact` for one node and `fresh_seeds_of_clusters` for three. These variables
+//! select the seeds:
+//!
+//! - `CHRONIK_SEED=n` runs only seed `n`.
+//! - `CHRONIK_SEEDS=n` runs `n` fresh seeds.
+//! - `CHRONIK_FIRST=n`, together with `CHRONIK_SEEDS`, runs consecutive seeds from `n` and continues after a
+//!   failure. It prints one line per seed with a hash of all events, so two builds that print the same lines
+//!   behave the same.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,14 +16,14 @@ use std::time::{Duration, Instant};
 use chronik_tests::number;
 use chronik_tests::sim::{Incident, Pairs, Report, RunPlan, run};
 
-/// How long fresh seeds of a node on its own are tried.
+/// Time spent on fresh seeds for a single node.
 const FRESH: Duration = Duration::from_secs(20);
 
-/// How long fresh seeds of clusters are tried.
+/// Time spent on fresh seeds for clusters.
 const FRESH_CLUSTERS: Duration = Duration::from_secs(40);
 
-/// Runs the seed that is asked for, or fresh ones; says how much was done.
-#[expect(clippy::print_stderr, reason = "the seeds are what a person needs to see")]
+/// Runs the requested seed or fresh seeds, and prints statistics.
+#[expect(clippy::print_stderr, reason = "the developer needs to see the seeds")]
 fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
     if let Some(seed) = number("CHRONIK_SEED") {
         let _ = tracing_subscriber::fmt()
@@ -78,13 +82,13 @@ fn fresh_seeds() {
     fresh(FRESH, |seed| RunPlan::mixed(seed, 1));
 }
 
-/// Three nodes, of which some are joined by a fourth.
+/// Three nodes, joined by a fourth in some runs.
 #[test]
 fn fresh_seeds_of_clusters() {
     fresh(FRESH_CLUSTERS, |seed| RunPlan::mixed(seed, 3));
 }
 
-/// Three nodes whose disks fill up, or of which one is restored from an older copy.
+/// Three nodes whose disks fill up, or one of which is restored from an older copy of its disk.
 #[test]
 fn fresh_seeds_of_incidents() {
     fresh(FRESH, |seed| {
@@ -98,7 +102,7 @@ fn fresh_seeds_of_outages() {
     fresh(FRESH / 2, RunPlan::with_outages);
 }
 
-/// The runs above would prove nothing without early acknowledgements, or without a loss that the rule excuses.
+/// The outage runs would prove nothing unless they contained early acknowledgements and a permitted loss.
 #[test]
 fn outages_lose_batches_that_were_acknowledged_early() {
     let loses = |seed| {
@@ -108,26 +112,26 @@ fn outages_lose_batches_that_were_acknowledged_early() {
     assert!((0..40).any(loses));
 }
 
-/// Seeds that had all pairs once, so that the suite is quick.
+/// Seeds known to have covered all feature-fault pairs. They are tried first to keep the suite fast.
 const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1251, 1300, 1307, 1358, 58, 1336];
 
 #[test]
-#[expect(clippy::print_stderr, reason = "the seeds to put into the list")]
+#[expect(clippy::print_stderr, reason = "prints the seeds for SEEDS_WITH_ALL_PAIRS")]
 fn every_feature_meets_every_fault() {
     let (mut pairs, mut useful) = (Pairs::default(), Vec::new());
     for seed in SEEDS_WITH_ALL_PAIRS.iter().copied().chain(0..300) {
         let report = run(&RunPlan::mixed(seed, 3)).unwrap_or_else(|why| panic!("{why}"));
         useful.extend((pairs.add(&report) > 0).then_some(seed));
         if pairs.missing().is_empty() {
-            return eprintln!("all pairs by the seeds {useful:?}");
+            return eprintln!("all pairs are covered by the seeds {useful:?}");
         }
     }
-    panic!("these features and faults never met: {:?}", pairs.missing());
+    panic!("these features and faults never occurred together: {:?}", pairs.missing());
 }
 
 /// The same seed gives the same run, step by step.
 #[test]
-fn a_seed_is_a_run() {
+fn same_seed_gives_same_run() {
     let with_rights = RunPlan { rights: true, groups: true, ..RunPlan::cluster(6, 3) };
     for plan in [RunPlan::random(1), RunPlan::random(17), RunPlan::cluster(5, 3), with_rights] {
         let first = run(&plan).unwrap();
@@ -138,10 +142,10 @@ fn a_seed_is_a_run() {
     }
 }
 
-/// A run of one script, crashed at every writing step of the disk, and again during the recovery that
-/// follows.
+/// Runs one scripted workload with a crash at each disk write step, and with a second crash during the
+/// recovery that follows.
 #[test]
-#[expect(clippy::print_stderr, reason = "how many crash points there were")]
+#[expect(clippy::print_stderr, reason = "prints the number of crash points")]
 fn a_crash_at_every_write() {
     let plan = |crash| RunPlan {
         operations: 40,
@@ -156,8 +160,8 @@ fn a_crash_at_every_write() {
     assert!(steps > 300, "{whole:?}");
     let stride = number("CHRONIK_STRIDE").unwrap_or(1);
     let crash_at = |first: u64| {
-        // The step of the recovery moves on with the step of the first crash. Every third keeps the suite
-        // quick.
+        // The crash point in the recovery varies with the first crash point. Only every third gets a second
+        // crash, to keep the suite fast.
         let again = first.is_multiple_of(3).then_some(1 + (first * 7) % 40);
         let seconds = [None, again].into_iter().take(1 + usize::from(again.is_some()));
         seconds.map(move |second| {
@@ -165,7 +169,7 @@ fn a_crash_at_every_write() {
                 .unwrap_or_else(|why| panic!("crash at step {first}, then {second:?}: {why}"))
         })
     };
-    // Of all tests here this takes longest: every core has a part of it.
+    // This is the slowest test in the file, so split it across all cores.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let part = |core: usize| {
         let steps = (1..steps).step_by(stride as usize).skip(core).step_by(cores);
@@ -178,16 +182,16 @@ fn a_crash_at_every_write() {
             .map(|part| part.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             .sum()
     });
-    eprintln!("{runs} runs with a crash at each of {steps} writing steps");
+    eprintln!("{runs} runs with a crash at each of {steps} write steps");
 }
 
 /// The seed of the scripted workload.
 const SCRIPT_SEED: u64 = 20_260_101;
 
-/// Each planted bug is found, or the simulator would be blind to real ones like it.
+/// Each planted bug must be detected. Otherwise the simulator would also miss similar real bugs.
 #[cfg(debug_assertions)]
 #[test]
-#[expect(clippy::print_stderr, reason = "how each was found")]
+#[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
 fn planted_bugs_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     let bugs = [
@@ -208,7 +212,7 @@ fn planted_bugs_are_found() {
         let found = (0..40).find_map(|seed| {
             let plan = RunPlan { planted: Some(planted), ..RunPlan::random(seed) };
             let found = run(&plan).err()?;
-            // It is the planted bug that was found: without it the seed passes.
+            // Confirm that the planted bug caused the failure: the seed must pass without it.
             run(&RunPlan::random(seed)).unwrap_or_else(|why| panic!("{why}"));
             Some(found)
         });
@@ -217,12 +221,13 @@ fn planted_bugs_are_found() {
     }
 }
 
-/// Bugs of transactions, each found by what readers of committed records are shown.
+/// Transaction bugs, each detected through what `read_committed` consumers see.
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_of_transactions_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
+    // Each bug has a node count and a first seed. That seed is known to have detected it, which keeps the
+    // suite fast.
     let bugs = [
         (Bug::MarkerNotAwaited, 3, 129),
         (Bug::StableOffsetAhead, 3, 13),
@@ -244,12 +249,14 @@ fn planted_bugs_of_transactions_are_found() {
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
-/// Bugs that lose producer or transaction state, each found by the mix that fresh seeds draw.
+/// Bugs that lose producer or transaction state, each detected with the same feature mix that fresh seeds
+/// use.
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_of_producer_state_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // With each the nodes, and the seed to begin with: one that found it once, so that the suite is quick.
+    // Each bug has a node count and a first seed. That seed is known to have detected it, which keeps the
+    // suite fast.
     let bugs = [
         (Bug::AbortedForgotten, 3, 11),
         (Bug::CatchUpStateLost, 3, 7),
@@ -262,12 +269,12 @@ fn planted_bugs_of_producer_state_are_found() {
     }
 }
 
-/// Bugs of large batches that go straight to their files.
+/// Bugs in direct writes of large batches.
 #[cfg(debug_assertions)]
 #[test]
-fn planted_bugs_of_places_are_found() {
+fn planted_bugs_of_direct_writes_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // With each the seed to begin with: one that found it once, so that the suite is quick.
+    // Each bug's first seed is known to have detected it, which keeps the suite fast.
     let bugs = [
         (Bug::PlacedUnchecked, 305),
         (Bug::PlacedNotSynced, 1),
@@ -280,7 +287,7 @@ fn planted_bugs_of_places_are_found() {
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
-/// Stale bytes of a reused segment file that an outside tool would read.
+/// A bug that leaves stale bytes in a reused segment file, where an external tool would read them.
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_bug_of_the_segment_pool_is_found() {
@@ -289,12 +296,12 @@ fn a_planted_bug_of_the_segment_pool_is_found() {
     find_planted(Planted::Within(Bug::StaleBytesExposed), 2, plan);
 }
 
-/// Bugs of clusters, most of them within the product: each is found.
+/// Bugs that only affect clusters. Most are planted inside the broker's code.
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_of_clusters_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // With each the seed to begin with: one that found it once, so that the suite is quick.
+    // Each bug's first seed is known to have detected it, which keeps the suite fast.
     let bugs = [
         (Planted::WipedVotes, 4_001),
         (Planted::DurableBeforeWrite, 89),
@@ -307,13 +314,13 @@ fn planted_bugs_of_clusters_are_found() {
         (Planted::Within(Bug::TombstoneRemovedEarly), 311),
     ];
     let find = |(planted, first): (Planted, u64)| {
-        // Disks are lost only where that is what it takes: the others are found sooner without.
+        // Wipe disks only for the bug that requires it. The other bugs are detected sooner without wipes.
         let wipes = planted == Planted::WipedVotes;
         let compacts = planted == Planted::Within(Bug::TombstoneRemovedEarly);
         let plan = |seed| RunPlan { wipes, bit_rot: false, compacts, ..RunPlan::fixed_cluster(seed, 3) };
         find_planted(planted, first, plan);
     };
-    // The scope fails if one of them does.
+    // The scope panics if any of its threads does.
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
@@ -322,7 +329,7 @@ fn planted_bugs_of_clusters_are_found() {
 #[test]
 fn planted_bugs_of_incidents_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // With each the seed to begin with: one that found it once, so that the suite is quick.
+    // Each bug's first seed is known to have detected it, which keeps the suite fast.
     let bugs = [
         (Bug::DiskLowIgnored, Incident::FullDisks, 27),
         (Bug::LogStartNotShared, Incident::FullDisks, 13),
@@ -344,7 +351,7 @@ fn planted_bugs_of_incidents_are_found() {
 #[test]
 fn planted_bugs_of_write_caching_are_found() {
     use chronik_tests::sim::{Bug, Caching, Planted};
-    // With each the seed to begin with: one that found it once, so that the suite is quick.
+    // Each bug's first seed is known to have detected it, which keeps the suite fast.
     let bugs = [
         (Bug::EarlyByMajority, 0),
         (Bug::CachedCountsAsMatched, 1),
@@ -367,12 +374,12 @@ fn planted_bugs_of_write_caching_are_found() {
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
-/// Bugs by which somebody goes on by rights that are gone.
+/// Bugs that let a client keep using revoked permissions.
 #[cfg(debug_assertions)]
 #[test]
-fn planted_bugs_of_rights_are_found() {
+fn planted_bugs_of_authorization_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // With each the seed to begin with: one that found it once, so that the suite is quick.
+    // Each bug's first seed is known to have detected it, which keeps the suite fast.
     let bugs = [(Bug::RightsOutlived, 24), (Bug::RightsOutliveImage, 96)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
@@ -386,7 +393,7 @@ fn planted_bugs_of_rights_are_found() {
 #[test]
 fn planted_bugs_of_groups_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // With each the seed to begin with: one that found it once, so that the suite is quick.
+    // Each bug's first seed is known to have detected it, which keeps the suite fast.
     let bugs = [
         (Bug::AssignedWhileOwned, 0),
         (Bug::HeartbeatAnsweredEarly, 0),
@@ -409,15 +416,15 @@ fn planted_bugs_of_groups_are_found() {
     });
 }
 
-/// Finds a planted bug by one of the seeds from `first` on.
+/// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.
 #[cfg(debug_assertions)]
-#[expect(clippy::print_stderr, reason = "how each was found")]
+#[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
 fn find_planted(planted: chronik_tests::sim::Planted, first: u64, plan: impl Fn(u64) -> RunPlan) {
     let seeds = number("CHRONIK_SEEDS").unwrap_or(SEEDS_FOR_A_BUG);
     let found = (first..first + seeds).find_map(|seed| {
         let sound = plan(seed);
         let found = run(&RunPlan { planted: Some(planted), ..sound.clone() }).err()?;
-        // What a run without the bug does not find was found because of it.
+        // The failure is due to the planted bug only if the same run passes without it.
         run(&sound).is_ok().then_some((seed, found))
     });
     let (seed, why) = found.unwrap_or_else(|| {
@@ -426,6 +433,7 @@ fn find_planted(planted: chronik_tests::sim::Planted, first: u64, plan: impl Fn(
     eprintln!("{planted:?} by seed {seed}: {}", why.chars().take(200).collect::<String>());
 }
 
-/// Seeds that are tried for a planted bug. Most show within eighty; a change of the broker may need a new first seed.
+/// Number of seeds tried per planted bug. Most bugs are detected within eighty seeds. A change to the broker
+/// may require a new first seed.
 #[cfg(debug_assertions)]
 const SEEDS_FOR_A_BUG: u64 = 300;

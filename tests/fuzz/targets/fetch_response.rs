@@ -1,4 +1,4 @@
-//! Fuzz target: `chronik_tests::fuzz_bodies`, the body "fetch_response".
+//! Fuzz target that runs the "fetch_response" harness of `chronik_tests::fuzz_bodies`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| chronik_tests::fuzz_bodies::run("fetch_response", data));

@@ -1,4 +1,4 @@
-//! Fuzz target: `chronik_tests::fuzz_bodies`, the body "metadata_command".
+//! Fuzz target that runs the "metadata_command" harness of `chronik_tests::fuzz_bodies`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| chronik_tests::fuzz_bodies::run("metadata_command", data));

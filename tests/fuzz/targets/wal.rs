@@ -1,4 +1,4 @@
-//! Fuzz target: `chronik_tests::fuzz_bodies`, the body "wal".
+//! Fuzz target that runs the "wal" harness of `chronik_tests::fuzz_bodies`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| chronik_tests::fuzz_bodies::run("wal", data));

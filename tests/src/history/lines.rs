@@ -1,12 +1,14 @@
-//! Histories that programs in other languages print, one event a line: `acked VALUE OFFSET` and `sent COUNT`
-//! of a producer of 0, 1, 2… to one partition, as `chaos` in `tests/clients` prints them.
+//! Parses the histories that programs in other languages print, one event per line.
+//!
+//! The program produces the values 0, 1, 2… to one partition and prints `acked VALUE OFFSET` and
+//! `sent COUNT`, as `chaos` in `tests/clients` does.
 
 use super::{Outcome, Place, Send};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The sends of such a producer. Times are not printed: all count as one moment, which no check on time can
-/// fault.
+/// Returns the sends that a producer printed as `lines`. The output has no times, so all sends count as
+/// concurrent and always pass the real-time order check.
 #[must_use]
 pub fn sends(producer: u32, place: &Place, lines: &[String]) -> Vec<Send> {
     let acknowledged: BTreeMap<u64, i64> = lines.iter().filter_map(|line| acknowledged(line)).collect();

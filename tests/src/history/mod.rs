@@ -1,9 +1,8 @@
-//! What clients did and saw, written down as it happened, and the checks over it: those of Jepsen's Kafka
-//! workload.
+//! A record of what clients sent and received, and the checks of Jepsen's Kafka workload over that record.
 //!
-//! A history is made by real clients (see [`crate::workload`], and programs in other languages, whose output
-//! [`lines`] reads). Values are unique over the whole history. [`check`] is pure: it knows nothing of
-//! brokers, and its own tests plant each kind of anomaly.
+//! Real clients produce a history: see [`crate::workload`], and programs in other languages, whose output
+//! [`lines`] parses. Record values are unique across the whole history. [`check`] is pure and does not depend
+//! on a broker. Its own tests plant each kind of anomaly.
 
 pub mod check;
 pub mod lines;
@@ -11,62 +10,65 @@ pub mod lines;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A topic and a partition of it.
+/// A topic name and a partition index.
 pub type Place = (String, i32);
 
-/// How a send ended.
+/// The outcome of a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// Acknowledged, at this offset if it was told: the answer to a repeated batch may leave it out.
+    /// Acknowledged, with the offset if the response had one. The response to a retried batch may omit the
+    /// offset.
     Acknowledged(Option<i64>),
-    /// Certainly not in the log.
+    /// Rejected, and definitely not in the partition log.
     Refused,
-    /// Not known.
+    /// The record may or may not be in the partition log.
     Unknown,
 }
 
 /// One record that a producer sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Send {
-    /// Which producer.
+    /// ID of the producer.
     pub producer: u32,
-    /// Where to.
+    /// Destination partition.
     pub place: Place,
-    /// Its value.
+    /// Value of the record.
     pub value: u64,
-    /// When the client took it, since the start of the history.
+    /// Time at which the client accepted the record, measured from the start of the history.
     pub invoked: Duration,
-    /// When the answer came.
+    /// Time at which the response arrived.
     pub completed: Duration,
-    /// How it ended.
+    /// Outcome of the send.
     pub outcome: Outcome,
 }
 
-/// Records that a consumer got, in the order it got them.
+/// Records that a consumer received, in the order of receipt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Poll {
-    /// Which consumer.
+    /// ID of the consumer.
     pub consumer: u32,
-    /// Counts this consumer's assignments and seeks: within one of them its positions only go forward.
+    /// Counter of this consumer's assignments and seeks. While it is unchanged, the consumer's positions only
+    /// move forward.
     pub assignment: u64,
-    /// Where from.
+    /// Source partition.
     pub place: Place,
     /// Offset and value of each record.
     pub records: Vec<(i64, u64)>,
 }
 
-/// All that is to be checked.
+/// All the events to check.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// All sends. Those of one producer to one place are in the order in which the client took them.
+    /// All sends. The sends of one producer to one partition are in the order in which the client accepted
+    /// them.
     pub sends: Vec<Send>,
-    /// All polls; those of one consumer in their order.
+    /// All polls. The polls of one consumer are in the order in which they happened.
     pub polls: Vec<Poll>,
-    /// The whole of each partition, read after everything had healed: offset and value.
+    /// Offset and value of every record in each partition, read after all faults have healed.
     pub last_reads: Vec<(Place, Vec<(i64, u64)>)>,
 }
 
-/// A history that several clients write at once.
+/// A history that several clients write to concurrently.
 #[derive(Debug)]
 pub struct Recorder {
     started: Instant,
@@ -86,17 +88,17 @@ impl Recorder {
         self.started.elapsed()
     }
 
-    /// Writes down all sends of a producer.
+    /// Records all sends of a producer.
     pub fn sends(&self, sends: Vec<Send>) {
         self.with(|history| history.sends.extend(sends));
     }
 
-    /// Writes down all polls of a consumer.
+    /// Records all polls of a consumer.
     pub fn polls(&self, polls: Vec<Poll>) {
         self.with(|history| history.polls.extend(polls));
     }
 
-    /// Writes down the last read of a partition.
+    /// Records the final read of a partition.
     pub fn last_read(&self, place: Place, records: Vec<(i64, u64)>) {
         self.with(|history| history.last_reads.push((place, records)));
     }
@@ -105,7 +107,7 @@ impl Recorder {
         change(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The history so far.
+    /// Returns the recorded history.
     #[must_use]
     pub fn finish(self) -> History {
         self.history.into_inner().unwrap_or_else(PoisonError::into_inner)

@@ -1,4 +1,4 @@
-//! Changes of metadata: topics are made, grown, configured and deleted, and the metadata are checked at each
+//! Admin clients that create, expand, configure and delete topics. The metadata is checked at each node
 //! start.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,34 +34,34 @@ use super::model::TopicModel;
 use super::world::World;
 use crate::topics::text;
 
-/// How long clients wait for a change of metadata.
+/// Timeout of a metadata change request.
 pub(super) const TIMEOUT_MS: u32 = 8_000;
 
-/// A new topic is answered for after a second at the latest, whether its partitions have leaders or not.
-/// (Nodes count whole milliseconds.)
+/// Maximum time that a CreateTopics response waits for the new partitions to elect leaders. It is slightly
+/// under one second because nodes count whole milliseconds.
 const LEADERS_WAIT_US: u64 = 990_000;
 
-/// The names that topics are made with. `kept` is never deleted.
+/// Names of the topics that clients create. `kept` is never deleted.
 const NAMES: [&str; 5] = ["kept", "comes-and-goes", "b", "c", "retained"];
 
-/// Number of names that may replace a name whose state is not known.
+/// Maximum number of replacement names for a topic name whose state is unknown.
 const SUCCESSORS_MAX: u32 = 4;
 
-/// What was asked for.
+/// An admin request.
 #[derive(Clone, Debug)]
 pub enum AdminAsk {
-    /// A topic of this name.
+    /// Create a topic with this name.
     Create(String),
-    /// The end of this topic.
+    /// Delete this topic.
     Delete(String, Uuid),
-    /// So many partitions.
+    /// Increase the topic's partition count to this number.
     Grow(String, i32),
-    /// A new `segment.ms`.
+    /// Set a new `segment.ms`.
     Configure(String, Uuid, u64),
-    /// The topic of committed offsets.
+    /// Create the `__consumer_offsets` topic.
     Internal,
-    /// The replicas of a partition to other nodes, or where they were; whatever comes of it, they end where
-    /// they are to be.
+    /// Reassign a partition's replicas, or cancel a reassignment. Whatever the outcome, the replicas must end
+    /// up on their assigned nodes.
     Move,
 }
 
@@ -77,25 +77,25 @@ impl AdminAsk {
     }
 }
 
-/// What is known of a name.
+/// The known state of a topic name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Name {
     Absent,
     Present(Uuid),
 }
 
-/// The names and what is known of them.
+/// The topic names in use and their known states.
 #[derive(Debug, Default)]
 pub struct Names {
     known: BTreeMap<String, Name>,
-    /// Something is under way, or its outcome is not known.
+    /// Names with a request that is in flight or has an unknown outcome.
     busy: BTreeMap<String, Option<AdminAsk>>,
-    /// How often another name has taken the place of one of [`NAMES`].
+    /// Number of times that each of [`NAMES`] has been replaced by another name.
     successors: BTreeMap<&'static str, u32>,
 }
 
 impl Names {
-    /// The name that now stands for one of [`NAMES`].
+    /// Returns the name currently used for one of [`NAMES`].
     fn current(&self, slot: &'static str) -> String {
         match self.successors.get(slot) {
             Some(number) => format!("{slot}-{number}"),
@@ -103,7 +103,7 @@ impl Names {
         }
     }
 
-    /// The state of a name will only show at the end: another name takes its place.
+    /// Replaces `name` with a new name, because its state stays unknown until the end of the run.
     fn succeed(&mut self, name: &str) {
         let slot = NAMES.into_iter().find(|slot| *slot != "kept" && self.current(slot) == name);
         if let Some(number) = slot.map(|slot| self.successors.entry(slot).or_insert(0))
@@ -113,14 +113,14 @@ impl Names {
         }
     }
 
-    /// Every name that a client ever asked for.
+    /// Returns every name that a client has used in a request.
     fn all(&self) -> BTreeSet<String> {
         self.known.keys().chain(self.busy.keys()).cloned().collect()
     }
 }
 
 impl World {
-    /// A change of metadata, if the name has none under way.
+    /// Requests a random metadata change, unless one is pending for the chosen topic name.
     pub(super) fn administrate(&mut self) {
         let snapshot = self.some_snapshot();
         if snapshot.is_some_and(|snapshot| snapshot.topic(CONSUMER_OFFSETS).is_none()) {
@@ -142,7 +142,7 @@ impl World {
         }
     }
 
-    /// The replicas of some partition are to be on other nodes, or where they were after all.
+    /// Reassigns the replicas of a random partition, or cancels its reassignment.
     fn move_replicas(&mut self) {
         let Some(snapshot) = self.some_snapshot() else { return };
         let known = |topic: &&Arc<TopicView>| {
@@ -178,7 +178,7 @@ impl World {
         self.ask(target, Vec::new(), 2, ask, u64::from(TIMEOUT_MS), request);
     }
 
-    /// A reassignment was accepted or not.
+    /// Checks the response to a reassignment.
     fn replicas_moved(&mut self, reply: &AlterPartitionReassignmentsResponse) -> Result<(), String> {
         let row = reply.responses.first().and_then(|topic| topic.partitions.first());
         let code = if reply.error_code == 0 { row.map_or(0, |row| row.error_code) } else { reply.error_code };
@@ -186,9 +186,10 @@ impl World {
             0 => self.count("moved"),
             // NOT_CONTROLLER, REQUEST_TIMED_OUT.
             41 | 7 => self.count("change not decided"),
-            // UNKNOWN_TOPIC_OR_PARTITION: deleted meanwhile. NO_REASSIGNMENT_IN_PROGRESS: it is complete.
+            // UNKNOWN_TOPIC_OR_PARTITION: the topic was deleted. NO_REASSIGNMENT_IN_PROGRESS: the
+            // reassignment has already completed.
             3 | 85 => self.count("move refused"),
-            code => return Err(format!("a move of replicas was refused: {code}, {reply:?}")),
+            code => return Err(format!("a reassignment was rejected: {code}, {reply:?}")),
         }
         Ok(())
     }
@@ -208,7 +209,7 @@ impl World {
         if self.clients.admin.busy.contains_key(name) {
             return;
         }
-        // Long enough for large batches to find their segments open.
+        // Segments must stay open long enough for large batches to be written to them directly.
         let segment_ms_max = if self.plan.places { 60_000 } else { 3_000 };
         let mut configs = vec![("segment.ms", self.rng.random_range(100..segment_ms_max).to_string())];
         let is_compacted = self.plan.compacts && slot == "c";
@@ -232,7 +233,7 @@ impl World {
             _ => {}
         }
         if slot == "b" {
-            // Its replicas catch up slowly.
+            // Throttle this topic so that its replicas catch up slowly.
             configs.push(("leader.replication.throttled.replicas", "*".to_owned()));
             configs.push(("follower.replication.throttled.replicas", "*".to_owned()));
         }
@@ -305,7 +306,8 @@ impl World {
         self.ask_admin(name, ask, ControllerRequest::IncrementalAlterConfigs(request));
     }
 
-    /// The outcome of a change is not known: the name rests until the next start shows it.
+    /// Handles a change with an unknown outcome. The topic name is not used again until the next metadata
+    /// check reveals its state.
     pub(super) fn admin_not_decided(&mut self, ask: &AdminAsk) {
         match ask {
             AdminAsk::Move => {}
@@ -317,7 +319,7 @@ impl World {
         }
     }
 
-    /// A change of metadata was answered.
+    /// Checks the response to a metadata change.
     pub(super) fn administrated(
         &mut self,
         node: usize,
@@ -335,13 +337,13 @@ impl World {
                     _ => Ok(()),
                 };
             }
-            // Nothing has come of it.
+            // The request had no effect.
             (ask, ControllerReply::NotController) => {
                 self.count("not controller");
                 self.clients.admin.busy.remove(ask.name());
                 return Ok(());
             }
-            // In vain, or not in time: then it may have happened.
+            // The request failed or timed out. After a timeout it may still have taken effect.
             (_, ControllerReply::Refused(..)) => {
                 self.count("change not decided");
                 self.admin_not_decided(ask);
@@ -364,7 +366,7 @@ impl World {
         };
         match code {
             0 => {}
-            // NOT_CONTROLLER, REQUEST_TIMED_OUT: it may have happened.
+            // NOT_CONTROLLER, REQUEST_TIMED_OUT: the change may have taken effect.
             41 | 7 => {
                 self.count("change not decided");
                 self.admin_not_decided(ask);
@@ -376,7 +378,7 @@ impl World {
                 self.clients.admin.busy.remove(name);
                 return Ok(());
             }
-            // INVALID_CONFIG: not every node has been seen, so none compacts yet.
+            // INVALID_CONFIG: compaction is unavailable until every node has been seen.
             40 if self.plan.compacts => {
                 self.count("not compacted yet");
                 self.clients.admin.busy.remove(name);
@@ -386,33 +388,33 @@ impl World {
         }
         self.count("changed");
         self.clients.admin.busy.remove(name);
-        // The answer holds on the node that was asked.
+        // The change must be visible on the node that responded.
         let Some(snapshot) = self.nodes[node].snapshot.clone() else { return Ok(()) };
         let view = snapshot.topic(name).cloned();
         match ask {
             AdminAsk::Create(name) => {
                 let Some(view) = view else {
-                    return Err(format!("{name} was made and is not on node {node}, which was asked"));
+                    return Err(format!("{name} was created but is missing on node {node}, which responded"));
                 };
-                // Another node than the one that leads the metadata may hear of the leaders later. A disk
-                // that is full keeps a leader from writing its first entry; the answer does not wait for
-                // ever.
+                // A node other than the active controller may learn of the leaders later. Also, a full disk
+                // keeps a leader from writing its first entry, and the response only waits for a limited
+                // time.
                 let here = self.plan.nodes == 1 && self.now_us() < asked_us + LEADERS_WAIT_US;
                 if here && view.partitions.iter().any(|partition| partition.leader.is_none()) {
-                    return Err(format!("{name} was answered before its partitions had leaders"));
+                    return Err(format!("the creation of {name} was acknowledged before its partitions had leaders"));
                 }
                 self.topic_appeared(&view)
             }
             AdminAsk::Delete(name, id) => {
                 if view.is_some_and(|view| view.id == *id) {
-                    return Err(format!("{name} was deleted and is still on node {node}, which was asked"));
+                    return Err(format!("{name} was deleted but is still on node {node}, which responded"));
                 }
                 self.topic_went(name, *id);
                 Ok(())
             }
             AdminAsk::Grow(name, count) => match view {
                 Some(view) if view.partitions.len() as i32 == *count => self.topic_appeared(&view),
-                view => Err(format!("{name} was to have {count} partitions: {view:?}")),
+                view => Err(format!("{name} should have {count} partitions: {view:?}")),
             },
             AdminAsk::Configure(_, id, value) => {
                 if let Some(topic) = self.model.topics.get_mut(id) {
@@ -456,16 +458,16 @@ impl World {
         Ok(())
     }
 
-    /// The node has started: its metadata are those that were committed.
+    /// Checks that a node that has just started has the committed metadata.
     pub(super) fn node_started(&mut self, node: usize) -> Result<(), String> {
         match self.nodes[node].snapshot.clone() {
-            // Of several nodes each knows what it has heard.
+            // In a cluster, a node's metadata may lag behind.
             Some(snapshot) if self.plan.nodes == 1 => self.check_metadata(&snapshot),
             _ => Ok(()),
         }
     }
 
-    /// The metadata of the node that leads them.
+    /// Returns the metadata snapshot of the active controller.
     pub(super) fn newest_snapshot(&self) -> Option<Arc<Snapshot>> {
         if self.plan.nodes == 1 {
             return self.nodes[0].snapshot.clone();
@@ -474,7 +476,7 @@ impl World {
         self.nodes[leader.node].snapshot.clone()
     }
 
-    /// Every name is as it is known to be; where that is not known, it is learned.
+    /// Checks every topic name against its known state, and resolves the states that were unknown.
     pub(super) fn check_metadata(&mut self, snapshot: &Snapshot) -> Result<(), String> {
         for name in self.clients.admin.all() {
             let name = &*name;

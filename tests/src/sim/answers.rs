@@ -1,4 +1,4 @@
-//! Answers, checked against what is known.
+//! Checks responses against the model.
 
 use chronik_core::coordinator::GroupResponse;
 use chronik_core::shard::message::{FetchOutcome, OffsetAnswer, ProduceOutcome, Reply};
@@ -13,14 +13,14 @@ use super::setup::Planted;
 use super::watch::STALE_US_MAX;
 use super::world::World;
 
-/// What OffsetCommit and OffsetFetch say of a topic that is not there.
+/// Error code that OffsetCommit and OffsetFetch return for a topic that does not exist.
 const UNKNOWN_TOPIC_ID: i16 = 100;
 
 impl World {
-    /// Checks an answer and learns from it.
+    /// Checks a response and updates the model from it.
     ///
-    /// `stale` are the groups of which a newer leader than the node that answered was known elsewhere when it
-    /// answered: for a moment it may know less than that one has told.
+    /// `stale` lists the Raft groups that already had a newer leader on another node when `node` responded.
+    /// For these groups the response may briefly be older than what the new leader has reported.
     pub(super) fn check_answer(
         &mut self,
         node: usize,
@@ -66,7 +66,7 @@ impl World {
             }
             (Asked::DeleteRecords(place, target, floor), Reply::Deleted(outcomes)) => match outcomes[0] {
                 Ok(KafkaOffset(low)) if low < target => {
-                    Err(format!("{place:?}: deleted up to {target}, told {low}"))
+                    Err(format!("{place:?}: deleted up to {target}, but the response has log start offset {low}"))
                 }
                 Ok(KafkaOffset(low)) => {
                     let high_watermark = floor.high_watermark.max(low);
@@ -116,8 +116,7 @@ impl World {
         if is_stale { Bounds::default() } else { floor }
     }
 
-    /// A leader that another one has taken over from stops answering soon (core/docs/safety.md, rules 12 and
-    /// 22).
+    /// Checks that a deposed leader soon stops serving requests (core/docs/safety.md, rules 12 and 22).
     pub(super) fn check_stale(
         &mut self,
         pending: &Pending,
@@ -141,17 +140,19 @@ impl World {
                 },
                 _ => false,
             };
-            // A leader at rest cannot tell that it was suspended: until its links have noticed it lets read
-            // what it has, which is committed. Whatever else is asked waits for its quorum.
+            // A quiescent leader cannot detect that its process was paused. It serves fetches of its own
+            // data, which is committed, until its peer connections time out. All other requests wait for its
+            // quorum.
             let knows_us = match reply {
                 Reply::Fetch(_) => self.nodes[pending.node].resumed_us.max(*since_us),
                 _ => *since_us,
             };
-            // What was asked before is answered as of then.
+            // A request sent before that deadline may be served from the state at the time it was sent.
             if answers && knows_us + STALE_US_MAX < pending.asked_us {
                 self.tells_all = true;
                 return Err(format!(
-                    "node {} answers for group {group} as its leader, another leads since {} ms: {:?}, {}",
+                    "node {} responds as the leader of Raft group {group}, but another node has led it \
+                     since {} ms: {:?}, {}",
                     pending.node,
                     since_us / 1_000,
                     pending.asked,
@@ -176,7 +177,7 @@ impl World {
                 self.count("producer gave up");
                 return Ok(());
             }
-            // Only a producer that the partition does not know may be refused. It gives up.
+            // Only a producer that is new to the partition may be rejected. It then stops sending.
             ErrorCode::ThrottlingQuotaExceeded if self.plan.small_limits => {
                 self.count("refused at a limit");
                 let Some(lane) = self.lane(item).filter(|_| item.again.is_none()) else {
@@ -196,7 +197,7 @@ impl World {
         let base = outcome.base_offset.0;
         if item.again.is_some_and(|again| again != base) {
             let known = self.model.floor(place);
-            return Err(format!("told offset {base} the second time, {known:?}: {item:?}"));
+            return Err(format!("a retry was acknowledged at a different offset {base}, {known:?}: {item:?}"));
         }
         self.model.acknowledged(&item.sent, base)?;
         if let Some(producer) = item.producer {
@@ -213,9 +214,11 @@ impl World {
         Ok(())
     }
 
-    /// Of a producer that is new to a partition any first sequence is taken, as in Kafka. So when its first
-    /// request times out, or is refused by a full or stopping shard, before it is appended and the next one
-    /// is appended, the first can never be: the producer has to start over.
+    /// Returns whether the producer stops sending to the partition because an earlier request failed.
+    ///
+    /// As in Kafka, a partition accepts any first sequence number from a new producer. The first request may
+    /// time out, or be rejected by a full or stopping shard, before it is appended. If the second is then
+    /// appended, the first never can be, and the producer has to start over.
     fn gives_up(&mut self, item: &InRequest) -> bool {
         let Some(lane) = self.lane(item) else { return false };
         lane.dead |= lane.timed_out;
@@ -227,7 +230,7 @@ impl World {
         self.lane(item).is_some_and(|lane| lane.unacknowledged.iter().any(|other| other.sent.first < first))
     }
 
-    /// An error that a client has to live with: it asks again.
+    /// Checks that an error is one that clients must expect and retry.
     pub(super) fn may_fail(&mut self, place: Place, code: ErrorCode) -> Result<(), String> {
         let topic = self.model.topics.get(&place.0);
         let deleting = topic.is_some_and(|topic| topic.delete_asked);
@@ -244,17 +247,18 @@ impl World {
                 self.count("not enough replicas");
                 Ok(())
             }
-            // The node that was asked may not have heard of the partition yet.
+            // The node may not know about the partition yet.
             ErrorCode::UnknownTopicOrPartition if self.plan.nodes > 1 && !deleting => {
                 self.count("not known yet");
                 Ok(())
             }
-            // A disk that is full refuses produce at once, and for a while after there is space again.
+            // A node with a full disk rejects produce requests immediately, and keeps doing so for a while
+            // after space is freed.
             ErrorCode::KafkaStorageError if self.report.counts.contains_key("full disk") => {
                 self.count("no space");
                 Ok(())
             }
-            // A replica that has lost part of its log, until it is renewed.
+            // A replica that has lost part of its partition log returns this error until it is rebuilt.
             ErrorCode::KafkaStorageError if self.report.counts.contains_key("bit rot") => {
                 self.count("damaged");
                 Ok(())
@@ -308,17 +312,17 @@ impl World {
             if end.is_some_and(|end| end <= offset || end > told.high_watermark)
                 || end.is_none() && offset < told.high_watermark && single
             {
-                return Err(format!("{place:?}: asked from {offset} of {told:?}, got up to {end:?}"));
+                return Err(format!("{place:?}: fetched from {offset} with {told:?}, got records up to {end:?}"));
             }
             return seen.into_iter().try_for_each(|seen| self.model.record_at(place, seen));
         }
         let Some((first, last)) = seen.first().zip(seen.last()) else {
-            // With a second partition the space may have gone to that one.
+            // If the fetch has a second partition, that partition may have used up the size limit.
             let empty = offset < told.high_watermark && single;
             return if empty { Err(format!("{place:?}: nothing at {offset} of {told:?}")) } else { Ok(()) };
         };
         if first.offset > offset || last.offset < offset || last.offset >= told.high_watermark {
-            return Err(format!("{place:?}: asked from {offset}, got {} to {}", first.offset, last.offset));
+            return Err(format!("{place:?}: fetched from {offset}, got offsets {} to {}", first.offset, last.offset));
         }
         for seen in seen {
             self.model.record_at(place, seen)?;
@@ -353,7 +357,7 @@ impl World {
         response: &GroupResponse,
     ) -> Result<(), String> {
         let GroupResponse::OffsetCommit(response) = response else {
-            return Err(format!("an answer to a commit: {response:?}"));
+            return Err(format!("unexpected response to OffsetCommit: {response:?}"));
         };
         let code = response.topics[0].partitions[0].error_code;
         self.clients.committing.remove(&(group.clone(), place));
@@ -370,12 +374,13 @@ impl World {
         Ok(())
     }
 
-    /// An offset was refused because its topic is not there.
+    /// Checks an unknown-topic error for an offset commit or fetch. The error is valid only if the topic may
+    /// have been deleted.
     fn offset_without_topic(&mut self, place: Place) -> Result<(), String> {
         self.count("offset of a deleted topic");
         match self.model.topics.get(&place.0) {
             Some(topic) if !topic.delete_asked => {
-                Err(format!("{place:?} is there, and no offset is kept for it"))
+                Err(format!("{place:?} exists, but an offset request for it failed with UNKNOWN_TOPIC_ID"))
             }
             _ => Ok(()),
         }
@@ -389,14 +394,14 @@ impl World {
         response: &GroupResponse,
     ) -> Result<(), String> {
         let GroupResponse::OffsetFetch(response) = response else {
-            return Err(format!("an answer to an offset fetch: {response:?}"));
+            return Err(format!("unexpected response to OffsetFetch: {response:?}"));
         };
         let told = &response.groups[0];
         if told.error_code == 0 && told.topics[0].partitions[0].error_code == UNKNOWN_TOPIC_ID {
             return self.offset_without_topic(place);
         }
         if told.error_code != 0 || told.topics[0].partitions[0].error_code != 0 {
-            // Loading, or a commit on its way: asked again later.
+            // The coordinator is loading or a commit is in flight. Retry later.
             self.count("offset not told");
             self.read_offset_again(group, place);
             return Ok(());
@@ -405,7 +410,7 @@ impl World {
         let known = self.model.commits.entry((group.to_owned(), place)).or_default();
         let asked = offset == -1 || known.1.contains(&offset);
         if !asked || offset < floor.unwrap_or(-1) {
-            return Err(format!("{group} of {place:?} is told {offset}, {floor:?} was committed"));
+            return Err(format!("{group} fetched offset {offset} for {place:?}, but {floor:?} was committed"));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What clients ask of partitions and groups while they work.
+//! The requests that clients send to partitions and group coordinators during the workload phase.
 
 use chronik_core::coordinator::{GroupRequest, RequestKind};
 use chronik_core::metadata::names::CONSUMER_OFFSETS;
@@ -25,7 +25,7 @@ use super::setup::{WALL_START_MS, node_number};
 use super::world::World;
 
 impl World {
-    /// A new batch for a place.
+    /// Creates a new batch for a partition.
     pub(super) fn new_batch(&mut self, place: Place, producer: Option<(i64, i32)>) -> Sent {
         let is_large = self.plan.places && self.rng.random_bool(0.4);
         let count = if is_large { self.rng.random_range(40..100) } else { self.rng.random_range(1..5) };
@@ -43,7 +43,7 @@ impl World {
         Sent { first, count, place, timestamp, producer, codec, compacted }
     }
 
-    /// A producer sends its next batch, or again what was not acknowledged.
+    /// Has an idempotent producer send its next batch, or resend its unacknowledged batches.
     pub(super) fn produce_idempotent(&mut self) {
         let number = self.rng.random_range(0..self.clients.producers.len());
         let Some(id) = self.clients.producers[number].id else { return self.ask_producer_id(number) };
@@ -72,8 +72,8 @@ impl World {
         self.produce(number as u64, target, items);
     }
 
-    /// Sends what was not acknowledged again, in order, on the producer's connection; where leaders change,
-    /// one batch after the other, as Kafka's producers do.
+    /// Resends the unacknowledged batches in order on the producer's connection. In a cluster, where leaders
+    /// change, it resends one batch at a time, as Kafka's producers do.
     pub(super) fn resend(&mut self, number: usize, place: Place, target: Target) {
         self.count("batches sent again");
         let run = (target.node, self.nodes[target.node].starts);
@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// A batch that is under way, or the newest one that was acknowledged, is sent once more on purpose.
+    /// Deliberately sends a duplicate of an in-flight batch or of the last acknowledged batch.
     pub(super) fn repeat_on_purpose(&mut self) {
         let number = self.rng.random_range(0..self.clients.producers.len());
         let Some((place, target)) = self.some_place() else { return };
@@ -111,7 +111,7 @@ impl World {
         self.produce(number as u64, target, vec![(target.group, item)]);
     }
 
-    /// A batch without a producer id, never sent again.
+    /// Produces batches without a producer ID. They are never retried.
     pub(super) fn produce_plain(&mut self) {
         let Some((_, target)) = self.some_place() else { return };
         let mut items = Vec::new();
@@ -133,7 +133,8 @@ impl World {
 
     pub(super) fn produce(&mut self, connection: u64, to: Target, items: Vec<(RaftGroupId, InRequest)>) {
         self.count("produce");
-        // What only the leader has may be lost with it, and idempotent producers never ask for so little.
+        // With `acks=1`, a batch may be lost with its leader. Idempotent producers never use `acks=1` in a
+        // cluster.
         let little = self.plan.nodes == 1 || items.iter().all(|(_, item)| item.producer.is_none());
         let acks = if self.rng.random_bool(0.25) && little { Acks::Leader } else { Acks::All };
         let timeout_ms = if self.rng.random_bool(0.1) { 30 } else { 5_000 };
@@ -169,7 +170,8 @@ impl World {
         self.ask(target, Vec::new(), number as u64, asked, u64::MAX, Request::ProducerId);
     }
 
-    /// A fetch from anywhere in a partition or two; at the end it waits for more.
+    /// Fetches one or two partitions from random offsets. At the end of a partition log, the fetch waits for
+    /// more data.
     pub(super) fn fetch_something(&mut self) {
         let Some((_, to)) = self.some_place() else { return };
         let mut asked = Vec::new();
@@ -188,7 +190,7 @@ impl World {
                 _ => self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start)),
             };
             let max_bytes = [1, 600, 8_000, 1 << 20][self.rng.random_range(0..4)];
-            // Only a consumer that continues where it stopped uses a read ahead.
+            // Read-ahead only serves a consumer that continues where its last fetch ended.
             let next = self.fetched_to.get(&place).filter(|next| **next < floor.high_watermark);
             let (offset, max_bytes) = match self.plan.reads_ahead && max_bytes != 600 {
                 true => next.map_or((offset, max_bytes.min(3_000)), |next| (*next, 3_000)),
@@ -252,7 +254,7 @@ impl World {
         self.ask(target, vec![target.group], 3, asked, 5_000, request);
     }
 
-    /// A group commits an offset, or asks for it.
+    /// Commits or fetches an offset for a random consumer group.
     pub(super) fn commit_or_read_offset(&mut self) {
         let group = format!("group-{}", self.rng.random_range(0..3));
         if self.rng.random_bool(0.4) {
@@ -261,11 +263,12 @@ impl World {
         self.commit_offset(group);
     }
 
-    /// A partition of a topic, which may be deleted meanwhile, and the group's coordinator.
+    /// Returns a partition to commit an offset for, and the consumer group's coordinator. The topic may be
+    /// deleted concurrently.
     fn place_to_commit(&mut self, group: &str) -> Option<(Place, Target)> {
         let snapshot = self.some_snapshot()?;
-        // Clusters of which no replica moves are searched for planted bugs, from seeds that find them: there
-        // it is the topic that stays.
+        // Clusters without reassignments are used to detect planted bugs from known seeds, so they always use
+        // the topic that is never deleted.
         let topic = match self.plan.moves || self.plan.nodes == 1 {
             true => {
                 let topics = snapshot.topics.values().filter(|topic| &*topic.name != CONSUMER_OFFSETS);
@@ -285,7 +288,7 @@ impl World {
         }
     }
 
-    /// A group commits an offset: one with a member by that.
+    /// Commits an offset for a consumer group, using the identity of its member if it has one.
     pub(super) fn commit_offset(&mut self, group: String) {
         let Some((place, target)) = self.place_to_commit(&group) else { return };
         if !self.clients.committing.insert((group.clone(), place)) {
@@ -312,19 +315,19 @@ impl World {
         self.ask(target, vec![target.group], 5, Asked::Commit(group, place, offset), 6_000, request);
     }
 
-    /// The coordinator of a group, as far as clients know.
+    /// Returns the coordinator of a consumer group according to `snapshot`.
     pub(super) fn coordinator(&self, group: &str, snapshot: &Snapshot) -> Option<Target> {
         let (_, view) = snapshot.coordinator_partition(CONSUMER_OFFSETS, group)?;
         self.target(node_number(view.leader?.node), view.group)
     }
 
-    /// Shard 0 of any node that answers: whatever concerns the metadata may be asked anywhere.
+    /// Returns shard 0 of a random responsive node. Any node accepts metadata requests.
     pub(super) fn some_shard_0(&mut self) -> Option<Target> {
         let snapshot = self.some_snapshot()?;
         self.target(node_number(snapshot.node), RaftGroupId::METADATA)
     }
 
-    /// Asks for a committed offset.
+    /// Fetches a committed offset.
     pub(super) fn read_committed(&mut self, group: String, place: Place, to: Target) {
         let topic =
             OffsetFetchRequestTopics::default().with_topic_id(place.0).with_partition_indexes(vec![place.1]);
@@ -338,7 +341,7 @@ impl World {
     }
 }
 
-/// A fetch of one partition without fencing.
+/// Returns a fetch of one partition, without leader epoch fencing.
 #[must_use]
 pub fn fetch_item(group: RaftGroupId, offset: i64) -> FetchItem {
     FetchItem {
@@ -350,14 +353,14 @@ pub fn fetch_item(group: RaftGroupId, offset: i64) -> FetchItem {
     }
 }
 
-/// A question for an offset without fencing.
+/// Returns a ListOffsets query without leader epoch fencing.
 #[must_use]
 pub fn offset_query(group: RaftGroupId, timestamp: i64) -> OffsetQuery {
     let current_epoch = LeaderEpoch::UNKNOWN;
     OffsetQuery { group, timestamp, current_epoch, isolation: Isolation::ReadUncommitted }
 }
 
-/// A request of a group to its coordinator.
+/// Wraps `kind` in a request to a group coordinator.
 #[must_use]
 pub fn group_request(partition: RaftGroupId, kind: RequestKind, version: i16) -> Request {
     let request = GroupRequest {

@@ -1,8 +1,9 @@
-//! Write caching: follows every early acknowledgement until its index is committed, and strikes just after some
-//! (core/docs/safety.md, rule 33). Part of the [`World`].
+//! Write caching checks: tracks every early acknowledgement until its Raft index is committed, and injects
+//! faults right after some of them (core/docs/safety.md, rule 33). Part of the [`World`].
 //!
-//! An acknowledged batch may be missing only if a majority of its voters lost power before they had synced it.
-//! Runs of [`Caching::Lossless`] turn such a power cut into a kill, so that every other check applies unchanged.
+//! An acknowledged batch may be lost only if a majority of its voters lost power before syncing it. Runs with
+//! [`Caching::Lossless`] replace such a power cut with a process kill, so that every other check applies
+//! unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,15 +22,16 @@ use super::world::{Happening, Phase, World};
 /// The `flush.ms` of all topics in a run.
 pub(super) const WINDOW_MS: u64 = 40;
 
-/// Faults that follow an early acknowledgement, in one run.
+/// Maximum number of faults per run that are injected right after an early acknowledgement.
 const STRIKES_MAX: u32 = 6;
 
-/// How a run uses `write.caching`.
+/// The way a run uses `write.caching`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caching {
-    /// No majority loses power with unsynced batches. All clients take part.
+    /// A majority never loses power with unsynced batches. All clients take part.
     Lossless,
-    /// Any nodes lose power. Producers outside transactions are followed here alone, not by the model.
+    /// Any set of nodes may lose power. Non-transactional producers are checked only by this module, not by
+    /// the model.
     Lossy,
 }
 
@@ -41,13 +43,13 @@ struct Promise {
     term: Term,
     /// The nodes of the voters.
     voters: Vec<usize>,
-    /// The index of the entry that made them the voters.
+    /// Index of the configuration entry that established these voters.
     changed_at: RaftIndex,
     asked_us: u64,
     acknowledged_us: u64,
 }
 
-/// The entries of a replica that only its memory has.
+/// The entries of a replica that are in memory only.
 #[derive(Clone, Copy, Debug)]
 struct Unsynced {
     group: RaftGroupId,
@@ -62,19 +64,19 @@ pub struct Ledger {
     promises: Vec<Promise>,
     /// For each node that is down, the entries that its last process left in its write caches.
     left: BTreeMap<usize, Vec<Unsynced>>,
-    /// The entries that power cuts have taken: node, time, entries.
+    /// Entries lost to power cuts, as (node, time, entries).
     outages: Vec<(usize, u64, Unsynced)>,
-    /// When each node last ended.
+    /// Time at which each node's process last exited.
     ended_us: BTreeMap<usize, u64>,
     strikes: u32,
-    /// Each follower's report with the highest index, by node and group.
+    /// Each follower's cache report with the highest index, by node and Raft group.
     old_reports: BTreeMap<(usize, RaftGroupId), CacheReport>,
-    /// The index of each group's newest membership change.
+    /// Index of each Raft group's latest membership change.
     changed_at: BTreeMap<RaftGroupId, RaftIndex>,
 }
 
 impl World {
-    /// Several batches for one partition at once, so that they are in flight together.
+    /// Sends several batches to one partition at once, so that they are in flight together.
     pub(super) fn produce_burst(&mut self) {
         if let Some((place, target)) = self.some_place() {
             self.produce_burst_to(place, target);
@@ -88,10 +90,10 @@ impl World {
         }
     }
 
-    /// Looks at a response as it leaves its node.
+    /// Checks and records a response that leaves its node, if it is an early acknowledgement.
     pub(super) fn note_early_ack(&mut self, node: usize, id: u64, reply: &Reply) -> Result<(), String> {
         let (Some(pending), Reply::Produce(outcomes)) = (self.pending.get(&id), reply) else { return Ok(()) };
-        // A response for several partitions may have waited for another one.
+        // A response for several partitions may have been delayed by one of the other partitions.
         let ([group], [outcome]) = (&pending.groups[..], &outcomes[..]) else { return Ok(()) };
         let is_waited_for = !matches!(pending.asked, Asked::ProduceUntracked(_, Acks::Leader));
         let early = (outcome.error == ErrorCode::None && is_waited_for)
@@ -111,7 +113,8 @@ impl World {
         self.nodes[node].hosts.iter().map(|host| &host.shard).find(|shard| shard.driver().contains(group))
     }
 
-    /// The promise for the batch at an offset; none if its leader has applied it, or acknowledges its own sync.
+    /// Returns the [`Promise`] for the batch at `offset`. Returns `None` if the leader has applied the batch,
+    /// or is the only voter and has synced it.
     fn promise_of(
         &self,
         node: usize,
@@ -141,7 +144,8 @@ impl World {
         })
     }
 
-    /// Every voter has had the entry and has synced one after the membership change, and no older promise is overdue.
+    /// Checks that every voter has received the entry and has synced an entry after the last membership
+    /// change, and that no older early acknowledgement is overdue for its commit.
     fn check_promise(&self, promise: &Promise) -> Result<(), String> {
         let Promise { group, index, term, .. } = *promise;
         let lacks = |node: &&usize| {
@@ -153,7 +157,8 @@ impl World {
         };
         if let Some(node) = promise.voters.iter().find(lacks) {
             return Err(format!(
-                "acknowledged early although node {node} lacks it or its members: {promise:?}"
+                "acknowledged early although node {node} lacks the entry or has not synced past the \
+                 membership change: {promise:?}"
             ));
         }
         // Nodes count whole milliseconds.
@@ -170,7 +175,8 @@ impl World {
         }
     }
 
-    /// Settles the promises whose index is committed. With `is_final`, nothing more will be committed.
+    /// Resolves the early acknowledgements whose index is committed. With `is_final`, nothing more will be
+    /// committed, so all are resolved.
     pub(super) fn settle_promises(&mut self, is_final: bool) -> Result<(), String> {
         let is_decided =
             |promise: &mut Promise| is_final || self.watch.committed(promise.group) >= promise.index.0;
@@ -200,7 +206,7 @@ impl World {
         Ok(())
     }
 
-    /// The entries that a power cut of the node would take now.
+    /// Returns the entries that the node would lose in a power cut now.
     fn unsynced(&self, node: usize) -> Vec<Unsynced> {
         if !self.nodes[node].is_up() {
             return self.ledger.left.get(&node).cloned().unwrap_or_default();
@@ -230,7 +236,7 @@ impl World {
         self.plan.caching != Some(Caching::Lossless) || self.unsynced(node).iter().all(is_harmless)
     }
 
-    /// The node's process ends, and with `machine_off` its write caches are gone.
+    /// Records that the node's process has exited. With `machine_off`, its write caches are lost too.
     pub(super) fn note_end(&mut self, node: usize, machine_off: bool) {
         let (mut unsynced, now_us) = (self.unsynced(node), self.now_us());
         if machine_off {
@@ -240,7 +246,8 @@ impl World {
         self.ledger.ended_us.insert(node, now_us);
     }
 
-    /// Plans a fault for the moments in which the batch is not synced; more often after a membership change.
+    /// May schedule a fault for the window in which the batch is not yet synced. A fault is more likely after
+    /// a membership change.
     fn plan_strike(&mut self, promise: &Promise) {
         let is_after_change = promise.changed_at.0 > 0 && promise.index.0 <= promise.changed_at.0 + 6;
         let may_strike =
@@ -260,7 +267,8 @@ impl World {
         self.queue.after(after_us, Happening::Strike(promise.voters.clone()));
     }
 
-    /// A report of an older term with a higher index is delivered again with each new one. No link does that.
+    /// With each new cache report, redelivers a report from an older term that has a higher index. Real peer
+    /// connections never do this.
     pub(super) fn repeat_old_reports(&mut self, from: usize, out: &PeerOut) {
         let PeerMessage::Cached(reports) = &out.message else { return };
         for report in reports {

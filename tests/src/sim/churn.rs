@@ -1,8 +1,8 @@
 //! A topic that transactions write to while it is truncated, reassigned, deleted and re-created.
 //!
-//! Owned by the world. No reader can say what such a topic should contain, so the committed history is checked
-//! instead: each record has the marker that its producer was told of, and no transaction stays open. `producers`
-//! checks the state of the replicas.
+//! Owned by the `World`. A consumer cannot predict the contents of such a topic, so the committed history is
+//! checked instead: each record's transaction marker must match the outcome reported to its producer, and no
+//! transaction may stay open. `producers` checks the state of the replicas.
 
 use chronik_core::metadata::requests::ControllerRequest;
 use chronik_core::shard::message::{DeleteItem, Request};
@@ -15,11 +15,12 @@ use super::movers::{ASK_MS, Fate, MoverAsk, origin};
 use super::world::World;
 use crate::topics::text;
 
-/// The topic. It has one partition.
+/// Name of the topic, which has one partition.
 pub(super) const CHURN: &str = "churn";
 
 impl World {
-    /// Deletes records of the topic, or the topic. The next producer that needs it creates it again.
+    /// Deletes records of the topic, or the whole topic. The next producer that needs the topic creates it
+    /// again.
     pub(super) fn churn(&mut self) {
         let Some(target) = self.partition_target(CHURN, 0) else { return };
         let end = self.watch.committed_offset(target.group);
@@ -46,7 +47,8 @@ impl World {
         partitions.any(|partition| &*partition.name.topic == CHURN && partition.producers.open_count() > 0)
     }
 
-    /// Compares the marker of every record, in every topic that had the name, with what its producer was told.
+    /// Checks that each record's transaction marker matches the outcome reported to its producer, in every
+    /// topic that has had this name.
     pub(super) fn check_churn(&mut self) -> Result<(), String> {
         let lives = self.watch.ended_in(CHURN);
         if lives.len() > 1 {

@@ -1,8 +1,8 @@
-//! The clients of a run: what they have sent, what they wait for, and what they do next.
+//! The simulated clients: their sent batches, their pending requests and the choice of their next operation.
 //!
-//! A request is answered once or lost with the process that had it; a request with a timeout is answered in
-//! time. Clients reach every node that runs, whatever is cut between the nodes, and believe any node's
-//! metadata.
+//! A request gets exactly one response, or is lost with the process that received it. A request with a
+//! timeout gets its response in time. Clients can reach every running node, regardless of network partitions
+//! between the nodes, and trust the metadata of any node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,47 +28,47 @@ use super::setup::{RunPlan, node_number};
 use super::sharers::SharerAsk;
 use super::world::{Happening, Phase, World};
 
-/// How much later than its timeout a request may be answered: deliveries, turns and slow jobs take their
-/// time.
+/// Maximum time by which a response may exceed the request's timeout, to allow for message delivery, shard
+/// steps and slow jobs.
 const LATE_US_MAX: u64 = 20_000_000;
 
-/// A cluster has its first topic after so long, whatever befalls it.
+/// Time within which a cluster is expected to have its first topic, despite any faults.
 const FORMING_US_MAX: u64 = 60_000_000;
 
-/// So long after its own timeout a client gives up a connection that says nothing.
+/// Time after a request's timeout at which a client abandons a silent connection.
 const PATIENCE_US: u64 = 300_000;
 
-/// Batches of one producer for one partition that are under way at once.
+/// Maximum number of in-flight batches per producer and partition.
 const WINDOW: usize = 3;
 
-/// A broker knows the newest five batches of a producer when they come again. So no producer sends more, as
-/// long as the oldest of them may have to be sent again.
+/// Number of recent batches per producer that a broker recognizes as duplicates. A producer never gets
+/// further ahead than this of a batch that it may have to resend.
 const REMEMBERED: u64 = 5;
 
-/// A batch of an idempotent producer until it is acknowledged.
+/// An unacknowledged batch of an idempotent producer.
 #[derive(Clone, Debug)]
 pub struct Unacknowledged {
     pub(super) sent: Sent,
-    /// How many batches were sent before it.
+    /// Number of batches sent before this one.
     pub(super) before: u64,
-    /// Requests in flight with it.
+    /// Number of in-flight requests that contain this batch.
     pub(super) in_flight: u32,
 }
 
-/// What one idempotent producer sends to one partition.
+/// The state of one idempotent producer for one partition.
 #[derive(Clone, Debug, Default)]
 pub struct Lane {
     pub(super) next_sequence: i32,
-    /// Batches sent so far.
+    /// Number of batches sent so far.
     pub(super) batches: u64,
     pub(super) unacknowledged: VecDeque<Unacknowledged>,
-    /// The newest batch that was acknowledged, to be sent again on purpose.
+    /// The last acknowledged batch, kept for sending deliberate duplicates.
     pub(super) last: Option<(Sent, i64)>,
-    /// A request with one of its batches was answered as timed out: see `World::gives_up`.
+    /// Whether a request with one of these batches has timed out. See `World::gives_up`.
     pub(super) timed_out: bool,
-    /// Where its batches under way were sent: the node and its run.
+    /// Destination of the in-flight batches: the node and its start count.
     pub(super) sent_to: (usize, u64),
-    /// The topic is gone, or the producer gave up.
+    /// Whether the topic was deleted or the producer has stopped sending to this partition.
     pub(super) dead: bool,
 }
 
@@ -86,61 +86,61 @@ pub struct InRequest {
     pub(super) sent: Sent,
     /// The idempotent producer that sent it.
     pub(super) producer: Option<usize>,
-    /// It was acknowledged before, with this base offset, and is sent again on purpose.
+    /// Base offset of the earlier acknowledgement, if this batch is a deliberate duplicate.
     pub(super) again: Option<i64>,
 }
 
-/// A question under way.
+/// An in-flight request.
 #[derive(Clone, Debug)]
 pub enum Asked {
     /// Produce.
     Produce(Vec<InRequest>),
-    /// Produce that the model does not follow, because it may be lost again: with `acks=1`, or with power cuts
-    /// under write caching.
+    /// A Produce request that the model does not track, because its batches may be lost after the
+    /// acknowledgement: with `acks=1`, or with power cuts under write caching.
     ProduceUntracked(Vec<InRequest>, Acks),
-    /// Fetch of some partitions, from offsets, with what was known of them.
+    /// Fetch, with the offset and the known bounds of each partition.
     Fetch(Vec<(Place, i64, Bounds)>),
-    /// Fetch from a nearby node, leader or not, from an offset.
+    /// Fetch at an offset from a nearby replica, which may be a follower.
     FetchNearby(Place, i64),
-    /// The end of an epoch.
+    /// OffsetForLeaderEpoch.
     EpochEnd(Place, EpochQuery, Bounds),
-    /// ListOffsets: the special timestamp.
+    /// ListOffsets, with the requested timestamp or its special value.
     Offsets(Place, i64, Bounds),
     /// DeleteRecords, up to an offset.
     DeleteRecords(Place, i64, Bounds),
-    /// A change of metadata.
+    /// A metadata change.
     Admin(AdminAsk),
-    /// A change of a user's rights.
+    /// A change of a user's password or ACLs.
     Rights(Fact),
-    /// A producer id.
+    /// A request for a producer ID.
     ProducerId(usize),
-    /// A group commits an offset.
+    /// OffsetCommit of a consumer group.
     Commit(String, Place, i64),
-    /// A group reads its offset, with the newest one known to be committed.
+    /// OffsetFetch of a consumer group, with the latest offset known to be committed.
     Committed(String, Place, Option<i64>),
-    /// What a member asks of its coordinator.
+    /// A request from the classic consumer group member to its coordinator.
     Member(MemberAsk),
-    /// A member of the consumer group of the new protocol.
+    /// A request from a member of the consumer group that uses the new protocol.
     Consumer(ConsumerAsk),
-    /// A member of the share group.
+    /// A request from a member of the share group.
     Sharer(SharerAsk),
-    /// A transactional producer.
+    /// A request from a transactional producer.
     Mover(MoverAsk),
-    /// A fetch of committed records, with the last stable offset that was known.
+    /// A `read_committed` fetch, with the last stable offset known when it was sent.
     Moved(i32, i64),
-    /// The offset that a transactional producer has committed.
+    /// OffsetFetch for the offset that a transactional producer has committed.
     MovedOffset(usize),
-    /// Fetch in the reading at the end.
+    /// Fetch during the final read.
     Read(Place, i64),
-    /// ListOffsets in the reading at the end: earliest and latest.
+    /// ListOffsets for the earliest and latest offsets during the final read.
     Ends(Place),
-    /// The record of the probe.
+    /// Produce of the batch that probes whether a partition accepts writes.
     Probe(Sent),
-    /// A search by time in the reading at the end.
+    /// ListOffsets by timestamp during the final read.
     Time(Place, i64),
 }
 
-/// Where a question goes: the shard of a node that is believed to lead a group.
+/// The destination of a request: the node and shard that the client believes to lead a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
     pub(super) node: usize,
@@ -148,7 +148,7 @@ pub struct Target {
     pub(super) group: RaftGroupId,
 }
 
-/// A question under way, and until when it must be answered.
+/// An in-flight request and the deadline for its response.
 #[derive(Clone, Debug)]
 pub struct Pending {
     pub(super) asked: Asked,
@@ -156,7 +156,7 @@ pub struct Pending {
     pub(super) groups: Vec<RaftGroupId>,
     pub(super) asked_us: u64,
     pub(super) deadline_us: u64,
-    /// When the client gives up, should the node stand still.
+    /// Time at which the client abandons the request if the node is paused.
     patience_us: u64,
 }
 
@@ -166,9 +166,9 @@ pub struct Clients {
     pub(super) next_record: u64,
     pub(super) next_call: u64,
     pub(super) operations: u64,
-    /// Questions whose clients no longer wait for an answer.
+    /// IDs of the requests that clients have abandoned.
     pub(super) gone: BTreeSet<u64>,
-    /// Groups that wait for the outcome of a commit.
+    /// Consumer groups and partitions with an offset commit in flight.
     pub(super) committing: BTreeSet<(String, Place)>,
     pub(super) member: super::groups::Member,
     pub(super) admin: super::admin::Names,
@@ -178,11 +178,11 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Clients that have done nothing yet.
+    /// Creates clients that have sent nothing yet.
     pub fn new(rng: &mut SmallRng, plan: &RunPlan) -> Self {
         let paces_us = match plan.nodes {
             1 => [600, 4_000, 20_000],
-            // Rights that are gone outlive that by seconds at most.
+            // The slowest pace, because a revoked permission may remain in effect for some seconds.
             _ if plan.rights => [50_000; 3],
             _ => [6_000, 20_000, 50_000],
         };
@@ -202,7 +202,7 @@ impl Clients {
 }
 
 impl World {
-    /// The clients' turn.
+    /// Runs one step of the clients.
     pub(super) fn clients_step(&mut self) -> Result<(), String> {
         self.check_deadlines()?;
         self.lose_patience();
@@ -226,7 +226,7 @@ impl World {
     }
 
     fn work(&mut self) {
-        // Until there is a cluster with a topic, nothing that clients do counts; for a while.
+        // Operations are not counted until the cluster has a topic or `FORMING_US_MAX` has passed.
         if !self.model.topics.is_empty() || self.now_us() > FORMING_US_MAX {
             self.clients.operations += 1;
             self.incident_step();
@@ -265,7 +265,7 @@ impl World {
             };
         }
         if self.plan.churns {
-            // More steps than other clients get: a transaction takes many.
+            // These clients get more steps than others, because a transaction takes many.
             if self.rng.random_bool(0.04) { self.churn() } else { self.move_on() }
         }
         if self.plan.transacts && self.rng.random_bool(0.3) {
@@ -289,7 +289,7 @@ impl World {
         }
     }
 
-    /// Sends a request. The node runs.
+    /// Sends a request. The target node must be running.
     pub(super) fn ask(
         &mut self,
         to: Target,
@@ -326,7 +326,7 @@ impl World {
         }
     }
 
-    /// Producers do not wait for a node that stands still; when it goes on, it finds what they had sent.
+    /// Abandons overdue produce requests to a paused node. The node still receives them when it resumes.
     fn lose_patience(&mut self) {
         if !self.network.is_troubled() {
             return;
@@ -348,27 +348,27 @@ impl World {
         }
     }
 
-    /// What a client believes: the metadata of any node that answers.
+    /// Returns a client's view of the cluster: the metadata of a random responsive node.
     pub(super) fn some_snapshot(&mut self) -> Option<Arc<Snapshot>> {
-        // One that is no part of a cluster yet knows nothing.
+        // A node that has not joined a cluster yet has no metadata.
         let knows = |node: &&Node| node.snapshot.as_ref().is_some_and(|known| known.cluster_id.is_some());
         let up = self.nodes.iter().filter(|node| node.is_up() && !node.paused).filter(knows);
         let up: Vec<usize> = up.map(|node| node.number).collect();
         if up.is_empty() {
             return None;
         }
-        // One node is asked without a draw.
+        // With only one candidate, no random number is consumed.
         let node = if up.len() == 1 { up[0] } else { up[self.rng.random_range(0..up.len())] };
         self.nodes[node].snapshot.clone()
     }
 
-    /// A place that takes records, and its leader as far as clients know.
+    /// Returns a random partition to produce to, and its leader according to the client's metadata.
     pub(super) fn some_place(&mut self) -> Option<(Place, Target)> {
         let places = self.places();
         (!places.is_empty()).then(|| places[self.rng.random_range(0..places.len())])
     }
 
-    /// Every partition that clients see and whose leader they can reach.
+    /// Returns every partition that clients can see and whose leader they can reach.
     pub(super) fn places(&mut self) -> Vec<(Place, Target)> {
         let Some(snapshot) = self.some_snapshot() else { return Vec::new() };
         let mut places = Vec::new();
@@ -386,13 +386,13 @@ impl World {
         places
     }
 
-    /// The shard of a group on a node, if the node runs.
+    /// Returns the shard that hosts a Raft group on a node, if the node is running.
     pub(super) fn target(&self, node: usize, group: RaftGroupId) -> Option<Target> {
         let shards = self.nodes.get(node)?.hosts.len() as u16;
         (shards > 0).then(|| Target { node, shard: shard_of(group, shards), group })
     }
 
-    /// An answer has reached its client.
+    /// Handles a response that has reached its client.
     pub(super) fn answered(
         &mut self,
         id: u64,
@@ -400,7 +400,8 @@ impl World {
         stale: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
         let Some(pending) = self.pending.remove(&id) else {
-            // Answers of a process that is gone arrive when the client has given up on the connection.
+            // Responses from a process that has exited may arrive after the client has abandoned the
+            // connection.
             if self.clients.gone.remove(&id) {
                 return Ok(());
             }
@@ -418,9 +419,9 @@ impl World {
             self.not_decided(pending.asked);
             return Ok(());
         }
-        // When the time is up the leader's word is passed on, though what it says may not have come to this
-        // node yet: its disk was full all the while. It is so all the same, and the end of the run shows it.
-        // (Nodes count whole milliseconds.)
+        // At the timeout, a node forwards the active controller's response even if it has not applied the
+        // change itself, because its disk was full the whole time. The change is still committed, which the
+        // end of the run verifies. Nodes count whole milliseconds.
         let late_us = u64::from(super::admin::TIMEOUT_MS - 1) * 1_000;
         if matches!(pending.asked, Asked::Admin(_) | Asked::Rights(_))
             && self.now_us() >= pending.asked_us + late_us
@@ -432,10 +433,10 @@ impl World {
         self.check_stale(&pending, &reply, stale)?;
         let (node, asked) = (pending.node, pending.asked.clone());
         self.check_answer(node, pending.asked_us, pending.asked, reply, stale)
-            .map_err(|why| format!("{why}; told by node {node}, {stale:?}: {asked:?}"))
+            .map_err(|why| format!("{why}; response from node {node}, {stale:?}: {asked:?}"))
     }
 
-    /// The process is gone with all its connections: what was under way may or may not have happened.
+    /// Drops the pending requests to a node whose process has exited. Each may or may not have taken effect.
     pub(super) fn lose_pending(&mut self, node: usize) {
         let of_node = |(id, pending): (&u64, &Pending)| (pending.node == node).then_some(*id);
         let lost: Vec<u64> = self.pending.iter().filter_map(of_node).collect();
@@ -447,7 +448,7 @@ impl World {
         }
     }
 
-    /// Whether the request took effect is not known.
+    /// Handles a request whose outcome is unknown.
     pub(super) fn not_decided(&mut self, asked: Asked) {
         match asked {
             Asked::Produce(items) => {
@@ -487,11 +488,11 @@ impl World {
 }
 
 impl Lane {
-    /// Whether a new batch may be sent: none has to be sent again, and the window is open.
+    /// Whether a new batch may be sent: no batch needs a retry, and the in-flight window has space.
     ///
-    /// While a partition does not know the producer, it takes any first sequence. So where leaders change, a
-    /// second batch waits until the first is acknowledged, and none goes to another node while others are
-    /// under way.
+    /// A partition accepts any first sequence number from a producer that it does not know. So in a cluster,
+    /// where leaders change, the second batch waits until the first is acknowledged, and no batch is sent to
+    /// a different node while others are in flight.
     pub(super) fn is_open(&self, to: Option<(usize, u64)>) -> bool {
         let waits = to.is_some_and(|to| !self.unacknowledged.is_empty() && self.sent_to != to);
         let window = if to.is_some() && self.last.is_none() { 1 } else { WINDOW };
@@ -502,7 +503,7 @@ impl Lane {
             && self.unacknowledged.iter().all(|waiting| waiting.in_flight > 0)
     }
 
-    /// Whether batches are to be sent again: something failed, and nothing is under way any more.
+    /// Whether batches must be resent: some are unacknowledged, and none is in flight.
     pub(super) fn wants_resend(&self) -> bool {
         let idle = self.unacknowledged.iter().all(|waiting| waiting.in_flight == 0);
         !self.dead && idle && !self.unacknowledged.is_empty()

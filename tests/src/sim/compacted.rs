@@ -1,8 +1,8 @@
-//! Compacted topics: what may be missing from them, and what may not.
+//! Checks which records may be missing from a compacted topic.
 //!
-//! Their records have few keys, and two of three of a key delete it. Whatever was removed meanwhile, of
-//! each key the newest value is there, and none whose tombstone has gone; so it is for clients, and in each
-//! replica's files.
+//! The records use few keys, and two out of three records for a key are tombstones. Whatever compaction has
+//! removed, the latest value of each key must remain, and an older value must not outlive its tombstone. This
+//! is checked both in what clients read and in each replica's files.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use super::records::{Place, Seen, is_tombstone, key_of, read};
 use super::world::World;
 
 impl World {
-    /// Whether the topic of this place is compacted.
+    /// Whether the partition belongs to a compacted topic.
     pub(super) fn is_compacted(&self, place: Place) -> bool {
         let name = self.model.topics.get(&place.0).map_or("", |topic| &*topic.name);
         self.plan.compacts && (name == "c" || name.starts_with("c-"))
     }
 
-    /// Compares what a replica's files hold below `end` with what is known.
+    /// Compares the records below `end` in a replica's files with the model.
     pub(super) fn check_replica(&self, place: Place, entries: &[LogEntry], end: i64) -> Result<(), String> {
         let batches = entries.iter().filter(|entry| entry.kind == EntryKind::Batch);
         let mut left = Vec::new();
@@ -31,10 +31,11 @@ impl World {
 }
 
 impl Model {
-    /// What is left of a compacted log below `end`, in order.
+    /// Checks `left`, the records that remain below `end` in a compacted partition log, in offset order.
     ///
     /// # Errors
-    /// The newest value of a key is gone, or an older one is there whose tombstone is not.
+    /// Fails if the latest value of a key is missing, or if an older value remains although its tombstone was
+    /// removed.
     pub(super) fn check_compacted(&self, place: Place, end: i64, left: &[Seen]) -> Result<(), String> {
         let Some(partition) = self.topics.get(&place.0).and_then(|topic| topic.partitions.get(&place.1))
         else {
@@ -52,7 +53,7 @@ impl Model {
                 Some(found) if is_deleted => {
                     return Err(format!("{place:?}: {found:?} is back, {known:?} had deleted its key {key}"));
                 }
-                // A tombstone that no client was told of may have come after it, and may be gone as well.
+                // An unacknowledged tombstone may have followed the value, and may itself have been removed.
                 _ if is_deleted || self.may_be_deleted(place, key) => {}
                 found => {
                     return Err(format!("{place:?}: {known:?} of key {key} is gone, there is {found:?}"));

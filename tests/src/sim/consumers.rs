@@ -1,7 +1,10 @@
-//! Members of a consumer group of the new protocol that come, go, pause and lie about their epochs.
+//! Members of a consumer group that uses the new protocol. They join, leave, pause and send wrong member
+//! epochs.
 //!
-//! A member reads what it was given until it has given that up, or has not been heard for a part of its session.
-//! No two read one partition; no coordinator knows less than a member was told; at the end each has its share.
+//! A member reads its assigned partitions until it has revoked them, or until no heartbeat has been accepted
+//! for a part of its session timeout. The checks are that no two members read the same partition, that no
+//! coordinator forgets state that a member has seen, and that each member has its share of the partitions at
+//! the end.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,22 +27,25 @@ use super::world::{Phase, World};
 use crate::groups::{about, joining};
 
 pub const GROUP: &str = "consumers";
-/// A member goes on reading for so long after it has sent a heartbeat that was taken.
+/// Time for which a member keeps reading after sending a heartbeat that was accepted.
 const LEASE_US: u64 = 2_000_000;
-/// A coordinator that was replaced may take heartbeats for a moment.
+/// Session timeout. It exceeds the lease because a deposed coordinator may briefly accept heartbeats.
 pub const SESSION_US: u64 = LEASE_US + STALE_US_MAX;
-/// Once all is well, the sessions of those that have vanished end; a few heartbeats later the group is at rest.
+/// Time within which the consumer group must be stable after the faults end: the sessions of vanished members
+/// expire, and a few heartbeats follow.
 const REST_US_MAX: u64 = SESSION_US + 3_000_000;
-/// Classic members wait for one that has vanished to join, and then for one whose join is left over to sync.
+/// Extra time for classic members. They wait one session for a vanished member to join, and another for a
+/// member with a leftover join to sync.
 const CLASSIC_WAITS_US: u64 = 2 * SESSION_US;
-/// Members come and go for twice so long, and then stay for so long: faults also meet a group at rest.
+/// Length of a period without membership changes. Each follows twice as long a period with changes, so that
+/// faults also hit a stable consumer group.
 const CALM_US: u64 = 200_000;
 
 /// The members.
 #[derive(Debug, Default)]
 pub struct Consumers {
     all: [Consumer; 3],
-    /// The highest that any was told.
+    /// Highest member epoch that any member has received.
     epoch: i32,
     pub(super) troubled_us: u64,
     has_rested: bool,
@@ -47,7 +53,7 @@ pub struct Consumers {
 
 #[derive(Debug, Default)]
 struct Consumer {
-    /// Part of its id.
+    /// Restart count, which is part of the member ID.
     life: u32,
     epoch: i32,
     given: BTreeSet<i32>,
@@ -55,14 +61,14 @@ struct Consumer {
     lease_ends_us: u64,
     sleeps_until_us: u64,
     is_asking: bool,
-    /// Its last heartbeat was taken: the next one leaves out what has not changed.
+    /// Whether the last heartbeat was accepted. If so, the next one omits unchanged fields.
     is_known: bool,
-    /// Some where it speaks the classic protocol.
+    /// Classic protocol state, if the member uses that protocol.
     classic: Option<Classic>,
 }
 
 impl Consumer {
-    /// A heartbeat that it sent at `asked_us` was taken.
+    /// Handles the acceptance of the heartbeat sent at `asked_us`.
     fn go_on(&mut self, given: Option<BTreeSet<i32>>, asked_us: u64, now_us: u64) {
         self.reads.retain(|_| now_us < self.lease_ends_us);
         if let Some(given) = given {
@@ -73,21 +79,21 @@ impl Consumer {
     }
 }
 
-/// What is asked of the group's coordinator.
+/// A request to the consumer group's coordinator.
 #[derive(Clone, Copy, Debug)]
 pub enum ConsumerAsk {
     /// The heartbeat of this member.
     Beat(usize),
-    /// One with an epoch that nobody has.
+    /// A heartbeat with an epoch that no member has.
     Lie,
-    /// A member has gone; nobody waits for the answer.
+    /// A member leaves. The response is ignored.
     Leave,
-    /// The group, which has reached this epoch.
+    /// Describe the consumer group, which is known to have reached this epoch.
     Describe(i32),
 }
 
 impl World {
-    /// One of them does something.
+    /// Runs one action of a random member.
     pub(super) fn consumer_step(&mut self) {
         let Some(topic_id) = self.queue_id() else { return };
         let (place, now_us) = (self.rng.random_range(0..self.consumers.all.len()), self.now_us());
@@ -105,7 +111,8 @@ impl World {
             (self.plan.migrates && self.rng.random_ratio(2, 3)).then(|| Classic::new(self.rng.random()));
         let successor = Consumer { life: member.life + 1, classic, ..Consumer::default() };
         let ask = match whim {
-            // One that is waited for keeps the group as it is for a whole session.
+            // Keep this case rare, because a member that the others wait for blocks the rebalance for a whole
+            // session.
             0 if self.plan.migrates && self.rng.random_ratio(29, 30) => return,
             0 if self.rng.random() => return *member = successor,
             0 => return member.sleeps_until_us = now_us + self.rng.random_range(0..2 * SESSION_US),
@@ -120,13 +127,13 @@ impl World {
                 beat.member_epoch += 1_000;
                 ConsumerAsk::Lie
             }
-            // A group that becomes a classic one does forget its epoch.
+            // A consumer group that converts to the classic protocol does lose its epoch.
             6..10 if !self.plan.migrates => {
                 let ask = Asked::Consumer(ConsumerAsk::Describe(self.consumers.epoch));
                 return self.ask_modern(ask, ModernRequest::ConsumerGroupDescribe(about(GROUP)));
             }
             _ => {
-                // It may take its time to give something up.
+                // The member may be slow to revoke a partition.
                 member.reads.retain(|number| {
                     now_us < member.lease_ends_us && (whim < 16 || member.given.contains(number))
                 });
@@ -150,7 +157,7 @@ impl World {
         self.ask_modern(Asked::Consumer(ask), ModernRequest::ConsumerGroupHeartbeat(beat));
     }
 
-    /// Sends a request to the coordinator of its group.
+    /// Sends a request to the coordinator of the group that the request names.
     pub(super) fn ask_modern(&mut self, asked: Asked, request: ModernRequest) {
         let request = if self.plan.streams { super::streams::request(request) } else { request };
         let group = request.groups().remove(0);
@@ -177,7 +184,7 @@ impl World {
         }
     }
 
-    /// An answer; `is_stale` where another coordinator had taken over.
+    /// Checks a response. `is_stale` is true if another coordinator had already taken over.
     pub(super) fn consumer_told(
         &mut self,
         ask: ConsumerAsk,
@@ -197,12 +204,12 @@ impl World {
                 self.heard(place, asked_us, answer, is_stale)
             }
             (ConsumerAsk::Lie, ModernResponse::ConsumerGroupHeartbeat(answer)) if answer.fault.is_none() => {
-                Err("a wrong epoch was believed".into())
+                Err("a heartbeat with a wrong member epoch was accepted".into())
             }
             (ConsumerAsk::Describe(told), ModernResponse::ConsumerGroupDescribe(all)) => match &all.groups[0]
             {
                 group if !is_stale && [0, 69].contains(&group.fault.code) && group.group_epoch < told => {
-                    Err(format!("epoch {told} is forgotten: {group:?}"))
+                    Err(format!("the coordinator has lost epoch {told}: {group:?}"))
                 }
                 _ => Ok(()),
             },
@@ -210,7 +217,7 @@ impl World {
         }
     }
 
-    /// After an answer: a change of protocol takes many steps.
+    /// Usually runs an extra step after a response, because a protocol migration takes many steps.
     pub(super) fn consumers_follow_up(&mut self) {
         if self.plan.migrates && self.phase == Phase::Work && self.rng.random_ratio(9, 10) {
             self.consumer_step();
@@ -232,7 +239,7 @@ impl World {
         let has_said_all = !std::mem::replace(&mut member.is_known, answer.fault.is_none());
         match answer.fault.code {
             0 if has_said_all && answer.assignment.is_none() && !self.plan.streams => {
-                return Err(format!("{member:?} may have missed an answer, and is not told its partitions"));
+                return Err(format!("{member:?} may have missed a response, but its assignment was not sent again"));
             }
             0 => {
                 let given = answer
@@ -244,7 +251,7 @@ impl World {
             }
             14..=16 => {}
             25 | 69 if now_us < member.lease_ends_us && !is_stale => {
-                return Err(format!("{member:?} is forgotten"));
+                return Err(format!("the coordinator has lost {member:?}"));
             }
             25 | 69 | 110 => *member = Consumer { life: member.life, ..Consumer::default() },
             _ => return Err(format!("fatal for a client: {:?}", answer.fault)),
@@ -261,7 +268,7 @@ impl World {
         let now_us = self.now_us();
         let member = &mut self.consumers.all[place];
         member.is_asking = false;
-        let classic = member.classic.as_mut().ok_or("a classic answer to a new member")?;
+        let classic = member.classic.as_mut().ok_or("a member of the new protocol got a classic response")?;
         if let Word::Heard(given) = classic.told(response, &mut member.reads)? {
             member.go_on(given, asked_us, now_us);
         }
@@ -279,7 +286,7 @@ impl World {
         }
     }
 
-    /// When the faults have ended: whether every partition has found its owner.
+    /// Returns whether every partition has an owner. Called after the faults have ended.
     pub(super) fn consumers_rest(&mut self) -> Result<bool, String> {
         let now_us = self.now_us();
         let Consumers { all, has_rested, troubled_us, .. } = &mut self.consumers;
@@ -289,14 +296,15 @@ impl World {
             return Ok(true);
         }
         if now_us > *troubled_us + REST_US_MAX + if self.plan.migrates { CLASSIC_WAITS_US } else { 0 } {
-            return Err(format!("the group does not come to rest: {all:?}"));
+            return Err(format!("the consumer group does not become stable: {all:?}"));
         }
         self.consumer_step();
         Ok(false)
     }
 }
 
-/// As a connection's handler does: the answer to a heartbeat at rest, without a turn, and the id of its call.
+/// Serves a heartbeat of a stable group without a shard step, as a connection's handler does. Returns the
+/// call ID and the reply.
 pub(super) fn renew(shard: &mut Shard, event: &Event, now_ms: u64) -> Option<(u64, Reply)> {
     let Event::Request { call, request: Request::Group { partition, request } } = event else { return None };
     let RequestKind::Modern(beat, _) = &request.kind else { return None };

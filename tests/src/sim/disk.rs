@@ -1,4 +1,4 @@
-//! The simulated disk as the node gets it: with the planted bug in it, if there is one.
+//! The simulated disk as a node sees it, including the planted bug if there is one.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,11 +8,11 @@ use chronik_wal::disk::{DirEntry, Disk, DiskFile, Mapping, OpenMode, SimDisk};
 
 use super::setup::Planted;
 
-/// A [`SimDisk`] that forgets to sync what the planted bug says.
+/// A [`SimDisk`] that skips the syncs that the planted bug selects.
 pub struct NodeDisk {
-    /// The disk itself.
+    /// The underlying disk.
     pub inner: SimDisk,
-    /// The bug.
+    /// The planted bug.
     pub planted: Option<Planted>,
 }
 
@@ -112,8 +112,8 @@ impl DiskFile for UnsyncedFile {
     }
 }
 
-/// Puts an empty table in the place of every producer snapshot: what [`Planted::ProducersForgotten`] does at
-/// a crash.
+/// Replaces every producer snapshot with an empty table. [`Planted::ProducersForgotten`] does this at a
+/// crash.
 pub fn forget_producers(disk: &SimDisk) {
     use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
     let empty = ProducerTable::new(ProducerLimits::default()).encode_snapshot();

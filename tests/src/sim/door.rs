@@ -1,7 +1,7 @@
-//! How a node of a run judges its clients: by the functions that the server's handlers ask, with the metadata
-//! that the node has published and its own clocks.
+//! Authentication and authorization on a simulated node. Uses the same functions as the server's handlers,
+//! with the node's published metadata and its own clocks.
 //!
-//! A login takes two requests of its user, so that passwords change in its midst.
+//! Authentication takes two requests from the user, so that a password can change in between.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,41 +21,41 @@ use chronik_security::client::Protocol;
 use chronik_security::principal::Principal;
 use chronik_security::sasl::{ClientExchange, Credential, Mechanism};
 
-/// How users say who they are.
+/// The SASL mechanism that users authenticate with.
 pub const MECHANISM: Mechanism = Mechanism::ScramSha256;
 
-/// May do everything, and comes with a certificate.
+/// Name of the super user, which authenticates with a certificate.
 pub const SUPER_USER: &str = "admin";
 
-/// Kafka's numbers of the requests by which a client logs in.
+/// Kafka API keys of SaslHandshake and SaslAuthenticate.
 const HANDSHAKE: i16 = 17;
 const AUTHENTICATE: i16 = 36;
 
-/// What a node makes of a request.
+/// A node's authorization decision for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is served; the client has shown this password of its user.
+    /// The request is served. The client authenticated with the user's password of this number.
     Served(u32),
-    /// The client is logging in, and asks again.
+    /// The client is still authenticating and will retry.
     LogsIn,
     /// There is no such user.
     Unknown,
-    /// The user may not do this.
+    /// The user lacks the permission.
     Refused,
-    /// The node may have missed changes, and serves super users alone.
+    /// The node may have missed metadata changes and serves only super users.
     Outdated,
 }
 
 /// A connection of a user.
 struct Session {
     client: Client,
-    /// The password that it shows.
+    /// Number of the password that the client presents.
     password: u32,
-    /// While it logs in: the client's side, and its last token.
+    /// The client's final SASL token, while authentication is in progress.
     exchange: Option<Vec<u8>>,
 }
 
-/// What a process knows of its clients.
+/// The security state and client sessions of one process.
 pub struct Door {
     security: NodeSecurity,
     gate: Arc<Gate>,
@@ -63,7 +63,7 @@ pub struct Door {
 }
 
 impl Door {
-    /// That of a process that has just started.
+    /// Creates the state of a process that has just started.
     #[must_use]
     pub fn new(recency: Arc<Recency>) -> Self {
         let rules = AuthorizerRules {
@@ -77,14 +77,14 @@ impl Door {
         Self { security, gate: Arc::new(gate), sessions: BTreeMap::new() }
     }
 
-    /// Whether the node trusts what it knows of its clients.
+    /// Whether the node's metadata is fresh enough to authorize clients.
     #[must_use]
     pub fn is_recent(&self, now: Now) -> bool {
         self.security.recency.holds(now.mono_ms)
     }
 
-    /// Judges a request of a user. `passwords` are all that it ever had, the first one its number 1: who has
-    /// an old one goes where it still opens.
+    /// Authenticates and authorizes a user's request. `passwords` lists every password that the user has had,
+    /// numbered from 1. The client uses whichever one this node accepts, even an old one.
     pub fn judge(
         &mut self,
         user: &'static str,
@@ -108,7 +108,7 @@ impl Door {
                 Some(Progress::Known(..))
             )
         {
-            // Its password was changed in between.
+            // The password changed between the two requests.
             self.sessions.remove(user);
             return self.begin_login(user, passwords, state, wall_ms);
         }
@@ -119,9 +119,9 @@ impl Door {
                 self.sessions.remove(user);
                 return self.begin_login(user, passwords, state, wall_ms);
             }
-            other => panic!("a request of a known client was taken for {other:?}"),
+            other => panic!("unexpected admission of an authenticated client's request: {other:?}"),
         }
-        let identity = session.client.identity().cloned().expect("it has logged in");
+        let identity = session.client.identity().cloned().expect("the client has authenticated");
         self.judge_known(&identity, password, operation, topic, state, now)
     }
 
@@ -138,13 +138,13 @@ impl Door {
         let access = Access::at(|| now.mono_ms, &self.security, state, identity, from, "Simulated");
         let may = access.may(operation, ResourceType::Topic, topic);
         if self.security.turns_away(identity, from, || now.mono_ms) {
-            assert!(!may, "whoever is turned away may do nothing");
+            assert!(!may, "a rejected client must have no permissions");
             return Verdict::Outdated;
         }
         if may { Verdict::Served(password) } else { Verdict::Refused }
     }
 
-    /// The first half of a login.
+    /// Runs the first half of the SASL exchange.
     fn begin_login(
         &mut self,
         user: &'static str,
@@ -163,7 +163,7 @@ impl Door {
         let Some(Progress::More(answer)) =
             client.take_token(&exchange.first(), &Known { security: &self.security, state }, state, wall_ms)
         else {
-            panic!("a login ended with its first token");
+            panic!("authentication ended after its first token");
         };
         let token = exchange.step(&answer).expect("the node follows the protocol");
         self.sessions.insert(user, Session { client, password, exchange: token });
@@ -171,7 +171,7 @@ impl Door {
     }
 }
 
-/// What a user's password of this number is.
+/// Returns the text of the user's password with this number.
 #[must_use]
 pub fn password_text(user: &str, number: u32) -> String {
     format!("{user}'s password {number}")

@@ -1,7 +1,7 @@
-//! What befalls the nodes: crashes of the process and of the machine, errors, full and slow disks, other
-//! shard counts, cut networks, processes that stand still, clocks that jump.
+//! Fault injection: process and machine crashes, disk errors, full and slow disks, shard count changes,
+//! network partitions, paused processes and clock jumps.
 //!
-//! Every death has a cause that was injected; a node that dies or refuses to start by itself is a finding.
+//! Every crash must have an injected cause. A node that exits or fails to start without one fails the run.
 
 use std::path::PathBuf;
 
@@ -16,56 +16,56 @@ use super::node::{NOTING, OUTDATED};
 use super::setup::{Planted, RunPlan};
 use super::world::{Happening, Phase, World};
 
-/// Wall clocks are off by no more than this, in milliseconds: a producer's records would count as from the
-/// future.
+/// Maximum wall clock skew, in milliseconds. With more skew, a producer's records would count as being from
+/// the future.
 pub const WALL_OFF_MS_MAX: i64 = 1_500_000;
 
-/// So many disks are lost in a run, one after the other.
+/// Maximum number of disks lost in a run, one at a time.
 const LOSSES_MAX: u32 = 3;
 
-/// A request may still be carried out so long after it was sent.
+/// Maximum time after which a sent request can still take effect.
 pub(super) const ASKED_US_MAX: u64 = 12_000_000;
 
-/// So long after a disk was lost every link to its node has noticed.
+/// Time after a disk loss by which every peer connection to that node has detected the loss.
 const NOTICED_US: u64 = 2_000_000;
 
-/// What is wrong with the world just now.
+/// The currently active faults.
 #[derive(Debug)]
 pub struct Weather {
     crashes_left: u32,
     nodes: Vec<NodeWeather>,
-    /// How many disks may still be lost, one after the other.
+    /// Number of disks that may still be lost, one at a time.
     losses_left: u32,
-    /// When the last one was lost.
+    /// Time of the last disk loss.
     lost_us: Option<u64>,
-    /// When a client last asked for fewer replicas.
+    /// Time at which a client last requested fewer replicas.
     thinned_us: Option<u64>,
-    /// Counts cuts: the end of an older one does not end a newer one.
+    /// Counter of network partitions, so that the end of an older partition does not heal a newer one.
     cut: u64,
-    /// Steps counted when the disk was last replaced: the crash points of a scripted run count on.
+    /// Crash points of a scripted run: a disk write step, and optionally a step of the recovery that follows.
     scripted: Option<(u64, Option<u64>)>,
 }
 
-/// A node without others has nothing to wait for in a clean stop but its own disk. That is healthy then, but
-/// may have been full: the node tries it again after a second.
+/// Maximum duration of a clean shutdown of a single-node cluster, which only waits for its own disk. The disk
+/// is healthy by then, but if it was full before, the node retries only after a second.
 const STOP_US_MAX: u64 = 1_500_000;
 
-/// What is wrong with one node.
+/// The active faults of one node.
 #[derive(Debug)]
 struct NodeWeather {
-    /// The node may die, and why.
+    /// The injected fault that may crash the node, if any.
     doom: Option<&'static str>,
-    /// A fault of the disk is on until the next change.
+    /// Whether a disk fault is active. It lasts until the next fault change.
     disk_fault: bool,
     shards: u16,
-    /// When the clean stop that is under way began.
+    /// Start time of the clean shutdown in progress.
     stopping_us: Option<u64>,
-    /// A bit of its disk has turned over.
+    /// Whether a bit on the node's disk has been flipped.
     rotten: bool,
 }
 
 impl Weather {
-    /// No faults yet.
+    /// Creates the initial state, with no active faults.
     pub fn new(plan: &RunPlan, rng: &mut SmallRng) -> Self {
         let scripted = plan.crash_at_steps;
         let node = |_| {
@@ -84,7 +84,7 @@ impl Weather {
         }
     }
 
-    /// Whether the disk of a node is slow or full just now.
+    /// Whether a node's disk is currently slow or full.
     #[must_use]
     pub fn has_bad_disk(&self, node: usize) -> bool {
         self.nodes[node].disk_fault
@@ -101,7 +101,8 @@ impl World {
 
     /// Starts and ends faults at random while the clients work.
     pub(super) fn weather_step(&mut self) -> Result<(), String> {
-        // Some twenty changes in a run, however fast its clients are; an election takes its time.
+        // Aim for about twenty fault changes per run, regardless of client speed. In a cluster, leave time
+        // for elections.
         let next_us = match self.plan.nodes {
             1 => self.clients.pace_us * self.rng.random_range(2..40),
             _ => self.rng.random_range(20_000..1_200_000),
@@ -150,7 +151,8 @@ impl World {
         }
     }
 
-    /// A process stands still for a while: shorter and longer than an election, and than links bear.
+    /// Pauses a process. The pause may be shorter or longer than an election and than the peer connection
+    /// timeout.
     fn stand_still(&mut self, node: usize) {
         if self.nodes[node].paused {
             return;
@@ -165,7 +167,7 @@ impl World {
         self.queue.after(for_us, Happening::Resume(node));
     }
 
-    /// Some of a node's ways to others are cut for a while.
+    /// Cuts some of the network paths between a node and the others for a while.
     fn cut_off(&mut self, node: usize) {
         let others: Vec<usize> = (0..self.plan.nodes).filter(|other| *other != node).collect();
         match self.rng.random_range(0..4) {
@@ -194,24 +196,24 @@ impl World {
         }
         self.weather.cut += 1;
         let for_us = [300_000, 1_000_000, 4_000_000][self.rng.random_range(0..3)];
-        // A replica that is behind for longer than tombstones are kept is what compaction has to bear with.
+        // Compaction must cope with a replica that lags for longer than tombstones are retained.
         let times = if self.plan.compacts { 4 } else { 1 };
         let mut for_us = self.rng.random_range(10_000..for_us) * times;
         if self.plan.rights && self.rng.random_bool(0.3) {
-            // Longer than a node may go on by what it knows of its clients.
+            // Longer than a node may authorize clients with stale ACLs.
             for_us += RIGHTS_HOLD_MS * 1_500;
         }
         self.queue.after(for_us, Happening::Heal(self.weather.cut));
     }
 
-    /// A cut ends, and with it those before.
+    /// Heals all network partitions, if `cut` is the latest one.
     pub(super) fn heal_cut(&mut self, cut: u64) {
         if cut == self.weather.cut {
             self.heal();
         }
     }
 
-    /// The disk is slow, or full, for a while.
+    /// Makes the disk slow or full for a while.
     fn bad_disk(&mut self, node: usize) {
         if self.rng.random_bool(0.5) {
             self.count("slow disk");
@@ -220,7 +222,8 @@ impl World {
             self.count("full disk");
             let room = self.rng.random_range(0..40_000);
             let capacity = Some(self.nodes[node].disk.used_bytes() + room);
-            // Not drawn by itself: the runs of known seeds stay what they are up to here.
+            // Derived from `room` instead of a new random number, so that known seeds run the same up to this
+            // point.
             let copy_on_write = room % 2 == 1;
             if copy_on_write {
                 self.count("full disk that copies on write");
@@ -234,7 +237,7 @@ impl World {
         self.nodes[node].disk.set_faults(SimFaults::default());
     }
 
-    /// Ends the process: now, at a coming write, or by an error of the disk.
+    /// Terminates the process: immediately, at an upcoming write, or through a disk error.
     fn storm(&mut self, node: usize) -> Result<(), String> {
         let kinds = if self.plan.disk_faults { 8 } else { 6 };
         match self.rng.random_range(0..kinds) {
@@ -267,7 +270,7 @@ impl World {
         }
     }
 
-    /// Ends the processes of most of these nodes in the same instant.
+    /// Crashes most of these nodes at the same instant, each by a process kill or a power cut.
     pub(super) fn strike(&mut self, nodes: &[usize]) -> Result<(), String> {
         for &node in nodes {
             let weather = &self.weather.nodes[node];
@@ -281,10 +284,10 @@ impl World {
         Ok(())
     }
 
-    /// The process has ended. The machine may have, too.
+    /// Handles the unplanned exit of a process. Its machine may lose power as well.
     pub(super) fn node_died(&mut self, node: usize, why: &str) -> Result<(), String> {
-        // A node ends rather than go on in a directory that does not name its cluster, and is started again
-        // once there is space.
+        // A node exits if it cannot store the cluster ID in its data directory. It is restarted once there is
+        // free space.
         let is_full = why.starts_with(NOTING) && self.weather.nodes[node].disk_fault;
         if is_full {
             self.weather.nodes[node].disk_fault = false;
@@ -300,7 +303,7 @@ impl World {
         self.down(node)
     }
 
-    /// The process has ended as it was told to.
+    /// Handles the completion of a clean shutdown.
     pub(super) fn node_stopped(&mut self, node: usize) -> Result<(), String> {
         let took_us = self.weather.nodes[node].stopping_us.map_or(0, |began_us| self.now_us() - began_us);
         if self.plan.nodes == 1 && took_us > STOP_US_MAX {
@@ -314,15 +317,16 @@ impl World {
         Ok(())
     }
 
-    /// A bit of the WAL of a node that was stopped cleanly turns over. After a crash the newest turn may be
-    /// torn, which looks the same; a clean stop has marked it as durable (core/docs/safety.md, rule 3).
+    /// Flips a bit in the WAL of a node that was shut down cleanly. After a crash, a flipped bit in the last
+    /// WAL write would look like a torn write. A clean shutdown marks that write as durable
+    /// (core/docs/safety.md, rule 3).
     fn rot(&mut self, node: usize) {
         let disk = &self.nodes[node].disk;
         let is_wal = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
         let mut written = Vec::new();
         for path in disk.files().into_iter().filter(is_wal) {
             let contents = disk.contents(&path).unwrap_or_default();
-            // Where zeros were, nothing was written, mostly.
+            // Skip zero bytes, most of which were never written.
             let bytes = (0..contents.len()).filter(|position| contents[*position] != 0);
             written.extend(bytes.map(|position| (path.clone(), position as u64)));
         }
@@ -336,7 +340,7 @@ impl World {
         self.count("bit rot");
     }
 
-    /// At the end of a run every machine loses its power at once.
+    /// Cuts the power of all machines at once, at the end of a run.
     pub(super) fn power_cut(&mut self) {
         self.count("power cut");
         for node in 0..self.plan.nodes {
@@ -367,7 +371,8 @@ impl World {
         self.lose_pending(node);
     }
 
-    /// What becomes of the disk when the process has ended. True when the machine went with it.
+    /// Chooses and applies the effect of a process exit on its disk. Returns true if the machine went down
+    /// too.
     fn fall(&mut self, node: usize) -> bool {
         let kind = if self.plan.power_cuts { self.rng.random_range(0..5) } else { 0 };
         let kind = if self.may_lose_power(node) { kind } else { 0 };
@@ -391,7 +396,8 @@ impl World {
         kind != 0
     }
 
-    /// A machine comes back with an empty disk, as another incarnation of its node.
+    /// May replace the node's disk with an empty one, so that the node returns as a new incarnation. Returns
+    /// whether it did.
     fn wipe(&mut self, node: usize) -> bool {
         if !self.plan.wipes || !self.may_lose_a_disk() || self.rng.random_bool(0.5) {
             return false;
@@ -412,8 +418,8 @@ impl World {
         }
     }
 
-    /// Whether a disk may be lost now: there is a cluster that can fill it again, and nothing that an earlier
-    /// one held is still missing. Two of three copies gone at once are a majority.
+    /// Whether a disk may be lost now: a cluster exists that can restore the data, and all data of earlier
+    /// lost disks has been restored. Losing two of three copies at once would lose a majority.
     fn may_lose_a_disk(&self) -> bool {
         let formed = !self.model.topics.is_empty();
         formed
@@ -423,7 +429,7 @@ impl World {
             && self.not_whole().is_none()
     }
 
-    /// Whether a request for fewer replicas may still be carried out.
+    /// Whether a request for fewer replicas can still take effect.
     fn is_thinning(&self) -> bool {
         self.weather.thinned_us.is_some_and(|at_us| self.now_us() < at_us + ASKED_US_MAX)
     }
@@ -433,8 +439,8 @@ impl World {
         self.weather.lost_us = Some(self.now_us());
     }
 
-    /// Whether a client may ask for fewer replicas of a partition. A leader cannot tell a lost disk from one
-    /// that is about to be lost, so this is not allowed just after a loss.
+    /// Whether a client may request fewer replicas for a partition. This is not allowed right after a disk
+    /// loss, because a leader cannot distinguish a lost disk from one that is about to be lost.
     pub(super) fn may_thin(&mut self) -> bool {
         let now_us = self.now_us();
         if self.weather.lost_us.is_some_and(|at_us| now_us < at_us + NOTICED_US) {
@@ -444,10 +450,12 @@ impl World {
         true
     }
 
-    /// Whether a client may ask for another partition of a topic. It gets as many replicas as the topic's
-    /// first one has by then; were these fewer, with one on a node whose lost disk is not noticed yet, it
-    /// would never have a quorum (core/docs/safety.md, rule 27). So where that may be, no disk is lost, as
-    /// with requests for fewer replicas.
+    /// Whether a client may add a partition to a topic.
+    ///
+    /// The new partition gets as many replicas as the topic's first partition has at that time. With a
+    /// reduced replica count and one replica on a node whose disk loss is still undetected, it would never
+    /// have a quorum (core/docs/safety.md, rule 27). When the count may be reduced, the request therefore
+    /// excludes disk losses, as a request for fewer replicas does.
     pub(super) fn may_grow(&mut self) -> bool {
         let now_us = self.now_us();
         if !self.is_thinning() && !self.is_any_thin() {
@@ -469,7 +477,7 @@ impl World {
         }
     }
 
-    /// Starts the node, perhaps with another shard count, perhaps only to die on the way.
+    /// Starts the node, possibly with a different shard count, and possibly with a crash during startup.
     pub(super) fn start_node(&mut self, node: usize) -> Result<(), String> {
         if self.plan.reshard && self.phase == Phase::Work && self.rng.random_bool(0.25) {
             self.weather.nodes[node].shards = self.rng.random_range(1..=4);
@@ -482,7 +490,7 @@ impl World {
             && !self.report.counts.contains_key("disk wiped");
         match self.nodes[node].start(shards, &mut self.rng) {
             Ok(()) if is_outdated => {
-                Err(format!("node {node} starts on a directory that it has found outdated"))
+                Err(format!("node {node} started on a data directory that it had detected as outdated"))
             }
             Ok(()) => {
                 self.count("started");
@@ -497,7 +505,8 @@ impl World {
                 self.node_died(node, &why)
             }
             Err(_) if self.weather.nodes[node].rotten || is_outdated => {
-                // What the metadata or the node itself cannot do without: its operator replaces the disk.
+                // Data that the metadata or the node itself depends on is unusable, so the operator replaces
+                // the disk.
                 self.replace_by_an_empty_one(node);
                 self.queue.after(100_000, Happening::Start(node));
                 Ok(())
@@ -526,7 +535,7 @@ impl World {
         }
     }
 
-    /// No more faults from here on.
+    /// Ends all faults for the rest of the run.
     pub(super) fn faults_end(&mut self) {
         self.weather.crashes_left = 0;
         self.network.delay_us_max = 400;

@@ -1,5 +1,6 @@
-//! The end of a run: faults have stopped, everything is answered, every partition takes a record, and every
-//! record that was ever acknowledged is read, before and after a last power cut.
+//! The final phases of a run, after the faults have stopped. Every request must get a response, and every
+//! partition must accept a record. Every acknowledged record is then read, before and after a final power
+//! cut.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,41 +23,42 @@ use super::records::{Place, Seen, end_of, read};
 use super::setup::{WALL_START_MS, node_number};
 use super::world::{Phase, World};
 
-/// Without faults everything is settled within this virtual time.
+/// Virtual time within which the cluster must settle once faults have stopped.
 const SETTLE_US_MAX: u64 = 120_000_000;
 
-/// Without faults every partition takes records within this virtual time.
+/// Virtual time within which every partition must accept records once faults have stopped.
 const LIVE_US_MAX: u64 = 10_000_000;
 
 /// Bytes of a replica's files that are compared at a time.
 const COMPARE_BYTES: usize = 1 << 20;
 
-/// After this time without a question no group has anything to say.
+/// Time without requests after which every Raft group must be quiescent.
 const CALM_US: u64 = 3_000_000;
 
-/// So long none may say anything.
+/// Duration for which no Raft group may then send a message.
 const QUIET_US: u64 = 3_000_000;
 
-/// How far the reading at the end has come.
+/// Progress of the final read.
 #[derive(Debug, Default)]
 pub struct Reading {
     since_us: u64,
-    /// What is still to be done; the first one is under way.
+    /// Remaining tasks. The first is in progress.
     tasks: VecDeque<Asked>,
     under_way: bool,
     planned: bool,
     sent_by_raft: u64,
-    /// Since when no log has grown, and the sum of their ends.
+    /// Time at which a Raft log last grew, and the sum of the last indexes of all Raft logs.
     still: (u64, u64),
-    /// What was read of each partition.
+    /// The bounds and records read from each partition.
     read: BTreeMap<Place, (Bounds, Vec<Seen>)>,
 }
 
-/// Asks of the last phase that a disk lately full may still refuse: a second or two of virtual time.
+/// Maximum number of probes that a node with a recently full disk may reject. This corresponds to one or two
+/// seconds of virtual time.
 const PROBES_REFUSED_MAX: u64 = 100_000;
 
 impl World {
-    /// One step of the end.
+    /// Runs one step of the final phases.
     pub(super) fn finish_step(&mut self) -> Result<(), String> {
         if self.clients.reading.since_us == 0 {
             self.clients.reading.since_us = self.now_us();
@@ -65,7 +67,7 @@ impl World {
             let waiting: Vec<_> = self.pending.values().take(3).collect();
             self.tells_all = true;
             let unsettled = self.unsettled();
-            return Err(format!("not settled: {unsettled:?}, {} under way: {waiting:?}", self.pending.len()));
+            return Err(format!("not settled: {unsettled:?}, {} requests in flight: {waiting:?}", self.pending.len()));
         }
         match self.phase {
             Phase::Settle => self.settle(),
@@ -75,9 +77,9 @@ impl World {
         }
     }
 
-    /// Groups at rest say nothing (core/docs/safety.md, rule 16).
+    /// Checks that quiescent Raft groups send no messages (core/docs/safety.md, rule 16).
     fn keep_quiet(&mut self) -> Result<(), String> {
-        // No client writes; retention may still move a log start.
+        // No client writes, but retention may still advance a log start offset.
         let shards = self.nodes.iter().flat_map(|node| &node.hosts).map(|host| &host.shard);
         let ends = shards.flat_map(|shard| {
             shard.partitions().keys().filter_map(|group| shard.driver().last_index(*group)).map(|end| end.0)
@@ -102,7 +104,7 @@ impl World {
             let awake: BTreeSet<RaftGroupId> = awake.copied().collect();
             self.tells_all = true;
             let told: Vec<String> = awake.into_iter().take(2).map(|group| self.replicas_of(group)).collect();
-            return Err(format!("Raft sends though nothing happens: {told:?}"));
+            return Err(format!("Raft sends messages although the cluster is idle: {told:?}"));
         }
         Ok(())
     }
@@ -157,7 +159,8 @@ impl World {
         self.now_us() > self.clients.reading.since_us + LIVE_US_MAX
     }
 
-    /// What is not yet as it must become: every node runs and names the leader that Raft has.
+    /// Returns the reason why the cluster has not settled, if any. In a settled cluster, every node is
+    /// running and its metadata names the actual Raft leaders.
     fn unsettled(&self) -> Option<String> {
         if let Some(node) = self.nodes.iter().find(|node| !node.is_up()) {
             return Some(format!("node {} is down", node.number));
@@ -171,7 +174,7 @@ impl World {
             if let Some((topic, view)) = wrong {
                 let leads = self.watch.leader(view.group);
                 return Some(format!(
-                    "node {} says of {}: {:?}, {leads:?} leads: {}",
+                    "node {} has a wrong leader for {}: {:?}, the actual leader is {leads:?}: {}",
                     node.number,
                     topic.name,
                     view.leader,
@@ -186,7 +189,7 @@ impl World {
         self.not_whole()
     }
 
-    /// Describes every replica of a group, for the message of a failed run.
+    /// Describes every replica of a Raft group, for the message of a failed run.
     pub(super) fn replicas_of(&self, group: RaftGroupId) -> String {
         let mut text = String::new();
         if !self.tells_all {
@@ -247,7 +250,7 @@ impl World {
                 _ => tasks.push_back(Asked::Ends(place)),
             }
         }
-        // Offsets go with their topics.
+        // Committed offsets are deleted with their topics.
         let stays = |place: &Place| self.model.topics.get(&place.0).is_some_and(|topic| !topic.delete_asked);
         let commits = self.model.commits.keys().filter(|(_, place)| stays(place));
         let commits: Vec<(String, Place)> = commits.cloned().collect();
@@ -259,8 +262,8 @@ impl World {
         Ok(())
     }
 
-    /// A producer that repeats its newest batch must get the same answer again, as long as the batch is in
-    /// the log: a deleted batch may be forgotten at a restart, as in Kafka.
+    /// Resends each producer's last batch, which must get the same response as long as it is in the partition
+    /// log. As in Kafka, a deleted batch may be forgotten at a restart.
     fn repeat_newest(&mut self) {
         for (place, target) in self.places() {
             for number in 0..self.clients.producers.len() {
@@ -283,10 +286,10 @@ impl World {
                 self.clients.reading.under_way = false;
                 return self.read_offset(group.clone(), *place);
             }
-            task => return Err(format!("{task:?} is no task")),
+            task => return Err(format!("{task:?} is not a task of the final phases")),
         };
         let Some((_, target)) = self.places().into_iter().find(|(other, _)| *other == place) else {
-            return Err(format!("{place:?} is not there any more"));
+            return Err(format!("{place:?} no longer exists"));
         };
         let (timeout_ms, request) = match &task {
             Asked::Probe(sent) => {
@@ -306,7 +309,7 @@ impl World {
                 (1_000, Request::ListOffsets(vec![offset_query(target.group, *timestamp)]))
             }
             Asked::Read(_, offset) => (1_000, Request::Fetch(whole(fetch_item(target.group, *offset)))),
-            task => return Err(format!("{task:?} is no task")),
+            task => return Err(format!("{task:?} is not a task of the final phases")),
         };
         self.ask(target, vec![target.group], 1, task, timeout_ms, request);
         Ok(())
@@ -321,31 +324,32 @@ impl World {
         Ok(())
     }
 
-    /// At the end every committed offset is told sooner or later.
+    /// Retries an offset fetch during the final read, in which every committed offset must eventually be
+    /// returned.
     pub(super) fn read_offset_again(&mut self, group: &str, place: Place) {
         if let Phase::Read(_) = self.phase {
             self.clients.reading.tasks.push_back(Asked::Committed(group.to_owned(), place, None));
         }
     }
 
-    /// A task was not answered because the node went away.
+    /// Handles a task that got no response because the node went down.
     pub(super) fn reading_failed(&mut self) {
         self.clients.reading.under_way = false;
     }
 
-    /// An answer to a question of the end.
+    /// Checks the response to a request of the final phases.
     pub(super) fn finish_answer(&mut self, asked: Asked, reply: Reply) -> Result<(), String> {
         self.clients.reading.under_way = false;
         match (asked, reply) {
             (Asked::Probe(sent), Reply::Produce(outcomes)) => {
                 let code = outcomes[0].error;
                 if code == ErrorCode::KafkaStorageError && self.report.counts.contains_key("full disk") {
-                    // There is space again, but the node looks once a second only: asked again, for so long.
+                    // Space has been freed, but the node checks only once per second. Retry up to a limit.
                     self.count("probe refused");
                     let refused = self.report.counts.get("probe refused").copied().unwrap_or(0);
                     return match refused < PROBES_REFUSED_MAX {
                         true => Ok(()),
-                        false => Err(format!("{:?} takes no record though there is space", sent.place)),
+                        false => Err(format!("{:?} rejects records although the disk has free space", sent.place)),
                     };
                 }
                 let moved = [ErrorCode::NotLeaderOrFollower, ErrorCode::NotEnoughReplicas].contains(&code);
@@ -354,7 +358,7 @@ impl World {
                     return Ok(());
                 }
                 if code != ErrorCode::None {
-                    return Err(format!("{:?} takes no record: {:?}", sent.place, outcomes[0]));
+                    return Err(format!("{:?} rejects records: {:?}", sent.place, outcomes[0]));
                 }
                 self.model.acknowledged(&sent, outcomes[0].base_offset.0)?;
                 self.clients.reading.tasks.pop_front();
@@ -399,7 +403,7 @@ impl World {
         let outcome = outcomes.pop().ok_or("a fetch without an outcome")?;
         let log_start = outcome.log_start_offset.0;
         if outcome.error == ErrorCode::OffsetOutOfRange && log_start > offset {
-            // Retention goes on while this reads.
+            // Retention keeps running during the read.
             self.clients.reading.tasks[0] = Asked::Ends(place);
             return Ok(());
         }
@@ -423,11 +427,11 @@ impl World {
         Ok(())
     }
 
-    /// The first record that is not older. Records below the log start of now may have been the answer a
-    /// moment ago.
+    /// Checks that a lookup by timestamp returned the first record at or after `timestamp`. A record below
+    /// the current log start offset may have been the correct result a moment ago.
     fn check_time(&mut self, place: Place, timestamp: i64, offset: i64) -> Result<(), String> {
         if self.is_compacted(place) {
-            // What was read may have been replaced since.
+            // The records that were read may have been compacted away since.
             return Ok(());
         }
         let Some((_, read)) = self.clients.reading.read.get(&place) else { return Ok(()) };
@@ -437,7 +441,8 @@ impl World {
             let earlier = read.iter().find(|seen| seen.offset < offset && seen.timestamp >= timestamp);
             return match earlier {
                 Some(earlier) if earlier.offset >= log_start => {
-                    // The log start may have moved since; only a partition without retention is certain.
+                    // The log start offset may have advanced since, so the result is certain only for a
+                    // partition without retention.
                     self.retained(place, format!("{earlier:?} is earlier than {offset} for {timestamp}"))
                 }
                 _ => Ok(()),
@@ -450,7 +455,7 @@ impl World {
         self.retained(place, why)
     }
 
-    /// Passes a finding over where retention may explain it.
+    /// Reports the violation `why`, unless retention could explain it.
     fn retained(&mut self, place: Place, why: String) -> Result<(), String> {
         let name = self.model.topics.get(&place.0).map(|topic| topic.name.clone()).unwrap_or_default();
         let retention = self.model.retention.get(&name).copied().unwrap_or_default();
@@ -482,7 +487,7 @@ impl World {
         Ok(())
     }
 
-    /// Every replica's log, from its files on, is what was committed.
+    /// Checks that every replica's log, as read from its files, matches the committed history.
     fn compare_replicas(&mut self) -> Result<(), String> {
         let mut compared = 0;
         for node in &self.nodes {
@@ -495,8 +500,8 @@ impl World {
                     while let Some(job) = partition.files.read_entries(next, COMPARE_BYTES) {
                         let FileDone::Entries(read) = job.run(&node.disk) else { break };
                         let read = match read {
-                            // Retention is at it: the files are renamed, and the shard has not heard of it
-                            // yet.
+                            // Retention is deleting these files. They have been renamed, but the shard does
+                            // not know yet.
                             Err(FilesError::Gone { .. }) => break,
                             read => {
                                 read.map_err(|why| format!("group {group}, node {}: {why}", node.number))?
@@ -524,7 +529,7 @@ impl World {
         Ok(())
     }
 
-    /// Everything that was acknowledged and not deleted was read, and nothing is missing between.
+    /// Checks that every acknowledged record that was not deleted has been read, with no gaps.
     fn check_everything(&mut self) -> Result<(), String> {
         let off_ms = if self.plan.clock_jumps { WALL_OFF_MS_MAX } else { 0 };
         let wall_ms = WALL_START_MS + off_ms + (self.now_us() / 1_000) as i64;

@@ -1,7 +1,9 @@
-//! Reads from replicas that may not lead (KIP-392), and questions for the ends of leader epochs (KIP-320).
+//! Fetches from replicas that may be followers (KIP-392), and queries for the end offsets of leader epochs
+//! (KIP-320).
 //!
-//! A follower shows nothing that is not committed, at no offset another epoch than its leader, and the end of
-//! an epoch is the same under every leader: it follows from the records in the log.
+//! A follower must serve only committed records, with the same leader epoch at each offset as its leader. The
+//! end offset of an epoch must be the same under every leader, because the records in the partition log
+//! determine it.
 
 use chronik_core::shard::message::{
     EpochAnswer, EpochQuery, FetchItem, FetchOutcome, FetchSlice, Isolation, Request,
@@ -17,7 +19,7 @@ use super::records::Place;
 use super::world::World;
 
 impl World {
-    /// A fetch by a client that reads from a nearby node, leader or not.
+    /// Fetches from a nearby replica, which may be a follower.
     pub(super) fn fetch_nearby(&mut self) {
         let Some((place, leader)) = self.some_place() else { return };
         let node = self.rng.random_range(0..self.plan.nodes);
@@ -45,8 +47,8 @@ impl World {
         self.ask(target, vec![target.group], 12, asked, u64::from(max_wait_ms), request);
     }
 
-    /// Checks the answer of a replica that may be a follower: like a leader's answer, except that it may know
-    /// less.
+    /// Checks a fetch response from a replica that may be a follower. The checks are those for a leader,
+    /// except that the replica may lag.
     pub(super) fn fetched_nearby(
         &mut self,
         place: Place,
@@ -54,23 +56,23 @@ impl World {
         outcome: FetchOutcome,
     ) -> Result<(), String> {
         let group = self.model.partition(place).map(|partition| partition.group);
-        // Of a partition of which the making is not answered yet nothing is known.
+        // Nothing is known about a partition whose creation has not been acknowledged yet.
         let committed = group.map_or(i64::MAX, |group| self.watch.committed_offset(group));
         let log_start = outcome.log_start_offset.0;
         match outcome.error {
-            // It does not know yet that this much is committed.
+            // The replica does not know yet that this offset is committed.
             ErrorCode::OffsetNotAvailable => {
                 self.count("not available nearby");
                 Ok(())
             }
-            // By a follower only below the log start; a leader of an older term may end below what is asked
-            // for.
+            // A follower returns this only below the log start offset. The log of a leader from an older term
+            // may also end below the requested offset.
             ErrorCode::OffsetOutOfRange => {
                 self.count("out of range nearby");
                 Ok(())
             }
             ErrorCode::None if outcome.high_watermark.0 > committed => {
-                Err(format!("{place:?}: {} is told, {committed} is committed", outcome.high_watermark))
+                Err(format!("{place:?}: the response has high watermark {}, but only {committed} is committed", outcome.high_watermark))
             }
             ErrorCode::None => {
                 self.count(if log_start <= offset { "read nearby" } else { "read below the start" });
@@ -88,7 +90,8 @@ impl World {
         }
     }
 
-    /// Asks where an epoch ended. A client that names an older or newer leader epoch is told so.
+    /// Queries the end offset of a leader epoch. A client whose current leader epoch is too old or too new
+    /// gets an error.
     pub(super) fn ask_epoch_end(&mut self) {
         let Some(snapshot) = self.some_snapshot() else { return };
         let Some((place, target)) = self.some_place() else { return };
@@ -104,7 +107,7 @@ impl World {
         self.ask(target, vec![target.group], 3, asked, 1_000, Request::EpochEnd(vec![query]));
     }
 
-    /// Where an epoch ended.
+    /// Checks the response to a query for the end offset of a leader epoch.
     pub(super) fn epoch_told(
         &mut self,
         place: Place,
@@ -129,7 +132,8 @@ impl World {
 }
 
 impl Model {
-    /// The end of an epoch is where the first record of a later one lies, now and ever.
+    /// Checks that an epoch ends at the first record of a later epoch, and that this end offset never
+    /// changes.
     fn epoch_end(
         &mut self,
         place: Place,
@@ -147,25 +151,25 @@ impl Model {
         };
         if answer.epoch == LeaderEpoch::UNKNOWN {
             let newer = known().find(|(offset, epoch)| *epoch >= asked && *offset < floor.high_watermark);
-            return newer.map_or(Ok(()), |newer| Err(format!("{newer:?} lies there")));
+            return newer.map_or(Ok(()), |newer| Err(format!("the partition log contains {newer:?}")));
         }
         if let Some(beyond) = known()
             .find(|(offset, epoch)| *epoch <= asked && *offset >= end && *offset < floor.high_watermark)
         {
-            return Err(format!("{beyond:?} is beyond it"));
+            return Err(format!("{beyond:?} is at or after the end offset"));
         }
-        // Of its own epoch a leader may have more than will ever be committed.
+        // In its current epoch, a leader may have records that will never be committed.
         if query.epoch >= query.current_epoch {
             return Ok(());
         }
         if let Some(within) = known().find(|(offset, epoch)| *epoch > asked && *offset < end) {
-            return Err(format!("{within:?} is within it"));
+            return Err(format!("{within:?} is before the end offset"));
         }
         if end == 0 || deleted(end - 1) {
             return Ok(());
         }
         let told = (answer.epoch.0, end);
         let before = *self.epoch_ends.entry((place, asked)).or_insert(told);
-        if before == told { Ok(()) } else { Err(format!("{before:?} was told before")) }
+        if before == told { Ok(()) } else { Err(format!("an earlier response had {before:?}")) }
     }
 }

@@ -1,9 +1,10 @@
-//! A member of a consumer group that outlives the group's coordinators: it joins, sends heartbeats and
-//! commits.
+//! A classic consumer group member that outlives the group's coordinators. It joins, sends heartbeats and
+//! commits offsets.
 //!
-//! Once it was told its generation and its assignment, every coordinator of the group knows both, the one
-//! after a change of leader too: none may call the member unknown or its generation old. A member whose join
-//! was not answered may or may not be in the group; so it goes on in a new group.
+//! Once the member has received its generation and assignment, every coordinator of the consumer group must
+//! know both, even after a leader change. No coordinator may report the member as unknown or its generation
+//! as stale. A member whose join got no response may or may not be in the consumer group, so it continues in
+//! a new one.
 
 use bytes::Bytes;
 use chronik_core::coordinator::{GroupResponse, RequestKind};
@@ -17,31 +18,31 @@ use super::asks::group_request;
 use super::clients::{Asked, Target};
 use super::world::World;
 
-/// The longest session that brokers allow: no run is so long.
+/// The longest session timeout that brokers allow. It exceeds the length of any run.
 const SESSION_MS: i32 = 1_800_000;
 
-/// How long a join or a sync may take.
+/// Timeout of a JoinGroup or SyncGroup request.
 const TIMEOUT_MS: u64 = 10_000;
 
-/// A rebalance is going on, the coordinator is loading or elsewhere, or a commit was not in time: the client
-/// asks again.
+/// Retriable error codes: a rebalance is in progress, the coordinator is loading or has moved, or a commit
+/// was not replicated in time.
 const ASK_AGAIN: [i16; 6] = [7, 14, 15, 16, 19, 27];
 
 /// The member.
 #[derive(Clone, Debug, Default)]
 pub struct Member {
-    /// Groups that it was in before, and left for good.
+    /// Number of consumer groups that the member has permanently left.
     groups: u32,
-    /// Its id, once it has one.
+    /// The member ID, once assigned.
     pub(super) id: Option<StrBytes>,
-    /// Its generation, once it has joined.
+    /// The generation, once the member has joined.
     pub(super) generation: Option<i32>,
-    /// It was told its assignment: from here on it is never lost.
+    /// Whether the member has received its assignment. From then on, no coordinator may lose it.
     settled: bool,
     asking: bool,
 }
 
-/// What a member asks.
+/// A request from the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberAsk {
     /// JoinGroup.
@@ -53,19 +54,19 @@ pub enum MemberAsk {
 }
 
 impl Member {
-    /// The group that it is in.
+    /// Returns the name of the member's current consumer group.
     pub(super) fn group(&self) -> String {
         format!("members-{}", self.groups)
     }
 
-    /// What it commits with, once it is settled.
+    /// Returns the member ID and generation for offset commits, once the member has its assignment.
     pub(super) fn identity(&self) -> Option<(StrBytes, i32)> {
         self.settled.then(|| self.id.clone().zip(self.generation)).flatten()
     }
 }
 
 impl World {
-    /// The member's next step.
+    /// Sends the member's next request.
     pub(super) fn member_step(&mut self) {
         if self.clients.member.asking {
             return;
@@ -100,7 +101,7 @@ impl World {
         self.ask(target, vec![target.group], 6, Asked::Member(ask), TIMEOUT_MS, request);
     }
 
-    /// Whether the coordinator did what the member asked is not known.
+    /// Handles a request of the member whose outcome is unknown.
     pub(super) fn member_not_decided(&mut self, ask: MemberAsk) {
         self.clients.member.asking = false;
         if ask == MemberAsk::Join {
@@ -108,7 +109,7 @@ impl World {
         }
     }
 
-    /// An answer to the member.
+    /// Checks a response to the member.
     pub(super) fn member_told(&mut self, ask: MemberAsk, response: &GroupResponse) -> Result<(), String> {
         self.clients.member.asking = false;
         let code = match response {
@@ -132,7 +133,7 @@ impl World {
                 self.clients.member.settled = true;
             }
             (MemberAsk::Heartbeat, 0, _) => self.count("member heard"),
-            // A member that was not told its assignment is in memory only, and may be lost with its
+            // A member that has not received its assignment exists only in memory, and may be lost with its
             // coordinator.
             (MemberAsk::Join | MemberAsk::Sync, _, _) if !ASK_AGAIN[..4].contains(&code) => {
                 self.count("member starts over");
@@ -147,7 +148,7 @@ impl World {
         Ok(())
     }
 
-    /// A commit by the member was refused.
+    /// Checks that a rejected offset commit of the member has a retriable error.
     pub(super) fn member_commit_refused(&self, code: i16) -> Result<(), String> {
         match ASK_AGAIN.contains(&code) {
             true => Ok(()),

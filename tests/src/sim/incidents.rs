@@ -1,8 +1,8 @@
-//! Incidents that take several steps and an operator: disks that fill up, and a node that is restored from an
-//! older copy of its disk. Part of the [`World`].
+//! Multi-step incidents that need an operator: disks that fill up, and a node that is restored from an older
+//! copy of its disk. Part of the [`World`].
 //!
-//! Each has runs of its own, without other faults. Together with a second fault, a restore can lose acknowledged
-//! records before any node can detect it (core/docs/safety.md, rule 8).
+//! Each incident has its own runs, without other faults. Combined with a second fault, a restore can lose
+//! acknowledged records before any node can detect it (core/docs/safety.md, rule 8).
 
 use std::collections::BTreeMap;
 
@@ -17,35 +17,36 @@ use super::world::{Happening, World};
 /// The disk reserve of a node in a run whose disks fill up.
 pub(super) const RESERVE_BYTES: u64 = 1 << 20;
 
-/// Deletions on full disks take effect within this virtual time, and are requested again this often.
+/// Virtual time within which deletions on full disks must take effect, and the interval at which they are
+/// retried.
 const DELETION_US: (u64, u64) = (30_000_000, 1_000_000);
 
-/// A restored node is down for so long: the others have elected leaders by then.
+/// Downtime of a restored node, long enough for the other nodes to elect leaders.
 const RESTORE_US: u64 = 4_000_000;
 
-/// What a run with an incident goes through.
+/// A kind of incident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Incident {
-    /// One disk runs out of space, then a second one gets low. DeleteRecords must still reach every replica.
+    /// One disk runs out of space, then a second one runs low. DeleteRecords must still reach every replica.
     FullDisks,
     /// A node starts from an older copy of its disk. It must catch up, or stop until its disk is replaced.
     Restore,
 }
 
-/// How far the incident of a run has come.
+/// Progress of a run's incident.
 #[derive(Default)]
 pub struct Progress {
-    /// The node that it begins with.
+    /// The first node affected.
     node: usize,
     backup: Option<SimDisk>,
-    /// The log start that each partition is to get.
+    /// Target log start offset of each partition.
     deletions: BTreeMap<Place, (RaftGroupId, i64)>,
-    /// When the deletions were first and last requested.
+    /// Times at which the deletions were first and last requested.
     deleting_us: Option<(u64, u64)>,
 }
 
 impl World {
-    /// Takes the step of the incident that is due after the clients' latest operation.
+    /// Runs the step of the incident that is due after the clients' latest operation.
     pub(super) fn incident_step(&mut self) {
         let Some(incident) = self.plan.incident else { return };
         let quarter = self.plan.operations / 4;
@@ -56,7 +57,8 @@ impl World {
         match (incident, self.clients.operations / quarter, self.clients.operations % quarter) {
             (Incident::FullDisks, 1, 0) => self.leave_free(node, RESERVE_BYTES / 4 + (40 << 10)),
             (Incident::FullDisks, 2, 0) => self.leave_free((node + 1) % self.plan.nodes, RESERVE_BYTES / 2),
-            // More than the second disk has left, unless the leaders stop in time.
+            // Produce more than the second disk has space for. The leaders must stop accepting records in
+            // time.
             (Incident::FullDisks, 2, _) => (0..4).for_each(|_| self.produce_plain()),
             (Incident::Restore, 1, 0) => {
                 self.incident.backup = Some(self.nodes[node].disk.crash(Survival::SyncedOnly))
@@ -66,7 +68,7 @@ impl World {
         }
     }
 
-    /// Another program takes the rest of a node's disk.
+    /// Simulates another program that fills a node's disk until only `bytes` are free.
     fn leave_free(&mut self, node: usize, bytes: u64) {
         self.count("full disk");
         let disk = &self.nodes[node].disk;
@@ -87,7 +89,7 @@ impl World {
         self.report.counts.contains_key("disk restored") && self.incident.node == node
     }
 
-    /// After the clients' work, with the disks still full: deletes most records. Returns whether every replica
+    /// Deletes most records after the workload, while the disks are still full. Returns whether every replica
     /// has deleted them.
     pub(super) fn deletions_are_done(&mut self) -> Result<bool, String> {
         if self.plan.incident != Some(Incident::FullDisks) {

@@ -1,4 +1,4 @@
-//! Compares the placement in the metadata with the replicas that exist.
+//! Compares the replica assignment in the metadata with the replicas that exist.
 
 use chronik_core::metadata::snapshot::{PartitionView, Snapshot};
 use chronik_raft::driver::Driver;
@@ -10,8 +10,8 @@ use super::setup::node_number;
 use super::world::World;
 
 impl World {
-    /// What a change of members or a lost disk has left unfinished: only without that may the next disk be
-    /// lost.
+    /// Describes any unfinished membership change or recovery from a disk loss. Another disk may be lost only
+    /// if there is none.
     pub(super) fn not_whole(&self) -> Option<String> {
         let Some(snapshot) = self.newest_snapshot() else { return Some("no metadata".into()) };
         if let Some((node, registered)) = self.on_another_disk(&snapshot) {
@@ -28,24 +28,25 @@ impl World {
         });
         partition.or_else(|| {
             let why = self.metadata_replica_missing()?;
-            Some(format!("the metadata group: {why}: {}", self.replicas_of(RaftGroupId::METADATA)))
+            Some(format!("the metadata quorum: {why}: {}", self.replicas_of(RaftGroupId::METADATA)))
         })
     }
 
-    /// Whether any partition has so few copies that a lost disk would leave it without a quorum.
+    /// Whether any partition has so few replicas that a lost disk would leave it without a quorum.
     pub(super) fn is_any_thin(&self) -> bool {
         let Some(snapshot) = self.newest_snapshot() else { return true };
         let mut views = snapshot.topics.values().flat_map(|topic| &topic.partitions);
         views.any(|view| view.replicas.len() < self.plan.replicas())
     }
 
-    /// Whether any node has another disk than the metadata say, or they are not known.
+    /// Whether any node's disk differs from the one registered in the metadata, or the metadata is
+    /// unavailable.
     pub(super) fn is_any_disk_unknown(&self) -> bool {
         let Some(snapshot) = self.newest_snapshot() else { return true };
         self.on_another_disk(&snapshot).is_some()
     }
 
-    /// The first node whose disk is not the one that is registered, and which one that is.
+    /// Returns the first node whose disk is not the registered one, with the registered directory ID.
     fn on_another_disk(&self, snapshot: &Snapshot) -> Option<(usize, Option<Uuid>)> {
         let registered = |node: &Node| snapshot.brokers.get(&node.id()).map(|broker| broker.directory);
         let each = self.nodes.iter().map(|node| (node, registered(node)));
@@ -54,7 +55,7 @@ impl World {
         others.next().map(|(node, directory)| (node.number, directory))
     }
 
-    /// The group's replica on a node.
+    /// Returns the driver that hosts the Raft group's replica on a node.
     fn replica(&self, node: usize, group: RaftGroupId) -> Option<&Driver> {
         let shards = self.nodes.get(node)?.hosts.iter().map(|host| host.shard.driver());
         shards.into_iter().find(|driver| driver.contains(group))
@@ -62,7 +63,7 @@ impl World {
 
     fn replica_missing(&self, view: &PartitionView) -> Option<String> {
         if view.is_reassigning() {
-            return Some("its replicas are not where they are to be".into());
+            return Some("a reassignment is in progress".into());
         }
         let mut placed: Vec<u64> = view.replicas.iter().map(|replica| replica.peer.0).collect();
         placed.sort_unstable();
@@ -72,10 +73,10 @@ impl World {
                 return Some(format!("node {node} has no replica"));
             };
             if driver.state(view.group).map(|state| state.peer) != Some(replica.peer) {
-                return Some(format!("node {node} has another replica than {replica:?}"));
+                return Some(format!("node {node} has a different replica than {replica:?}"));
             }
             if !votes_as(driver, view.group, &placed) {
-                return Some(format!("node {node} knows other members than {placed:?}"));
+                return Some(format!("the Raft configuration on node {node} differs from {placed:?}"));
             }
         }
         None
@@ -95,12 +96,12 @@ impl World {
             self.replica(node.number, RaftGroupId::METADATA)
                 .is_none_or(|driver| !votes_as(driver, RaftGroupId::METADATA, &placed))
         })?;
-        Some(format!("node {} knows other members than {placed:?}", other.number))
+        Some(format!("the Raft configuration on node {} differs from {placed:?}", other.number))
     }
 }
 
-/// Whether exactly these replicas vote, as far as this replica has applied, and none is being added or
-/// removed.
+/// Whether the configuration that `driver` has applied has exactly the voters `placed`, and no replica is
+/// being added or removed.
 fn votes_as(driver: &Driver, group: RaftGroupId, placed: &[u64]) -> bool {
     driver.configuration(group).is_some_and(|configuration| {
         let mut voters = configuration.get_voters().to_vec();

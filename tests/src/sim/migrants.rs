@@ -1,5 +1,7 @@
-//! Members of `consumers` that speak the classic protocol, eagerly or cooperatively. Each new member draws its protocol,
-//! so the group changes its kind there and back in the midst of all faults; no partition may have two owners then.
+//! Members of `consumers` that use the classic protocol, with eager or cooperative rebalancing.
+//!
+//! Each new member picks its protocol at random, so the consumer group migrates back and forth while faults
+//! occur. Even then, no partition may have two owners.
 
 use std::collections::BTreeSet;
 
@@ -19,18 +21,18 @@ use super::consumers::{GROUP, SESSION_US};
 use super::sharers::{PARTITIONS, TOPIC};
 use crate::topics::text;
 
-/// Of all their requests.
+/// API version of all requests from classic members.
 pub const VERSION: i16 = 4;
-/// Of subscriptions and assignments.
+/// Version of the embedded subscriptions and assignments.
 const EMBEDDED_VERSION: i16 = 1;
 
-/// What a classic member knows.
+/// The state of a classic member.
 #[derive(Debug, Default)]
 pub struct Classic {
     is_cooperative: bool,
     id: StrBytes,
     generation: i32,
-    /// What it had when it joined.
+    /// Partitions that the member owned when it joined.
     claimed: BTreeSet<i32>,
     next: Next,
 }
@@ -43,11 +45,11 @@ enum Next {
     Heartbeat,
 }
 
-/// What an answer means for the partitions of a member.
+/// The effect of a response on a member's partitions.
 pub enum Word {
-    /// It may go on, with these from now on.
+    /// The member may keep reading, with a new assignment if one is given.
     Heard(Option<BTreeSet<i32>>),
-    /// It has to ask more.
+    /// The member has to send further requests.
     Nothing,
 }
 
@@ -56,7 +58,7 @@ impl Classic {
         Self { is_cooperative, ..Self::default() }
     }
 
-    /// Its next request. An eager member stops reading before it joins.
+    /// Returns the member's next request. An eager member stops reading before it joins.
     pub fn request(&mut self, reads: &mut BTreeSet<i32>) -> RequestKind {
         let (group, id) = (text(GROUP).into(), self.id.clone());
         match &mut self.next {
@@ -79,7 +81,7 @@ impl Classic {
             }
             Next::Sync(assignments) => {
                 let request = SyncGroupRequest::default().with_assignments(std::mem::take(assignments));
-                // Unless this succeeds.
+                // Rejoin next, unless this sync succeeds.
                 self.next = Next::Join;
                 RequestKind::SyncGroup(
                     request.with_group_id(group).with_member_id(id).with_generation_id(self.generation),
@@ -101,7 +103,8 @@ impl Classic {
         )
     }
 
-    /// Takes the answer to its request. One that has been removed loses what it reads.
+    /// Handles the response to the member's request. A member that was removed from the consumer group loses
+    /// its partitions.
     pub fn told(&mut self, response: GroupResponse, reads: &mut BTreeSet<i32>) -> Result<Word, String> {
         let code = match response {
             GroupResponse::JoinGroup(answer) if [0, 79].contains(&answer.error_code) => {
@@ -134,7 +137,8 @@ impl Classic {
     }
 }
 
-/// The leader deals the partitions out in turn. What another member claims is nobody's until that one has joined again.
+/// Assigns the partitions round-robin, as the consumer group's leader. A partition that another member claims
+/// stays unassigned until that member has rejoined.
 fn assign(mut members: Vec<JoinGroupResponseMember>) -> Vec<SyncGroupRequestAssignment> {
     members.sort_by(|one, other| one.member_id.cmp(&other.member_id));
     let claims = |member: &JoinGroupResponseMember, number: &i32| {
@@ -168,10 +172,10 @@ fn subscription(owned: &BTreeSet<i32>) -> Bytes {
 
 fn written(message: &impl Encodable) -> Bytes {
     let mut bytes = BytesMut::from(&EMBEDDED_VERSION.to_be_bytes()[..]);
-    message.encode(&mut bytes, EMBEDDED_VERSION).expect("it is of that version");
+    message.encode(&mut bytes, EMBEDDED_VERSION).expect("the message is valid in this version");
     bytes.freeze()
 }
 
 fn read<T: Decodable>(bytes: &Bytes) -> T {
-    T::decode(&mut bytes.slice(2..), EMBEDDED_VERSION).expect("a client can read it")
+    T::decode(&mut bytes.slice(2..), EMBEDDED_VERSION).expect("the embedded message can be decoded")
 }

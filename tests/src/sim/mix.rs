@@ -1,6 +1,7 @@
-//! Draws a seed's own mix of features and faults, and counts which pairs of the two have occurred. Pure.
+//! Selects the mix of features and faults for a seed, and counts which feature-fault pairs have occurred.
+//! Pure.
 //!
-//! A feature or fault counts when it happened in a run, not when the plan allowed it.
+//! A feature or fault counts only if it occurred in a run, not if the plan merely allowed it.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::incidents::Incident;
 use super::setup::RunPlan;
 use super::world::Report;
 
-/// Each feature, and the count of a report that shows that it was used.
+/// Each feature, with the report counter that shows it was used.
 const FEATURES: [(&str, &str); 17] = [
     ("transactions", "transactional writes"),
     ("compaction", "compactions of the last processes"),
@@ -33,7 +34,7 @@ const FEATURES: [(&str, &str); 17] = [
     ("read-ahead", "bytes read ahead"),
 ];
 
-/// Each fault, and the counts of a report of which one shows that it struck.
+/// Each fault, with the report counters of which any one shows that it occurred.
 const FAULTS: [(&str, &[&str]); 12] = [
     ("process kill", &["process killed"]),
     ("torn power cut", &["power cut, torn"]),
@@ -50,10 +51,11 @@ const FAULTS: [(&str, &[&str]); 12] = [
 ];
 
 impl RunPlan {
-    /// A run of one node or a cluster, with features and faults drawn from the seed.
+    /// Returns a plan for one node or a cluster, with features and faults selected by the seed.
     #[must_use]
     pub fn mixed(seed: u64, nodes: usize) -> Self {
-        // Its own generator: the run's draws do not depend on how many are made here.
+        // Use a separate generator, so that the run's random numbers do not depend on how many are consumed
+        // here.
         let mut rng = SmallRng::seed_from_u64(!seed);
         let mut draw = |probability| rng.random_bool(probability);
         let all = if nodes == 1 { Self::random(seed) } else { Self::cluster(seed, nodes) };
@@ -90,7 +92,8 @@ impl RunPlan {
         }
     }
 
-    /// A mixed run with write caching in which any nodes may lose power: mostly of three nodes, sometimes of one.
+    /// Returns a mixed plan with write caching in which any set of nodes may lose power. Most seeds use three
+    /// nodes, and some use one.
     #[must_use]
     pub fn with_outages(seed: u64) -> Self {
         let mixed = Self::mixed(seed, if seed % 5 == 4 { 1 } else { 3 });
@@ -99,7 +102,7 @@ impl RunPlan {
         Self { caching: Some(Caching::Lossy), power_cuts: true, operations: 400, ..plain }
     }
 
-    /// A run of three nodes with features drawn from the seed, and this incident as its only fault.
+    /// Returns a three-node plan with features selected by the seed and `incident` as its only fault.
     #[must_use]
     pub fn with_incident(seed: u64, incident: Incident) -> Self {
         Self {
@@ -119,12 +122,12 @@ impl RunPlan {
     }
 }
 
-/// In how many runs each feature met each fault.
+/// Number of runs in which each feature occurred together with each fault.
 #[derive(Debug, Default)]
 pub struct Pairs(BTreeMap<(&'static str, &'static str), u64>);
 
 impl Pairs {
-    /// Counts a run. Returns how many pairs it is the first to have.
+    /// Counts a run. Returns the number of pairs that occurred in it for the first time.
     pub fn add(&mut self, report: &Report) -> usize {
         let occurred = |name: &&str| report.counts.get(name).is_some_and(|count| *count > 0);
         let before = self.0.len();
@@ -136,14 +139,14 @@ impl Pairs {
         self.0.len() - before
     }
 
-    /// The pairs that no run had.
+    /// Returns the pairs that occurred in no run.
     #[must_use]
     pub fn missing(&self) -> Vec<(&'static str, &'static str)> {
         let all = FEATURES.iter().flat_map(|(feature, _)| FAULTS.iter().map(|(fault, _)| (*feature, *fault)));
         all.filter(|pair| !self.0.contains_key(pair)).collect()
     }
 
-    /// The pair that occurred in the fewest runs, and in how many.
+    /// Returns the pair that occurred in the fewest runs, with that number of runs.
     #[must_use]
     pub fn rarest(&self) -> Option<((&'static str, &'static str), u64)> {
         self.0.iter().map(|(pair, runs)| (*pair, *runs)).min_by_key(|(_, runs)| *runs)

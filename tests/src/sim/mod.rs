@@ -1,31 +1,43 @@
-//! Simulation of a node, and of clusters: their real shards over simulated disks and links, in virtual time,
-//! from one seed.
+//! Deterministic simulation of a single node or a cluster. The real shards run over simulated disks and peer
+//! connections, in virtual time, from one seed.
 //!
-//! A node is started by `chronik_core::node::data`, as the server is, and its shards are the server's own;
-//! what glommio, the device and the helper threads are to the real one is a queue of steps here (`node`), and
-//! what links are is `network`. Clients (`clients`, `asks`, `admin`) produce with and without producer ids,
-//! repeat what was not answered and what was, fetch, from followers too, search by time, ask where leader
-//! epochs ended (`followers`), delete records, commit offsets as members of groups and without (`groups`),
-//! come and go in consumer, share and streams groups (`consumers`, `sharers`, `streams`), change their protocol (`migrants`),
-//! make, grow, configure and delete topics and move their replicas, give rights and take them away (`rights`,
-//! `door`); a fourth node joins. Meanwhile (`faults`)
-//! processes are killed, the power fails, at any write and during recovery too, writes and syncs fail, disks
-//! are full, slow or wiped, bits of a stopped node's WAL turn over, networks are cut, processes stand still,
-//! clocks jump, and a node of its own starts with another number of shards. Whatever a client is told must
-//! agree with all that any was told before (`model`, `answers`), and what no client sees, every replica after
-//! each of its turns, with what was committed (`watch`, `members`). At the end (`finish`) everything is
-//! answered, every replica is where it is to be, every partition takes a record, and all is read twice,
-//! before and after a last power cut.
+//! `chronik_core::node::data` starts a node, as it does in the server. A queue of steps (`node`) replaces
+//! glommio, the storage device and the helper threads, and `network` replaces the peer connections.
 //!
-//! Each fresh seed draws its own features and faults (`mix`). Every replica's producer and transaction state is
-//! compared with the full history (`producers`), also where a topic is truncated and re-created (`churn`).
-//! With `write.caching`, every early acknowledgement is followed until it is committed or excused (`caching`).
+//! Simulated clients (`clients`, `asks`, `admin`) do the following:
 //!
-//! `tests/tests/simulation.rs` runs fresh seeds, one script crashed at every writing step, and planted bugs
-//! that must be found. A failure names its seed; `CHRONIK_SEED=n cargo test -p chronik-tests --test
-//! simulation fresh_seeds` is that run.
+//! - produce with and without producer IDs, and resend both unacknowledged and acknowledged batches
+//! - fetch from leaders and followers, look up offsets by timestamp and query the end offsets of leader
+//!   epochs (`followers`)
+//! - delete records, and commit offsets with and without consumer group membership (`groups`)
+//! - join and leave consumer, share and streams groups (`consumers`, `sharers`, `streams`), and switch group
+//!   protocols (`migrants`)
+//! - create, expand, configure and delete topics, and reassign their replicas
+//! - grant and revoke permissions (`rights`, `door`)
 //!
-//! Which test stands for which safety rule: `core/docs/safety.md`.
+//! Meanwhile a fourth node may join, and `faults` injects these faults:
+//!
+//! - process kills and power cuts, at any write and also during recovery
+//! - failed writes and syncs, full, slow or wiped disks, and bit flips in the WAL of a stopped node
+//! - network partitions, paused processes and clock jumps
+//! - restarts of a single-node cluster with a different shard count
+//!
+//! Every response must be consistent with all earlier responses to any client (`model`, `answers`). After
+//! each shard step, the internal state of every replica must be consistent with the committed history
+//! (`watch`, `members`). At the end (`finish`), every request must have a response, every replica must be on
+//! its assigned node, and every partition must accept a record. All data is then read twice, before and after
+//! a final power cut.
+//!
+//! Each fresh seed selects its own features and faults (`mix`). Every replica's producer and transaction
+//! state is compared with the full history (`producers`), even for a topic that is truncated and re-created
+//! (`churn`). With `write.caching`, every early acknowledgement is tracked until the batch is committed or
+//! its loss is shown to be permitted (`caching`).
+//!
+//! `tests/tests/simulation.rs` runs fresh seeds, a scripted workload that is crashed at every disk write, and
+//! planted bugs that must be detected. A failure prints its seed. To replay it, run `CHRONIK_SEED=n cargo
+//! test -p chronik-tests --test simulation fresh_seeds`.
+//!
+//! `core/docs/safety.md` lists the tests that cover each safety rule.
 
 mod admin;
 mod answers;

@@ -1,8 +1,8 @@
-//! What must hold: the log of each partition as the clients know it, grown from answers alone. Pure.
+//! The reference model: each partition log as the clients know it, built only from responses. Pure.
 //!
-//! A node of its own commits what is durable; so whatever a client was ever told of a log is true for ever,
-//! restarts included: a record at an offset, a high watermark, a log start. That makes the checks simple and
-//! strict.
+//! A single node commits only what is durable. So everything that a response has reported about a partition
+//! log must hold permanently, across restarts: a record at an offset, a high watermark, a log start offset.
+//! This keeps the checks simple and strict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,33 +11,33 @@ use uuid::Uuid;
 
 use super::records::{Place, Seen, Sent};
 
-/// One partition as it is known.
+/// The known state of one partition.
 #[derive(Debug, Default)]
 pub struct PartitionModel {
-    /// Its group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// What is known to lie at which offset.
+    /// The known records, by offset.
     pub log: BTreeMap<i64, Seen>,
-    /// The highest high watermark that was told.
+    /// Highest high watermark reported.
     pub high_watermark: i64,
-    /// The highest log start that was told.
+    /// Highest log start offset reported.
     pub log_start: i64,
-    /// The highest bounds that replicas have shown that need not lead, in `high_watermark` and `log_start`.
+    /// Highest `high_watermark` and `log_start` reported by replicas that may be followers.
     ///
-    /// A quorum without the leader's own disk commits, so a follower may have applied what its leader has yet
-    /// to apply: for a moment the leader may tell less. But it has it in its log, and once all is settled it
-    /// tells as much.
+    /// A quorum can commit without the leader's own disk, so a follower may apply an entry before its leader
+    /// does, and the leader may briefly report lower bounds. The leader does have the entry in its Raft log,
+    /// and must report at least these bounds once the cluster has settled.
     pub nearby: Bounds,
     /// The highest offset before which a client asked to delete records.
     pub delete_asked: i64,
 }
 
-/// Retention of a topic's name: the least that was ever asked for.
+/// The lowest retention settings ever requested for a topic name.
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
-    /// Least `retention.ms`.
+    /// Lowest `retention.ms`.
     pub ms: i64,
-    /// Least `retention.bytes`.
+    /// Lowest `retention.bytes`.
     pub bytes: u64,
 }
 
@@ -47,10 +47,10 @@ impl Default for Retention {
     }
 }
 
-/// One life of a topic name.
+/// One topic. Re-creating a name creates a new one.
 #[derive(Debug)]
 pub struct TopicModel {
-    /// Its name.
+    /// Name of the topic.
     pub name: String,
     /// The partitions known to exist.
     pub partitions: BTreeMap<i32, PartitionModel>,
@@ -58,47 +58,47 @@ pub struct TopicModel {
     pub delete_asked: bool,
     /// Whether the deletion was acknowledged.
     pub deleted: bool,
-    /// The last acknowledged `segment.ms`, and those asked for since.
+    /// The last acknowledged `segment.ms`, and the values requested since.
     pub segment_ms: (Option<u64>, Vec<u64>),
 }
 
-/// Everything that is known.
+/// Everything that clients have learned from responses.
 #[derive(Debug, Default)]
 pub struct Model {
     /// Topics by id, deleted ones included.
     pub topics: BTreeMap<Uuid, TopicModel>,
-    /// Where a record was found.
+    /// Partition and offset of each record seen, by record number.
     pub found: BTreeMap<u64, (Place, i64)>,
-    /// Groups that were ever given to a partition.
+    /// Raft groups that have ever been assigned to a partition.
     pub groups: BTreeSet<RaftGroupId>,
-    /// Producer ids that were ever given out.
+    /// Producer IDs that have ever been issued.
     pub producer_ids: BTreeSet<i64>,
-    /// Committed offsets by group and place: the newest one acknowledged, and all that were asked for. They
-    /// only grow.
+    /// Committed offsets by consumer group and partition: the latest acknowledged offset, and all requested
+    /// offsets. Offsets only increase.
     pub commits: BTreeMap<(String, Place), (Option<i64>, BTreeSet<i64>)>,
-    /// What retention may delete, by topic name.
+    /// Retention settings by topic name.
     pub retention: BTreeMap<String, Retention>,
-    /// Where the batches of each producer lie, by the number of their first record: in the order in which
-    /// they were made.
+    /// Base offsets of each producer's batches, keyed by the number of their first record and thus in
+    /// creation order.
     pub order: BTreeMap<(usize, Place), BTreeMap<u64, i64>>,
-    /// Tombstones that were sent to compacted topics, by place and key.
+    /// Tombstones sent to compacted topics, by partition and key.
     pub tombstones: BTreeMap<(Place, u8), Vec<u64>>,
-    /// Where epochs ended, by the epoch that was asked for: the epoch told, and its end.
+    /// Reported epoch and end offset, by partition and requested leader epoch.
     pub epoch_ends: BTreeMap<(Place, i32), (i32, i64)>,
-    /// Records acknowledged.
+    /// Number of acknowledged records.
     pub acknowledged: u64,
 }
 
 impl Model {
-    /// A partition that is known.
+    /// Returns the model of a partition, if the partition is known.
     pub fn partition(&mut self, place: Place) -> Option<&mut PartitionModel> {
         self.topics.get_mut(&place.0)?.partitions.get_mut(&place.1)
     }
 
-    /// A partition was seen to exist.
+    /// Records that a partition exists.
     ///
     /// # Errors
-    /// When its group served another one before.
+    /// Fails if the partition's Raft group has changed, or belonged to another partition before.
     pub fn partition_seen(&mut self, place: Place, group: RaftGroupId) -> Result<(), String> {
         let Some(topic) = self.topics.get_mut(&place.0) else { return Ok(()) };
         if let Some(known) = topic.partitions.get(&place.1) {
@@ -114,16 +114,16 @@ impl Model {
         Ok(())
     }
 
-    /// A record lies at an offset.
+    /// Notes that a record is stored at an offset.
     ///
     /// # Errors
-    /// When another lies there, or the same one elsewhere.
+    /// Fails if that offset holds a different record, or if this record is also stored elsewhere.
     pub fn record_at(&mut self, place: Place, seen: Seen) -> Result<(), String> {
         let at = (place, seen.offset);
         let before = *self.found.entry(seen.record).or_insert(at);
         if before != at {
             return Err(format!(
-                "record {} lies at {at:?} and at {before:?}: it is in the log twice",
+                "record {} is stored twice, at {at:?} and at {before:?}",
                 seen.record
             ));
         }
@@ -149,10 +149,10 @@ impl Model {
         }
     }
 
-    /// A batch was acknowledged: its records lie from `base` on, and the high watermark is behind them.
+    /// Notes an acknowledged batch: its records start at `base`, and the high watermark is past them.
     ///
     /// # Errors
-    /// When that cannot be.
+    /// Fails if this contradicts the model.
     pub fn acknowledged(&mut self, sent: &Sent, base: i64) -> Result<(), String> {
         let Sent { place, first, count, .. } = *sent;
         if base < 0 {
@@ -167,7 +167,7 @@ impl Model {
                 self.record_at(place, seen)?;
                 self.acknowledged += 1;
             } else if known != Some((place, offset)) {
-                return Err(format!("record {} is at {known:?}, told {place:?} {offset}", first + number));
+                return Err(format!("record {} is at {known:?}, but was acknowledged at {place:?} {offset}", first + number));
             }
         }
         if let Some(partition) = self.partition(place) {
@@ -176,10 +176,11 @@ impl Model {
         Ok(())
     }
 
-    /// A batch of an idempotent producer lies where it was acknowledged.
+    /// Notes the offset at which an idempotent producer's batch was acknowledged.
     ///
     /// # Errors
-    /// When it lies before one that the producer sent earlier, or behind a later one.
+    /// Fails if the batch is stored before one that the producer sent earlier, or after one that it sent
+    /// later.
     pub fn in_order(&mut self, producer: usize, sent: &Sent, base: i64) -> Result<(), String> {
         let lane = self.order.entry((producer, sent.place)).or_default();
         lane.insert(sent.first, base);
@@ -197,13 +198,14 @@ impl Model {
         Ok(())
     }
 
-    /// What an answer said of a partition's bounds. The floors are what was known when the question was sent.
+    /// Notes the bounds `told` that a response reported for a partition. `floor` holds the bounds that were
+    /// known when the request was sent.
     ///
     /// # Errors
-    /// When one of them went back.
+    /// Fails if a bound has moved backwards.
     pub fn bounds(&mut self, place: Place, floor: Bounds, told: Bounds) -> Result<(), String> {
         if told.high_watermark < floor.high_watermark || told.log_start < floor.log_start {
-            return Err(format!("{place:?} was told {told:?} after {floor:?} had been told"));
+            return Err(format!("{place:?}: a response has {told:?}, after an earlier one had {floor:?}"));
         }
         if told.log_start > told.high_watermark {
             return Err(format!("{place:?}: the log starts beyond its high watermark: {told:?}"));
@@ -214,7 +216,8 @@ impl Model {
         Ok(())
     }
 
-    /// Whether a record is certain to be in the log still: no retention, and no deletion reaches it.
+    /// Whether a record is certain to still be in the partition log: the topic has no retention, and no
+    /// requested deletion covers the record.
     #[must_use]
     pub fn is_kept(&self, place: Place, offset: i64) -> bool {
         let Some(topic) = self.topics.get(&place.0) else { return false };
@@ -223,7 +226,7 @@ impl Model {
             && offset >= partition.delete_asked
     }
 
-    /// What is known of a partition's bounds now.
+    /// Returns the currently known bounds of a partition.
     pub fn floor(&mut self, place: Place) -> Bounds {
         self.partition(place).map_or(Bounds::default(), |partition| Bounds {
             high_watermark: partition.high_watermark,
@@ -232,7 +235,7 @@ impl Model {
         })
     }
 
-    /// A replica that need not lead has shown these bounds.
+    /// Notes the bounds reported by a replica that may be a follower.
     pub fn shown_nearby(&mut self, place: Place, told: Bounds) {
         let Some(partition) = self.partition(place) else { return };
         let nearby = &mut partition.nearby;
@@ -240,7 +243,8 @@ impl Model {
         nearby.log_start = nearby.log_start.max(told.log_start);
     }
 
-    /// Everything is applied everywhere: from now on leaders tell no less than what any replica has shown.
+    /// Notes that every replica has applied all entries. From now on, leaders must report at least the bounds
+    /// that any replica has reported.
     pub fn settled(&mut self) {
         let partitions = self.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
         for partition in partitions {
@@ -249,10 +253,10 @@ impl Model {
         }
     }
 
-    /// Whether the log start of a partition is where deletions and retention may have put it.
+    /// Checks that deletions and retention account for a partition's log start offset.
     ///
     /// # Errors
-    /// When records are gone that neither a deletion nor retention covers.
+    /// Fails if records are missing that neither a deletion nor retention covers.
     pub fn check_log_start(&self, place: Place, wall_ms: i64) -> Result<(), String> {
         let Some(topic) = self.topics.get(&place.0) else { return Ok(()) };
         let Some(partition) = topic.partitions.get(&place.1) else { return Ok(()) };
@@ -280,9 +284,9 @@ impl Model {
 pub struct Bounds {
     /// The high watermark.
     pub high_watermark: i64,
-    /// The log start.
+    /// The log start offset.
     pub log_start: i64,
-    /// Of what is known: the highest high watermark that any client was shown, by a follower too. No leader's
-    /// log ends before it.
+    /// Highest high watermark that any replica, including a follower, has reported to a client. Only set in
+    /// bounds that come from the model. No leader's log ends before this offset.
     pub shown: i64,
 }

@@ -1,10 +1,12 @@
-//! What readers of committed records find of the transactions in `movers`.
+//! Checks what `read_committed` consumers see of the transactions in `movers`.
 //!
-//! A reader for each partition reads on all the time, as Kafka's consumers do: it passes over the batches of
-//! aborted transactions by the list that comes with a fetch. What it has been shown it has been shown for
-//! good: nothing of an aborted transaction, nothing twice, of each producer in order; and no last stable
-//! offset goes back. At the end every transaction is there whole or not at all, the group's offsets tell of
-//! the newest one, and all is the same after a power cut.
+//! One reader per partition fetches continuously. Like Kafka's consumers, it skips aborted batches using the
+//! list in the fetch response. A record that it has seen cannot be taken back, so it must see no aborted
+//! record and no duplicate, and each producer's records must be in order. The last stable offset must never
+//! move backwards.
+//!
+//! At the end, every transaction must be either fully visible or not visible at all, and each consumer
+//! group's offset must match the latest committed transaction. The result must be the same after a power cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +30,7 @@ use crate::topics::text;
 
 const FETCH_MS: u64 = 1_000;
 
-/// A committed record: its producer, its transaction, the partition that it was sent to.
+/// A committed record, as (producer, transaction number, destination partition).
 type Moved = (usize, u32, i32);
 
 /// The reader of a partition.
@@ -36,27 +38,27 @@ type Moved = (usize, u32, i32);
 pub(super) struct Reader {
     next: i64,
     found: Vec<Moved>,
-    /// The highest last stable offset that was told.
+    /// Highest last stable offset reported.
     stable: i64,
     is_asking: bool,
-    /// It has read to a high watermark below which everything is stable.
+    /// Whether the reader has reached the high watermark, with no open transaction below it.
     is_at_end: bool,
 }
 
-/// The readers, and what the group's offsets were found to be.
+/// The readers, and the fetched offsets of the consumer groups.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     all: Vec<Reader>,
-    /// What was found before the power was cut.
+    /// The records read before the power cut.
     before: Option<Vec<Vec<Moved>>>,
     offsets: BTreeMap<usize, i64>,
     is_asking: bool,
-    /// No producer writes any more.
+    /// Whether all producers have stopped writing.
     are_last: bool,
 }
 
 impl World {
-    /// One of the readers goes on.
+    /// Sends the next fetch of a random reader.
     pub(super) fn read_moved(&mut self) {
         if self.readers.all.is_empty() {
             self.readers.all = (0..PARTITIONS).map(|_| Reader::default()).collect();
@@ -89,7 +91,7 @@ impl World {
         self.readers.all[partition as usize].is_asking = false;
     }
 
-    /// What a reader was given. `stable` is the last stable offset that was known when it asked.
+    /// Checks a reader's fetch response. `stable` is the last stable offset known when the request was sent.
     pub(super) fn moved_told(
         &mut self,
         partition: i32,
@@ -104,7 +106,7 @@ impl World {
                 ErrorCode::NotLeaderOrFollower
                 | ErrorCode::UnknownTopicOrPartition
                 | ErrorCode::KafkaStorageError => Ok(()),
-                // A leader that was taken over from may know less.
+                // A deposed leader may be behind.
                 ErrorCode::OffsetOutOfRange if !stale.is_empty() => Ok(()),
                 error => Err(format!("{TOPIC}-{partition}: {error:?}")),
             };
@@ -129,7 +131,8 @@ impl World {
             let known = self.movers.all.get(mover).and_then(|mover| mover.transactions.get(&number));
             let Some((partitions, fate)) = known else { return Err(format!("{moved:?} was never sent")) };
             if *fate == Fate::Aborted || sent_to != partition || !partitions.contains(&partition) {
-                return Err(format!("{TOPIC}-{partition}: {moved:?} was shown, it is {fate:?}"));
+                return Err(format!("{TOPIC}-{partition}: {moved:?} was visible to a consumer, and its transaction is \
+                     {fate:?}"));
             }
         }
         let of_producer = |wanted: usize| {
@@ -144,7 +147,7 @@ impl World {
         }
     }
 
-    /// Whether everything was read, at the end. What is found is checked.
+    /// Advances the final read, and checks the result once it is complete. Returns whether it is complete.
     pub(super) fn moved_is_checked(&mut self) -> Result<bool, String> {
         if !self.plan.transacts || self.movers.all.is_empty() {
             return Ok(true);
@@ -170,7 +173,7 @@ impl World {
         Ok(true)
     }
 
-    /// Everything is to be read once more, from the beginning.
+    /// Resets the readers to read everything again from the beginning.
     pub(super) fn read_moved_again(&mut self) {
         let found = std::mem::take(&mut self.readers.all).into_iter().map(|reader| reader.found);
         self.readers.before.get_or_insert(found.collect());
@@ -191,7 +194,7 @@ impl World {
         self.ask(target, vec![target.group], 13, Asked::MovedOffset(mover), FETCH_MS, request);
     }
 
-    /// The answer; none when it was lost.
+    /// Handles an OffsetFetch response. `reply` is `None` if the response was lost.
     pub(super) fn moved_offset_told(&mut self, mover: usize, reply: Option<Reply>) {
         self.readers.is_asking = false;
         let Some(Reply::Group(response)) = reply else { return };
@@ -236,14 +239,15 @@ impl World {
         }
         let found: Vec<Vec<Moved>> = self.readers.all.iter().map(|reader| reader.found.clone()).collect();
         if self.readers.before.as_ref().is_some_and(|before| *before != found) {
-            return Err(format!("{TOPIC}: after a power cut other records are committed"));
+            return Err(format!("{TOPIC}: the committed records differ after a power cut"));
         }
         self.report.counts.insert("committed transactions", committed);
         Ok(())
     }
 }
 
-/// The records of a fetch that a reader of committed ones passes on, and where it goes on.
+/// Returns the next fetch offset, and the records that a `read_committed` consumer delivers from a fetch
+/// response.
 fn committed(outcome: &FetchOutcome, from: i64) -> Result<(i64, Vec<Moved>), String> {
     let mut found = Vec::new();
     let mut next = from;

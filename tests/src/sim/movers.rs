@@ -1,9 +1,11 @@
-//! Transactional producers: each writes to some partitions of a topic of their own, commits a group's offset
-//! with that, and ends the transaction; what readers of committed records find is checked in `moved`.
+//! Transactional producers. Each writes to some partitions of a dedicated topic, commits a consumer group's
+//! offset in the same transaction, and ends the transaction. `moved` checks what `read_committed` consumers
+//! see.
 //!
-//! One question of a producer is under way at a time. One that was not answered is asked again; after an
-//! error that ends a producer the next one of its transactional id takes over, and the old one, a zombie, may
-//! still write. Every second producer is a client of version 2, whose partitions are added by their leaders.
+//! A producer has one request in flight at a time, and retries a request that got no response. After a fatal
+//! error, a new producer takes over the transactional ID, and the old one may still write as a zombie. Every
+//! second producer uses transaction version 2, in which partition leaders add the partitions to the
+//! transaction.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,36 +38,37 @@ use crate::topics::text;
 
 /// The topic that is written to.
 pub(super) const TOPIC: &str = "moved";
-/// Its partitions.
+/// Number of partitions of the topic.
 pub(super) const PARTITIONS: i32 = 3;
-/// How many producers there are.
+/// Number of producers.
 const MOVERS: usize = 3;
-/// Longer than a client is ever away.
+/// Transaction timeout, longer than any client stays inactive.
 const TIMEOUT_MS: i32 = 20_000;
 pub(super) const ASK_MS: u64 = 5_000;
 
-/// What becomes of a transaction.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// Its commit was never asked for: nothing of it may be seen.
+    /// No commit was requested, so none of its records may be visible.
     Aborted,
-    /// Its commit was asked for, and never answered: all of it, or nothing.
+    /// The commit request got no response, so either all or none of its records are visible.
     Unknown,
-    /// All of it.
+    /// All of its records must be visible.
     Committed,
 }
 
-/// What a producer does next.
+/// The next action of a producer.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A client of version 1 adds the partitions that it will write to, those of offsets among them.
+    /// Adds the partitions to write to, including the `__consumer_offsets` partition. Transaction version 1
+    /// only.
     Add(Vec<(String, i32)>),
     Write(&'static str, i32),
     CommitOffset,
     End(bool),
 }
 
-/// A question of a producer.
+/// A request from a transactional producer.
 #[derive(Clone, Debug)]
 pub enum MoverAsk {
     MakeTopic,
@@ -74,7 +77,7 @@ pub enum MoverAsk {
     ProducerId(usize),
     Coordinator(usize),
     Write(usize),
-    /// A write of an older incarnation.
+    /// A write from an older incarnation of a producer.
     ZombieWrites,
     CommitOffset(usize),
 }
@@ -86,30 +89,30 @@ pub(super) struct Mover {
     producer: Option<ProducerEpoch>,
     spare: Option<i64>,
     is_asking: bool,
-    /// The number of its transaction.
+    /// Sequential number of the current transaction.
     pub(super) number: u32,
-    /// The partitions that each transaction writes to, and its fate.
+    /// The partitions that each transaction writes to, and its outcome.
     pub(super) transactions: BTreeMap<u32, (Vec<i32>, Fate)>,
     steps: VecDeque<Step>,
-    /// The coordinator has added the partitions of the present transaction (version 1).
+    /// Whether the coordinator has added the partitions of the current transaction (version 1).
     has_begun: bool,
     /// The next sequence number of each partition.
     sequences: BTreeMap<(&'static str, i32), i32>,
 }
 
-/// All of them.
+/// All transactional producers.
 #[derive(Debug, Default)]
 pub(super) struct Movers {
     pub(super) all: Vec<Mover>,
     is_making: bool,
 }
 
-/// The value of a record: who wrote it, in which transaction, and for which partition.
+/// Returns a record value that encodes the producer, the transaction number and the partition.
 pub(super) fn value(mover: usize, number: u32, partition: i32) -> [u8; 8] {
     ((mover as u64) << 48 | u64::from(number) << 8 | partition as u64).to_be_bytes()
 }
 
-/// The parts of a [`value`].
+/// Decodes a [`value`] into its parts.
 pub(super) fn origin(value: u64) -> (usize, u32, i32) {
     ((value >> 48) as usize, (value >> 8) as u32, (value & 0xff) as i32)
 }
@@ -119,7 +122,7 @@ pub(super) fn id(mover: usize) -> String {
 }
 
 impl World {
-    /// One of the producers goes on.
+    /// Runs the next action of a random producer.
     pub(super) fn move_on(&mut self) {
         if !self.plan.transacts || !self.has_moving_topics() {
             return;
@@ -132,7 +135,7 @@ impl World {
         self.step_mover(mover);
     }
 
-    /// Has the topics made. False as long as they are not there.
+    /// Returns whether the required topics exist, and requests the creation of a missing one.
     fn has_moving_topics(&mut self) -> bool {
         let Some(snapshot) = self.some_snapshot() else { return false };
         let missing = [TOPIC, TRANSACTION_STATE, CONSUMER_OFFSETS]
@@ -165,7 +168,7 @@ impl World {
                 configs.extend([("cleanup.policy", "compact,delete"), ("min.cleanable.dirty.ratio", "0.01")]);
             }
         } else if self.plan.seed.is_multiple_of(2) {
-            // Every key is another one: only what was aborted is removed.
+            // All keys are distinct, so compaction removes only aborted records.
             configs.extend([("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")]);
         }
         let config = |(name, value): (&str, &str)| {
@@ -179,7 +182,7 @@ impl World {
         ControllerRequest::CreateTopics(CreateTopicsRequest::default().with_topics(vec![topic]))
     }
 
-    /// Whether every transaction has ended; those that have not go on.
+    /// Returns whether every transaction has ended, and advances those that have not.
     pub(super) fn movers_are_done(&mut self) -> bool {
         let mut are_done = true;
         for mover in 0..self.movers.all.len() {
@@ -237,7 +240,7 @@ impl World {
         self.ask_transaction(mover, question);
     }
 
-    /// The next transaction. In the end there is none.
+    /// Plans the next transaction. No transaction starts after the workload phase.
     fn plan_transaction(&mut self, mover: usize) {
         if self.phase != Phase::Work {
             return;
@@ -281,7 +284,7 @@ impl World {
         self.ask(target, vec![target.group], 12, asked, ASK_MS, request);
     }
 
-    /// The leader of a partition, as far as clients know.
+    /// Returns the leader of a partition according to the client's metadata.
     pub(super) fn partition_target(&mut self, topic: &str, partition: i32) -> Option<Target> {
         let snapshot = self.some_snapshot()?;
         let view = snapshot.topic(topic)?.partition(partition)?;
@@ -340,7 +343,7 @@ impl World {
         self.ask(target, vec![target.group], 12, asked, ASK_MS, request);
     }
 
-    /// Whether a producer's request took effect is not known: it asks again.
+    /// Handles a producer's request whose outcome is unknown. The producer will retry it.
     pub(super) fn mover_not_decided(&mut self, ask: &MoverAsk) {
         match ask {
             MoverAsk::MakeTopic => self.movers.is_making = false,
@@ -352,7 +355,7 @@ impl World {
         }
     }
 
-    /// An answer to a producer.
+    /// Checks a response to a producer.
     pub(super) fn mover_told(&mut self, ask: MoverAsk, reply: Reply) -> Result<(), String> {
         self.mover_not_decided(&ask);
         match (ask, reply) {
@@ -421,7 +424,7 @@ impl World {
         Ok(())
     }
 
-    /// An error: the request comes again, or the producer ends.
+    /// Handles an error response: the producer retries, aborts its transaction or is replaced.
     fn mover_refused(&mut self, mover: usize, error: ErrorCode) -> Result<(), String> {
         match error {
             ErrorCode::NotLeaderOrFollower
@@ -455,7 +458,7 @@ impl World {
         }
     }
 
-    /// The application behind a producer starts anew.
+    /// Simulates a restart of the application behind a random producer.
     pub(super) fn replace_some_mover(&mut self) {
         if self.movers.all.is_empty() {
             return;
@@ -466,15 +469,16 @@ impl World {
         }
     }
 
-    /// The next producer of the id takes over. The old one writes once more, which no reader may see.
+    /// Hands the transactional ID to a new producer. The old producer may write once more, and no consumer
+    /// may see that record.
     fn replace_mover(&mut self, mover: usize) {
         let this = &mut self.movers.all[mover];
         this.steps.clear();
         let Some(old) = this.producer.take() else { return };
         let sequences = std::mem::take(&mut this.sequences);
-        // A transaction whose commit is on its way may still take it in. A client of version 1 is told of its
-        // commit before the partitions are, and its epoch stays: what it writes before it has begun the next
-        // transaction is in that one.
+        // A transaction whose commit is in flight may still include the zombie's write. A version 1 client
+        // learns of its commit before the partitions do, and keeps its epoch. Anything it writes before
+        // beginning the next transaction therefore joins the committed one.
         let is_unknown = this.transactions.get(&this.number).is_some_and(|(_, fate)| *fate == Fate::Unknown);
         let may_commit = is_unknown || (this.version == 1 && !this.has_begun);
         if self.phase == Phase::Work && !may_commit && self.rng.random_bool(0.5) {

@@ -1,13 +1,13 @@
-//! The links between the nodes of a run, as `chronik_net::peer` makes them: one from each shard to each other
-//! node, one way.
+//! Simulated peer connections, modelled on `chronik_net::peer`: one unidirectional connection from each shard
+//! to each other node.
 //!
-//! A link loses nothing and changes no order while it holds. When it breaks, everything under way is lost,
-//! and the shard that it belongs to hears of it: at once when the other process ended, after some silence
-//! when the network is cut or the other one stands still. While a direction is cut, what is sent waits, and
-//! comes if the cut ends before the link does.
+//! A connection neither loses nor reorders messages while it is up. When it breaks, all messages in flight
+//! are lost and the owning shard is notified. The notification is immediate if the other process has exited,
+//! and follows a timeout if the network is partitioned or the other process is paused. While a direction is
+//! cut, sent messages are queued. They are delivered if the network heals before the connection breaks.
 //!
-//! In disorder mode, messages of Raft also come twice and out of turn: no link does that, and Raft must bear
-//! it all the same.
+//! In disorder mode, Raft messages are also duplicated and reordered. Real connections never do this, but
+//! Raft must tolerate it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,16 +18,16 @@ use rand::Rng;
 use super::setup::{node_id, node_number};
 use super::world::{Happening, World};
 
-/// Silence after which a link counts as broken.
+/// Duration of silence after which a peer connection counts as broken.
 const SILENCE_US: u64 = 600_000;
 
-/// How long after that it is noticed.
+/// Maximum additional delay until the broken connection is detected.
 const NOTICE_US: u64 = 150_000;
 
-/// A link tries to connect again at the latest after this long.
+/// Maximum backoff between connection attempts.
 const BACKOFF_US_MAX: u64 = 500_000;
 
-/// Names a link.
+/// Identifies a peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkId {
     from: usize,
@@ -37,27 +37,27 @@ pub struct LinkId {
 
 #[derive(Debug, Default)]
 struct Link {
-    /// Counts connections and breaks: what belongs to an older one is lost.
+    /// Counter of connects and disconnects. Messages and events from an older epoch are dropped.
     epoch: u64,
     up: bool,
-    /// Which run of the other node it is connected with.
+    /// Start count of the process at the other end.
     run: u64,
     fails: u32,
     refused_told: bool,
     newest_us: u64,
-    /// What waits for the end of a cut.
+    /// Messages queued until the network partition heals.
     held: VecDeque<PeerMessage>,
 }
 
-/// What happens in the network.
+/// A network event.
 pub enum NetEvent {
-    /// A message comes out of a link.
+    /// A message arrives over a peer connection.
     Arrive(LinkId, u64, PeerMessage),
-    /// A link tries to connect.
+    /// A connection attempt.
     Dial(LinkId, u64),
-    /// A link has been silent for long, perhaps.
+    /// A check whether a peer connection has been silent for too long.
     Silent(LinkId, u64),
-    /// A link breaks because the other process is gone.
+    /// A peer connection breaks because the other process has exited.
     Break(LinkId, u64),
 }
 
@@ -65,24 +65,24 @@ pub enum NetEvent {
 #[derive(Debug, Default)]
 pub struct Network {
     links: BTreeMap<LinkId, Link>,
-    /// Directions that are cut, and since when.
+    /// Directions that are cut, with the start time of each cut.
     cuts: BTreeMap<(usize, usize), u64>,
-    /// Since when which nodes stand still.
+    /// Paused nodes, with the start time of each pause.
     paused: BTreeMap<usize, u64>,
-    /// Nodes whose machine is off: nothing answers there, not even to refuse.
+    /// Nodes whose machine is powered off. They do not respond at all, not even to refuse a connection.
     off: BTreeMap<usize, ()>,
-    /// The longest way of a message, in microseconds.
+    /// Maximum message latency, in microseconds.
     pub delay_us_max: u64,
-    /// Messages of Raft may come twice and out of turn.
+    /// Whether Raft messages may be duplicated and reordered.
     pub disorder: bool,
-    /// Messages sent.
+    /// Number of messages sent.
     pub sent: u64,
-    /// Those of Raft among them.
+    /// Number of Raft messages among those sent.
     pub sent_by_raft: u64,
 }
 
 impl Network {
-    /// A quick network without links.
+    /// Creates a low-latency network without connections.
     #[must_use]
     pub fn new(disorder: bool) -> Self {
         Self { delay_us_max: 400, disorder, ..Self::default() }
@@ -92,13 +92,13 @@ impl Network {
         self.cuts.contains_key(&(from, to))
     }
 
-    /// Whether some way from or to a node is cut.
+    /// Whether any network path from or to a node is cut.
     #[must_use]
     pub fn is_cut_somewhere(&self, node: usize) -> bool {
         self.cuts.keys().any(|(from, to)| *from == node || *to == node)
     }
 
-    /// Since when nothing comes back to a link's end.
+    /// Returns the time since which a cut or a pause has silenced a peer connection.
     fn silent_since(&self, link: LinkId) -> Option<u64> {
         let LinkId { from, to, .. } = link;
         let cuts = [self.cuts.get(&(from, to)), self.cuts.get(&(to, from))];
@@ -106,7 +106,7 @@ impl Network {
         cuts.into_iter().chain(pauses).flatten().copied().min()
     }
 
-    /// Whether any direction is cut or any node stands still.
+    /// Whether any direction is cut or any node is paused.
     #[must_use]
     pub fn is_troubled(&self) -> bool {
         !self.cuts.is_empty() || !self.paused.is_empty()
@@ -118,7 +118,8 @@ impl Network {
 }
 
 impl World {
-    /// A node has started: its links connect, and those of others notice that it is another process.
+    /// Opens the peer connections of a node that has started, and breaks those that other nodes had to its
+    /// previous process.
     pub(super) fn links_start(&mut self, node: usize) {
         self.network.off.remove(&node);
         for shard in 0..self.nodes[node].hosts.len() {
@@ -133,7 +134,8 @@ impl World {
         self.break_links_to(node, 1..10_000);
     }
 
-    /// A node's process has ended; when its machine went with it, the others only notice the silence.
+    /// Breaks the peer connections of a node whose process has exited. If its machine went down too, the
+    /// other nodes find out only through a timeout.
     pub(super) fn links_end(&mut self, node: usize, machine_off: bool) {
         self.network.paused.remove(&node);
         for (id, link) in self.network.links.iter_mut().filter(|(id, _)| id.from == node) {
@@ -164,7 +166,7 @@ impl World {
         self.watch_silence(from, Some(to));
     }
 
-    /// Ends every cut: what waited in links that still hold comes now.
+    /// Heals all network partitions, and delivers the messages queued on connections that are still up.
     pub(super) fn heal(&mut self) {
         let cuts = std::mem::take(&mut self.network.cuts);
         let links: Vec<LinkId> = self.network.links.keys().copied().collect();
@@ -174,7 +176,7 @@ impl World {
         }
     }
 
-    /// A process stands still.
+    /// Pauses a process.
     pub(super) fn pause(&mut self, node: usize) {
         let now_us = self.now_us();
         self.nodes[node].paused = true;
@@ -182,7 +184,7 @@ impl World {
         self.watch_silence(node, None);
     }
 
-    /// A process goes on: everything that came meanwhile is in its sockets.
+    /// Resumes a process. Everything that arrived during the pause is waiting in its sockets.
     pub(super) fn resume(&mut self, node: usize) {
         let Some(since_us) = self.network.paused.remove(&node) else { return };
         let now_us = self.now_us();
@@ -204,7 +206,7 @@ impl World {
         }
     }
 
-    /// A shard sends something to another node.
+    /// Sends a message from a shard to another node.
     pub(super) fn send_peer(&mut self, from: usize, shard: usize, out: PeerOut) {
         let to = node_number(out.node);
         let id = LinkId { from, shard, to };
@@ -264,7 +266,8 @@ impl World {
                 }
             }
             NetEvent::Break(id, epoch) => {
-                // Whether the other process is gone or only the connection shows with the next try.
+                // The node may learn only at the next connection attempt whether the other process has exited
+                // or just the connection broke.
                 let refused = !self.network.off.contains_key(&id.to) && self.rng.random_bool(0.5);
                 self.break_link(id, epoch, refused && !self.nodes[id.to].is_up());
             }

@@ -1,9 +1,8 @@
-//! A node of a run: its shards, and around each what the pump, the WAL task and the helper threads are to the
-//! real one.
+//! A simulated node: its real shards, with stand-ins for each shard's pump, WAL task and helper threads.
 //!
-//! One thread, virtual time. What the real edge orders is ordered here: a mailbox is first in, first out for
-//! each sender; one WAL turn is in flight; helper threads take jobs in order and end them in any. All else is
-//! drawn from the seed.
+//! Everything runs on one thread in virtual time, with the same ordering guarantees as the real runtime: a
+//! mailbox is FIFO per sender, one WAL write is in flight at a time, and helper threads start jobs in order
+//! but finish them in any order. The seed determines all other ordering.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -32,61 +31,61 @@ use super::queue::Queue;
 use super::rights::Coming;
 use super::setup::{DATA, Planted, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number};
 
-/// The message of a node that cannot store the id of the cluster.
+/// Exit message of a node that cannot store the cluster ID.
 pub const NOTING: &str = "noting the cluster's id";
 
-/// The message of a node that has found its data directory to be an outdated copy.
+/// Exit message of a node that has detected that its data directory is an outdated copy.
 pub const OUTDATED: &str = "outdated data directory";
 
-/// Helper threads of a shard.
+/// Number of helper threads per shard.
 const HELPERS: usize = 2;
 
-/// A WAL turn that the disk did not take is tried again after this long, as by the pump.
+/// Delay before retrying a WAL write that the disk rejected, as in the pump.
 const TURN_RETRY_US: u64 = 50_000;
 
-/// A shard without work looks at its timers at the latest after this long, as the pump does.
+/// Maximum time before an idle shard checks its timers, as in the pump.
 const IDLE_WAIT_MS: u64 = 1_000;
 
-/// Mailbox senders from here on are links of other nodes.
+/// First mailbox sender ID that stands for a peer connection instead of a shard.
 const LINKS: usize = 1 << 16;
 
-/// What happens in the node.
+/// An event inside a node.
 pub enum Step {
     /// A message or completion reaches a shard's inbox.
     Arrive(usize, Event),
-    /// A shard takes in what has arrived and turns.
+    /// A shard handles the events in its inbox and runs one shard step.
     Turn(usize, u64),
-    /// The device carries out a WAL turn.
+    /// The device performs one WAL write.
     WriteTurn(usize, TurnWrite),
-    /// A helper thread carries out a job.
+    /// A helper thread runs a job.
     RunJob(usize, JobId, Job),
     /// A helper thread is free again.
     HelperFree(usize),
-    /// A request of a user comes out of its connection.
+    /// A user's request is read from its connection.
     Come(Coming),
 }
 
-/// What the node tells the outside.
+/// An output of a node to the rest of the simulation.
 pub enum Told {
-    /// An answer to a client.
+    /// A response to a client.
     Reply(u64, Reply),
-    /// A message of this shard for another node.
+    /// A message from this shard to another node.
     Peer(usize, PeerOut),
-    /// A request of a user is to be judged.
+    /// A user's request needs authorization.
     Came(Coming),
-    /// The process ends, for this reason.
+    /// The process exits for this reason.
     Died(String),
 }
 
-/// A shard with what surrounds it.
+/// A shard with its simulated runtime.
 pub struct Host {
     /// The shard itself.
     pub shard: Shard,
-    /// Bytes of entries that its start found in the WAL and could not know as committed: they are in memory,
-    /// whatever their number.
+    /// Bytes of entries that recovery found in the WAL and did not know to be committed. They stay in memory
+    /// regardless of the memory budget.
     opened_bytes: usize,
     inbox: VecDeque<Event>,
-    /// The turn that is planned: its time and number.
+    /// Time and number of the next scheduled shard step.
     planned: Option<(u64, u64)>,
     jobs: VecDeque<(JobId, Job)>,
     helpers_free: usize,
@@ -94,54 +93,54 @@ pub struct Host {
 
 /// The node, running or down.
 pub struct Node {
-    /// Its place among the nodes of the run.
+    /// Index of the node in the run.
     pub number: usize,
-    /// Its disk.
+    /// The node's disk.
     pub disk: SimDisk,
-    /// What is to happen in it.
+    /// The node's scheduled events.
     pub queue: Queue<Step>,
-    /// The process stands still: nothing happens in it, and time goes on.
+    /// Whether the process is paused. It handles no events while time advances.
     pub paused: bool,
-    /// When it last went on after that.
+    /// Time at which the process last resumed from a pause.
     pub resumed_us: u64,
-    /// How far its wall clock is off, in milliseconds.
+    /// Wall clock skew, in milliseconds.
     pub wall_off_ms: i64,
-    /// Its data directory's id.
+    /// ID of the data directory.
     pub directory: [u8; 16],
-    /// Counts its disks: a wiped one is another.
+    /// Number of times the disk has been replaced with an empty one.
     pub disks: u64,
-    /// The newest published metadata; what it was at the end while the node is down.
+    /// The latest published metadata. It is kept while the node is down.
     pub snapshot: Option<Arc<Snapshot>>,
-    /// How often it was started.
+    /// Number of times the node has been started.
     pub starts: u64,
-    /// Batches that went straight to their files.
+    /// Number of batches written directly to their partition files.
     pub placed: u64,
-    /// The longest delay of a device write or a job now, in microseconds.
+    /// Current maximum latency of a device write or a job, in microseconds.
     pub delay_us_max: u64,
-    /// No WAL write ends before this time.
+    /// No WAL write completes before this time.
     pub stalled_until_us: u64,
     caches: bool,
     wal: WalConfig,
     limits: ShardLimits,
     planted: Option<Planted>,
-    /// Its shards, while it runs.
+    /// The node's shards. Empty while the node is down.
     pub hosts: Vec<Host>,
-    /// Nodes that form the cluster.
+    /// Number of nodes that initially form the cluster.
     founders: usize,
-    /// Its clients are judged.
+    /// Whether the node authenticates and authorizes its clients.
     judges: bool,
     has_groups: bool,
     balances: bool,
-    /// What its process judges them by.
+    /// Authentication and authorization state of the running process.
     pub door: Option<Door>,
     identity: Option<Identity>,
-    /// When the newest message from one shard to another arrives: later ones come later.
+    /// Arrival time of the latest message per sender and receiving shard, which keeps messages in order.
     arrivals: BTreeMap<(usize, usize), u64>,
     turns: u64,
 }
 
 impl Node {
-    /// A node that has never been started, of a cluster that so many form.
+    /// Creates a node that has never been started.
     #[must_use]
     pub fn new(number: usize, disk: SimDisk, wal: WalConfig, limits: ShardLimits, plan: &RunPlan) -> Self {
         Self {
@@ -174,36 +173,37 @@ impl Node {
         }
     }
 
-    /// Whether it runs.
+    /// Whether the node is running.
     #[must_use]
     pub fn is_up(&self) -> bool {
         !self.hosts.is_empty()
     }
 
-    /// Its id.
+    /// Returns the node ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
         node_id(self.number)
     }
 
-    /// When something happens in it next.
+    /// Returns the time of the node's next event, unless the node is paused.
     #[must_use]
     pub fn next_us(&self) -> Option<u64> {
         self.queue.next_us().filter(|_| !self.paused)
     }
 
-    /// Both its clocks at a virtual time. Each machine counts from its own start.
+    /// Returns the node's monotonic and wall clocks at a virtual time. Each machine's monotonic clock has its
+    /// own origin.
     #[must_use]
     pub fn now(&self, now_us: u64) -> Now {
         let mono_ms = 1_000 + 7_777 * self.number as u64 + now_us / 1_000;
         Now { mono_ms, wall_ms: WALL_START_MS + self.wall_off_ms + (now_us / 1_000) as i64 }
     }
 
-    /// Starts the node with so many shards, by the functions that the server uses. Each call of the disk may
+    /// Starts the node with `shards` shards, using the same functions as the server. Any disk operation may
     /// fail.
     ///
     /// # Errors
-    /// Why it does not start.
+    /// Returns the reason why the node failed to start.
     pub fn start(&mut self, shards: u16, rng: &mut SmallRng) -> Result<(), String> {
         assert!(self.hosts.is_empty(), "one process at a time");
         self.starts += 1;
@@ -230,7 +230,7 @@ impl Node {
             let configs = [
                 ("log.write.caching", "true".to_owned()),
                 ("log.flush.interval.ms", WINDOW_MS.to_string()),
-                // Bursts of batches make the logs longer that a throttled replica has to copy.
+                // Raise the throttle, because bursts of batches give a throttled replica more data to copy.
                 ("leader.replication.throttled.rate", "1000000".to_owned()),
                 ("follower.replication.throttled.rate", "800000".to_owned()),
             ];
@@ -255,7 +255,7 @@ impl Node {
         Ok(())
     }
 
-    /// The process is gone, with all that was in memory.
+    /// Terminates the process and discards all its in-memory state.
     pub fn die(&mut self) {
         self.hosts.clear();
         self.door = None;
@@ -264,20 +264,19 @@ impl Node {
         self.paused = false;
     }
 
-    /// Sends a client's request to the shard that it is for. What comes on one connection stays in order.
+    /// Sends a client's request to its target shard. Requests on one connection stay in order.
     pub fn ask(&mut self, connection: u64, to: ShardId, id: u64, request: Request, rng: &mut SmallRng) {
         let origin = (connection % self.hosts.len() as u64) as usize;
         let call = Call { origin: ShardId(origin as u16), id };
         self.send(origin, usize::from(to.0), Event::Request { call, request }, rng);
     }
 
-    /// A request of a user reaches the node, which looks at it as soon as it does anything.
+    /// Queues a user's request for authorization as soon as the node runs.
     pub fn comes(&mut self, coming: Coming) {
         self.queue.after(0, Step::Come(coming));
     }
 
-    /// A message of another node comes out of the link with this number, and goes to the shards that it is
-    /// for.
+    /// Routes a message from another node, received on peer connection `link`, to its target shards.
     pub fn peer_says(&mut self, link: usize, from: NodeId, message: PeerMessage, rng: &mut SmallRng) {
         let shards = self.hosts.len() as u16;
         if shards == 0 {
@@ -320,14 +319,14 @@ impl Node {
         }
     }
 
-    /// A shard hears of a link of its own.
+    /// Notifies a shard of an event on one of its own peer connections.
     pub fn link_says(&mut self, shard: usize, link: usize, event: Event, rng: &mut SmallRng) {
         if shard < self.hosts.len() {
             self.send(LINKS + link, shard, event, rng);
         }
     }
 
-    /// Carries out one step.
+    /// Runs one step.
     pub fn step(&mut self, step: Step, rng: &mut SmallRng, told: &mut Vec<Told>) {
         match step {
             Step::Arrive(shard, event) => {
@@ -367,7 +366,7 @@ impl Node {
         }
     }
 
-    /// Tells every shard to stop cleanly.
+    /// Requests a clean shutdown of every shard.
     pub fn stop(&mut self, rng: &mut SmallRng) {
         for shard in 0..self.hosts.len() {
             self.send(shard, shard, Event::Stop, rng);
@@ -380,8 +379,8 @@ impl Node {
         self.is_up() && self.hosts.iter().all(|host| host.shard.has_stopped())
     }
 
-    /// Bytes of entries in the memory of the shard that has most, without what its start found beyond the
-    /// bound.
+    /// Returns the largest number of entry bytes that any shard holds in memory, excluding what recovery
+    /// loaded beyond the limit.
     #[must_use]
     pub fn tail_bytes(&self) -> usize {
         let bound = usize::try_from(self.limits.tail_bytes_max).unwrap_or(usize::MAX);
@@ -393,7 +392,7 @@ impl Node {
     }
 
     fn delay(&self, rng: &mut SmallRng) -> u64 {
-        // Mostly quick, now and then as slow as may be.
+        // Usually fast, but occasionally up to the maximum delay.
         let slow = rng.random_bool(0.05);
         rng.random_range(20..=if slow { self.delay_us_max } else { 20 + self.delay_us_max / 10 })
     }
@@ -466,7 +465,8 @@ impl Node {
         }
     }
 
-    /// As the pump does: every shard can read the snapshot at once, and acts on it when it gets the message.
+    /// Publishes a metadata snapshot as the pump does: every shard can read it immediately, and acts on it
+    /// when the cross-shard message arrives.
     fn publish(
         &mut self,
         shard: usize,
@@ -488,7 +488,7 @@ impl Node {
         }
     }
 
-    /// Puts an event into another shard's mailbox. What one shard sends another stays in order.
+    /// Puts an event into a shard's mailbox. Events from one sender to one shard stay in order.
     fn send(&mut self, from: usize, to: usize, event: Event, rng: &mut SmallRng) {
         let at_us = self.queue.now_us() + rng.random_range(1..200);
         let newest = self.arrivals.entry((from, to)).or_insert(0);
@@ -526,7 +526,7 @@ impl Node {
                 self.queue.after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnRefused));
                 self.queue.after(TURN_RETRY_US, Step::WriteTurn(shard, turn));
             }
-            // What the planted bug takes for written.
+            // The planted bug treats the rejected write as durable.
             Err(error) if error.is_passing() => self.turn_durable(shard, turn.turn, rng),
             Err(error) if self.planted != Some(Planted::WriteErrorIgnored) => {
                 told.push(Told::Died(error.to_string()));
@@ -541,7 +541,7 @@ impl Node {
     }
 }
 
-/// The last sector of the turn does not get there: [`Planted::TurnCutShort`].
+/// Performs a WAL write without its last sector, for [`Planted::TurnCutShort`].
 fn write_short(disk: &SimDisk, turn: &TurnWrite) -> Result<(), WalError> {
     use chronik_wal::disk::Disk;
     let bytes = turn.encode();
@@ -556,7 +556,8 @@ fn registration(identity: &Identity, start: u64) -> Broker {
     let listener = endpoint(node_number(identity.node));
     Broker {
         directory: Uuid::from_bytes(identity.directory),
-        // Far from each other, as random ones are: requests are numbered from there on.
+        // Space incarnations far apart, as random ones would be, because request IDs are counted up from this
+        // value.
         incarnation: Uuid::from_u128(u128::from(start) << 40),
         rack: None,
         listeners: BTreeMap::from([("PLAINTEXT".to_owned(), listener)]),

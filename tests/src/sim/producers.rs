@@ -1,7 +1,8 @@
 //! Checks each replica's producer and transaction state against the full committed history of its partition.
 //!
-//! Owned by `watch`. The expected state is computed here, without the broker's code, from every batch that was
-//! ever committed, deleted and compacted ones included. All replicas are compared with it, and so with each other.
+//! Owned by `watch`. The expected state is computed here, without the broker's code, from every batch that
+//! was ever committed, including deleted and compacted ones. All replicas are compared with that state, and
+//! thus with each other.
 
 use std::collections::BTreeMap;
 
@@ -18,48 +19,49 @@ use chronik_wal::types::{KafkaOffset, RaftIndex};
 struct Written {
     info: BatchInfo,
     marker: Option<Marker>,
-    /// The value of its first record, if it is in a transaction and has eight bytes.
+    /// Value of the first record, if the batch is transactional and the value is eight bytes long.
     value: Option<u64>,
 }
 
-/// The committed entries of one partition, by Raft index; none for an entry without a producer id.
+/// The committed entries of one partition, by Raft index. An entry without a producer ID is `None`.
 #[derive(Debug, Default)]
 pub(super) struct ProducerHistory(BTreeMap<u64, Option<Written>>);
 
-/// What the history says of one producer.
+/// The state of one producer according to the history.
 #[derive(Debug, Default)]
 struct Producer {
     epoch: i16,
-    /// The batches of its epoch that have sequence numbers.
+    /// The batches of the current epoch that have sequence numbers.
     batches: Vec<BatchInfo>,
-    /// The batches of its open transaction.
+    /// The batches of the open transaction.
     open: Vec<Written>,
 }
 
-/// The state after a part of the history.
+/// The expected state after a prefix of the history.
 #[derive(Debug, Default)]
 pub(super) struct Expected {
     producers: BTreeMap<i64, Producer>,
     aborted: Vec<AbortedTransaction>,
-    /// The offsets of all abort markers, also of transactions without a batch in this partition.
+    /// The offsets of all abort markers, including those of transactions without a batch in this partition.
     abort_markers: Vec<KafkaOffset>,
-    /// The next marker of each producer after that part, if the history has one: its offset, and whether it commits.
+    /// Each producer's first marker after the prefix, if the history has one: its offset, and whether it
+    /// commits.
     next_markers: BTreeMap<i64, (KafkaOffset, bool)>,
     /// The value of each record of an ended transaction, and whether its marker commits it.
     pub(super) ended: Vec<(u64, bool)>,
 }
 
 impl ProducerHistory {
-    /// Records a committed entry. The first version counts: later ones may be compacted.
+    /// Records a committed entry. The first copy seen is kept, because later copies may be compacted.
     pub(super) fn add(&mut self, entry: &LogEntry) {
         self.0.entry(entry.index.0).or_insert_with(|| written(entry));
     }
 
-    /// The state after the entry at `applied`; none if an entry up to there was never seen.
+    /// Returns the state after the entry at `applied`, or `None` if an entry up to that index was never seen.
     pub(super) fn expected(&self, applied: RaftIndex) -> Option<Expected> {
         let entries = self.0.range(..=applied.0);
         let first = *self.0.first_key_value()?.0;
-        // A group's log begins with a Raft snapshot of its configuration.
+        // A Raft log begins with a Raft snapshot of the group's configuration.
         if first > 2 || entries.clone().count() as u64 != (applied.0 + 1).saturating_sub(first) {
             return None;
         }
@@ -113,10 +115,11 @@ impl Expected {
         }
     }
 
-    /// Compares the open and aborted transactions, which must be right at every offset of a catch-up too.
+    /// Compares the open and aborted transactions. They must also be correct at every offset while a replica
+    /// catches up.
     pub(super) fn check_transactions(&self, partition: &Partition) -> Result<(), String> {
-        // A replica that is behind may have got its state from a later offset. It need not hold consumers back at a
-        // transaction that is known to commit, or that is deleted with its marker.
+        // A lagging replica may have received its state from a later offset. It need not block consumers at a
+        // transaction that is known to commit, or that has been deleted together with its marker.
         let matters = |(id, _): &(i64, KafkaOffset)| {
             self.next_markers
                 .get(id)
@@ -134,9 +137,9 @@ impl Expected {
         let mut expected = self.aborted.clone();
         expected.retain(|aborted| aborted.last_offset >= partition.log_start);
         expected.sort_unstable_by_key(|aborted| aborted.first_offset);
-        // Compaction removes aborted records, and with them the need to list them. It removes markers too, after which
-        // a replay may take earlier transactions for the beginning of an aborted one. `check_listed` checks what
-        // consumers make of that.
+        // Compaction removes aborted records, which then need not be listed. It also removes markers, after
+        // which a replay may mistake earlier transactions for the beginning of an aborted one. `check_listed`
+        // checks the effect on consumers.
         let is_known = |found: &AbortedTransaction| self.abort_markers.contains(&found.last_offset);
         match found == expected || (partition.is_compacted() && found.iter().all(is_known)) {
             true => Ok(()),

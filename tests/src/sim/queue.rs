@@ -1,11 +1,10 @@
-//! What is to happen, in the order of virtual time. Pure.
+//! An event queue ordered by virtual time. Pure.
 //!
-//! Two things at one time happen in the order in which they were put, so that a run is determined by its seed
-//! alone.
+//! Events with the same time are returned in insertion order, so that the seed alone determines a run.
 
 use std::collections::BTreeMap;
 
-/// Things to come.
+/// Scheduled events and the virtual clock.
 #[derive(Debug)]
 pub struct Queue<T> {
     entries: BTreeMap<(u64, u64), T>,
@@ -14,19 +13,19 @@ pub struct Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// An empty queue at time 0.
+    /// Creates an empty queue at time 0.
     #[must_use]
     pub fn new() -> Self {
         Self { entries: BTreeMap::new(), now_us: 0, puts: 0 }
     }
 
-    /// The time, in microseconds since the start of the run.
+    /// Returns the current time, in microseconds since the start of the run.
     #[must_use]
     pub fn now_us(&self) -> u64 {
         self.now_us
     }
 
-    /// Puts something at a time; the past counts as now. Returns the time.
+    /// Schedules an event at `time_us`, or now if that is in the past. Returns the scheduled time.
     pub fn at(&mut self, time_us: u64, what: T) -> u64 {
         self.puts += 1;
         let time_us = time_us.max(self.now_us);
@@ -34,30 +33,31 @@ impl<T> Queue<T> {
         time_us
     }
 
-    /// Puts something so many microseconds from now.
+    /// Schedules an event `delay_us` microseconds from now.
     pub fn after(&mut self, delay_us: u64, what: T) -> u64 {
         self.at(self.now_us + delay_us, what)
     }
 
-    /// The next thing, if any; the clock moves to its time, unless that is past already.
+    /// Removes and returns the next event, if any. Advances the clock to the event's time, unless that is in
+    /// the past.
     pub fn pop(&mut self) -> Option<T> {
         let ((time_us, _), what) = self.entries.pop_first()?;
         self.now_us = self.now_us.max(time_us);
         Some(what)
     }
 
-    /// When the next thing is due.
+    /// Returns the time of the next event.
     #[must_use]
     pub fn next_us(&self) -> Option<u64> {
         self.entries.keys().next().map(|(time_us, _)| *time_us)
     }
 
-    /// Moves the clock, which never goes back.
+    /// Advances the clock. It never moves backwards.
     pub fn set_now(&mut self, now_us: u64) {
         self.now_us = self.now_us.max(now_us);
     }
 
-    /// Forgets everything.
+    /// Removes all events.
     pub fn clear(&mut self) {
         self.entries.clear();
     }

@@ -1,5 +1,5 @@
-//! The records of a run: each has a number of its own, and everything about it follows from that number, so
-//! that any record read anywhere can be told from any other, and a single wrong byte shows.
+//! The records of a run. Each has a unique number that determines its contents, so any record that is read
+//! can be identified, and a single wrong byte is detected.
 
 use bytes::BytesMut;
 use chronik_wal::batch::{self, BatchError, BatchInfo};
@@ -7,44 +7,45 @@ use chronik_wal::compress::{Compression, CompressionLevels, DecompressCaps};
 use chronik_wal::records::{BatchBuilder, Records};
 use uuid::Uuid;
 
-/// The topic and partition that a record is for.
+/// A topic ID and a partition index.
 pub type Place = (Uuid, i32);
 
 /// A record as it was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// Its offset.
+    /// Offset of the record.
     pub offset: i64,
-    /// Its number.
+    /// Unique number of the record.
     pub record: u64,
-    /// Its timestamp.
+    /// Timestamp of the record.
     pub timestamp: i64,
-    /// The leader epoch that it was appended in; none until a client has read it.
+    /// Leader epoch in which the record was appended. `None` until a client has read the record.
     pub epoch: Option<i32>,
-    /// Bytes of the batch that it is the first record of; 0 for the others.
+    /// Size of the batch in bytes if this is its first record, otherwise 0.
     pub batch_bytes: u64,
 }
 
 /// A batch to be sent.
 #[derive(Clone, Debug)]
 pub struct Sent {
-    /// Numbers of its records: `first` and those after it.
+    /// Number of the first record. The others follow consecutively.
     pub first: u64,
-    /// How many.
+    /// Number of records.
     pub count: u64,
-    /// Where it goes.
+    /// Destination partition.
     pub place: Place,
-    /// The timestamp of its first record; each has one more than the one before.
+    /// Timestamp of the first record. It increases by one per record.
     pub timestamp: i64,
-    /// Producer id, epoch and first sequence; none for one that is not idempotent.
+    /// Producer ID and first sequence number, or `None` for a non-idempotent producer. The producer epoch is
+    /// always 0.
     pub producer: Option<(i64, i32)>,
-    /// How it is compressed.
+    /// Compression codec.
     pub codec: Compression,
-    /// The topic is compacted.
+    /// Whether the topic is compacted.
     pub compacted: bool,
 }
 
-/// Keys that the records of a compacted partition have.
+/// Number of distinct keys in a compacted partition.
 const KEYS: u64 = 60;
 
 /// The key of a record in a compacted topic.
@@ -53,14 +54,14 @@ pub fn key_of(record: u64) -> u8 {
     (record % KEYS) as u8
 }
 
-/// Whether it deletes its key: so two of three times that a key is used, for some to stay deleted.
+/// Whether a record is a tombstone. Two out of three records for a key are, so that some keys stay deleted.
 #[must_use]
 pub fn is_tombstone(record: u64) -> bool {
     !(record / KEYS).is_multiple_of(3)
 }
 
 impl Sent {
-    /// The batch as bytes.
+    /// Encodes the batch.
     #[must_use]
     pub fn encode(&self) -> BytesMut {
         let mut builder = BatchBuilder::new();
@@ -82,7 +83,8 @@ impl Sent {
         }
         let mut made = builder.build().expect("a small batch");
         if self.codec != Compression::None && self.first.is_multiple_of(3) {
-            // As some clients do it: searches by time must find the records all the same.
+            // Some clients leave the maximum timestamp unset. Lookups by timestamp must still find the
+            // records.
             let info = batch::peek(&made).expect("a header");
             batch::store_max_timestamp(&mut made, &BatchInfo { max_timestamp: batch::NO_TIMESTAMP, ..info });
         }
@@ -90,7 +92,7 @@ impl Sent {
     }
 }
 
-/// What the record of this number holds.
+/// Returns the value of the record with this number.
 fn value(number: u64, place: Place) -> Vec<u8> {
     let mut bytes = Vec::new();
     bytes.extend_from_slice(place.0.as_bytes());
@@ -106,17 +108,18 @@ fn value(number: u64, place: Place) -> Vec<u8> {
     bytes
 }
 
-/// The offset after these batches.
+/// Returns the offset that follows these batches.
 #[must_use]
 pub fn end_of(pieces: &[bytes::Bytes]) -> Option<i64> {
     let batches = pieces.iter().flat_map(|piece| batch::batches(piece)).flatten();
     batches.last().map(|(info, _)| info.next_offset().0)
 }
 
-/// A consumer gets a batch without records only alone, at the end of the log.
+/// Checks that a batch without records is the only batch of its response. A consumer gets one only at the end
+/// of the partition log.
 ///
 /// # Errors
-/// When there is one beside other batches.
+/// Fails if an empty batch comes with other batches.
 pub fn check_no_empty_batch(pieces: &[bytes::Bytes]) -> Result<(), String> {
     let batches = pieces.iter().flat_map(|piece| batch::batches(piece)).flatten();
     let counts: Vec<_> = batches.map(|(info, _)| info.record_count).collect();
@@ -126,20 +129,21 @@ pub fn check_no_empty_batch(pieces: &[bytes::Bytes]) -> Result<(), String> {
     }
 }
 
-/// The records in what a fetch gave, which must be whole batches in order. Only a compacted topic may have gaps.
+/// Decodes the records of a fetch response, which must consist of whole batches in order. Only a compacted
+/// topic may have gaps.
 ///
 /// # Errors
-/// What is wrong with them.
+/// Describes the first invalid batch or record.
 pub fn read(pieces: &[bytes::Bytes], place: Place, is_compacted: bool) -> Result<Vec<Seen>, String> {
     let mut seen = Vec::new();
     let mut next = None;
     for piece in pieces {
         for item in batch::batches(piece) {
-            let (info, bytes) = item.map_err(|error| format!("a batch that was fetched: {error}"))?;
+            let (info, bytes) = item.map_err(|error| format!("invalid batch in a fetch response: {error}"))?;
             if next
                 .is_some_and(|next| next > info.base_offset.0 || (next < info.base_offset.0 && !is_compacted))
             {
-                return Err(format!("a batch at {} where {next:?} comes next", info.base_offset));
+                return Err(format!("a batch starts at {}, expected {next:?}", info.base_offset));
             }
             next = Some(info.next_offset().0);
             batch::check_crc(bytes).map_err(|error| format!("batch {}: {error}", info.base_offset))?;

@@ -1,9 +1,9 @@
-//! The users of a run and their rights: administrators give and take them through any node, and whatever
-//! clients write or read is judged at the node that they ask (core/docs/safety.md, rule 30).
+//! Users and their permissions. Administrators grant and revoke permissions through any node, and each
+//! produce or fetch is authorized by the node that receives it (core/docs/safety.md, rule 30).
 //!
-//! Each password and each binding is a fact of its own, which has one change under way at most. What a change
-//! has led to is known when it is acknowledged; a node may lag behind that for [`RIGHTS_HOLD_MS`], and no
-//! longer.
+//! Each password and each ACL binding is tracked as a separate [`Fact`], with at most one change in flight.
+//! The result of a change is known once it is acknowledged. A node may lag behind it for at most
+//! [`RIGHTS_HOLD_MS`].
 
 use std::collections::BTreeMap;
 
@@ -25,24 +25,26 @@ use super::faults::ASKED_US_MAX;
 use super::world::{Happening, Phase, World};
 use crate::topics::text;
 
-/// Those who need rights.
+/// The users that need ACLs.
 const USERS: [&str; 3] = ["ann", "bob", "cay"];
 
-/// What clients do to topics.
+/// The operations that clients perform on topics.
 const OPERATIONS: [Operation; 2] = [Operation::Read, Operation::Write];
 
-/// How long a node may go on by what it knows. (Nodes count whole milliseconds.)
+/// Maximum time for which a node may authorize clients with stale metadata. It includes an extra millisecond
+/// because nodes count whole milliseconds.
 const HOLD_US: u64 = (RIGHTS_HOLD_MS + 1) * 1_000;
 
-/// Without faults every node has published a change so long after it was acknowledged.
+/// Time after an acknowledgement within which every node must have published the change, in the absence of
+/// faults.
 const PUBLISHED_US: u64 = 1_000_000;
 
-/// Something that is so or not.
+/// A security setting whose value is tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fact {
-    /// Which password a user has; 0 for none.
+    /// The number of a user's current password, or 0 for none.
     Password(&'static str),
-    /// Whether (1) or not (0) there is such a binding for all topics.
+    /// Whether this ACL binding for all topics exists (1) or not (0).
     Binding(&'static str, Operation, Permission),
 }
 
@@ -51,7 +53,7 @@ pub enum Fact {
 struct Change {
     to: u32,
     asked_us: u64,
-    /// When it was acknowledged; none while it may or may not happen.
+    /// Time of the acknowledgement. `None` while the outcome is unknown.
     acknowledged_us: Option<u64>,
 }
 
@@ -59,12 +61,12 @@ struct Change {
 #[derive(Debug, Default)]
 struct History {
     changes: Vec<Change>,
-    /// No other change is asked for before this.
+    /// No other change is requested before this time.
     busy_until_us: u64,
 }
 
 impl History {
-    /// What a node may take for true that knows every change acknowledged by `from_us`.
+    /// Returns the values that a node may have if it knows every change acknowledged by `from_us`.
     fn possible(&self, from_us: u64) -> Vec<u32> {
         let mut values = vec![0];
         for change in &self.changes {
@@ -76,19 +78,19 @@ impl History {
         values
     }
 
-    /// What it was changed to last.
+    /// Returns the value of the latest change.
     fn newest(&self) -> u32 {
         self.changes.last().map_or(0, |change| change.to)
     }
 }
 
-/// What is known of the users and their rights.
+/// The known state of the users and their permissions.
 #[derive(Debug, Default)]
 pub struct Rights {
     facts: BTreeMap<Fact, History>,
-    /// All passwords that a user ever had.
+    /// Every password that each user has had.
     passwords: BTreeMap<&'static str, Vec<Credential>>,
-    /// When a change was last acknowledged.
+    /// Time of the last response to a change.
     told_us: u64,
 }
 
@@ -98,7 +100,7 @@ impl Rights {
     }
 }
 
-/// A request of a user that is on its way to a node.
+/// A user's request in transit to a node.
 pub struct Coming {
     id: u64,
     connection: u64,
@@ -109,7 +111,7 @@ pub struct Coming {
 }
 
 impl World {
-    /// An administrator gives a right, or takes one.
+    /// Grants or revokes a random permission, or changes a password.
     pub(super) fn change_rights(&mut self) {
         let user = USERS[self.rng.random_range(0..USERS.len())];
         let operation = OPERATIONS[self.rng.random_range(0..OPERATIONS.len())];
@@ -125,8 +127,8 @@ impl World {
             Fact::Binding(_, _, Permission::Deny) => newest == 1,
             _ => newest == 0,
         };
-        // Most users can do something; and what was taken stays away for a while, or no node would be found that
-        // goes on by it.
+        // Most users should have some access. A revoked permission stays revoked for a while, because
+        // otherwise a node that still honors it would never be detected.
         let chance = match opens {
             true if history.changes.is_empty() => 1.0,
             true => 0.3,
@@ -149,7 +151,7 @@ impl World {
         self.ask(target, Vec::new(), 2, Asked::Rights(fact), u64::from(TIMEOUT_MS), request);
     }
 
-    /// A user gets another password, or goes.
+    /// Returns a request that changes or deletes a user's password, with the new password number.
     fn password_change(&mut self, user: &'static str, newest: u32) -> (u32, ControllerRequest) {
         let passwords = self.rights.passwords.entry(user).or_default();
         let goes = newest > 0 && self.rng.random_bool(0.5);
@@ -166,13 +168,13 @@ impl World {
         (to, ControllerRequest::AlterPasswords(vec![PasswordChange { key, credential }]))
     }
 
-    /// A change was answered.
+    /// Checks the response to a change.
     pub(super) fn rights_told(&mut self, fact: Fact, reply: &ControllerReply) -> Result<(), String> {
         let code = match reply {
             ControllerReply::CreateAcls(reply) => reply.results[0].error_code,
             ControllerReply::DeleteAcls(reply) => reply.filter_results[0].error_code,
             ControllerReply::AlterPasswords(results) => results[0].code,
-            // Nothing has come of it.
+            // The request had no effect.
             ControllerReply::NotController => 35,
             ControllerReply::Refused(..) => 7,
             reply => return Err(format!("{fact:?} was answered with {reply:?}")),
@@ -181,7 +183,7 @@ impl World {
         self.rights.told_us = now_us;
         let Some(history) = self.rights.facts.get_mut(&fact) else { return Ok(()) };
         match code {
-            // RESOURCE_NOT_FOUND: an earlier try, of which nothing was heard, has removed the password.
+            // RESOURCE_NOT_FOUND: an earlier attempt that got no response has already removed the password.
             0 | 91 => {
                 history.busy_until_us = 0;
                 if let Some(newest) = history.changes.last_mut() {
@@ -189,7 +191,7 @@ impl World {
                 }
                 self.count("rights settled");
             }
-            // UNSUPPORTED_VERSION: not every node has been seen, so there are no rights yet.
+            // UNSUPPORTED_VERSION: passwords and ACLs are unavailable until every node has been seen.
             35 => {
                 history.busy_until_us = 0;
                 history.changes.pop();
@@ -201,15 +203,16 @@ impl World {
         Ok(())
     }
 
-    /// The outcome of a change is not known: another one is begun when this one cannot happen any more.
+    /// Handles a change with an unknown outcome. The next change waits until this one can no longer take
+    /// effect.
     pub(super) fn rights_not_decided(&mut self, fact: Fact) {
         if let Some(history) = self.rights.facts.get_mut(&fact) {
             history.busy_until_us = history.changes.last().map_or(0, |change| change.asked_us + ASKED_US_MAX);
         }
     }
 
-    /// Sends a request in the name of some user, if its kind needs a right: it is judged where it arrives.
-    /// Gives back what needs none.
+    /// Sends a request that needs a permission as a random user, to be authorized by the receiving node.
+    /// Returns any other request unsent.
     pub(super) fn ask_as_user(
         &mut self,
         node: usize,
@@ -226,14 +229,14 @@ impl World {
         if !self.plan.rights || self.phase != Phase::Work {
             return Some(request);
         }
-        // So that the run gets on.
+        // Send most requests as the super user, so that the run makes progress.
         let is_super = self.rng.random_bool(0.6);
         let user = if is_super { SUPER_USER } else { USERS[self.rng.random_range(0..USERS.len())] };
         self.nodes[node].comes(Coming { id, connection, to, request, user, operation });
         None
     }
 
-    /// A request has come to a node, which judges it.
+    /// Authorizes a request that has arrived at a node, and then forwards or rejects it.
     pub(super) fn request_came(&mut self, node: usize, coming: Coming) -> Result<(), String> {
         let Coming { id, connection, to, request, user, operation } = coming;
         let verdict = self.judge(node, user, operation)?;
@@ -248,8 +251,8 @@ impl World {
         Ok(())
     }
 
-    /// Some user looks whether some node lets it do something. That costs less than a request, and whoever has
-    /// lost a right tries often.
+    /// Checks whether a random node authorizes a random user. This is cheaper than a full request, so revoked
+    /// permissions are tested often.
     pub(super) fn knock(&mut self) -> Result<(), String> {
         if !self.plan.rights || self.phase != Phase::Work {
             return Ok(());
@@ -263,13 +266,13 @@ impl World {
         Ok(())
     }
 
-    /// What a node says to a user, checked against what is known.
+    /// Returns a node's authorization decision for a user, after checking it against the known permissions.
     fn judge(&mut self, node: usize, user: &'static str, operation: Operation) -> Result<Verdict, String> {
         let now = self.nodes[node].now(self.now_us());
         let passwords = self.rights.passwords.get(user).map_or(&[][..], Vec::as_slice);
         let host = &mut self.nodes[node];
         let Some((door, snapshot)) = host.door.as_mut().zip(host.snapshot.as_ref()) else {
-            return Err(format!("node {node} is asked and does not run"));
+            return Err(format!("node {node} got a request but is not running"));
         };
         let verdict = door.judge(user, passwords, operation, "any", &snapshot.security, now);
         self.count(match verdict {
@@ -304,7 +307,7 @@ impl World {
                 may_be(Fact::Password(user), password) && may_be(allow, 1) && may_be(deny, 0)
             }
             Verdict::Refused => may_be(allow, 0) || may_be(deny, 1),
-            // Who is not known may be refused by a node that knows nothing yet.
+            // A node that has no fresh metadata yet may report an existing user as unknown.
             Verdict::Unknown => may_be(Fact::Password(user), 0) || !self.is_recent(node),
             Verdict::LogsIn => true,
             Verdict::Outdated => !self.must_be_recent(node),
@@ -316,16 +319,17 @@ impl World {
             .into_iter()
             .map(|fact| (fact, self.rights.facts.get(&fact).map(|history| &history.changes)))
             .collect();
-        Err(format!("node {node} has {verdict:?} for {user}, who wants to {operation}: {known:?}"))
+        Err(format!("node {node} decided {verdict:?} for {user} and operation {operation}: {known:?}"))
     }
 
-    /// Whether a node trusts what it knows of its clients.
+    /// Whether a node's metadata is fresh enough to authorize clients.
     fn is_recent(&self, node: usize) -> bool {
         let now = self.nodes[node].now(self.now_us());
         self.nodes[node].door.as_ref().is_some_and(|door| door.is_recent(now))
     }
 
-    /// Once nothing goes wrong any more, every node knows the rights of all. False while one does not yet.
+    /// Checks that every node has every user's current permissions after the faults have ended. Returns false
+    /// while a node may still be catching up.
     pub(super) fn rights_are_known(&mut self) -> Result<bool, String> {
         if !self.plan.rights {
             return Ok(true);
@@ -337,13 +341,13 @@ impl World {
             if !self.is_recent(node) {
                 let must_be = self.must_be_recent(node);
                 return if must_be {
-                    Err(format!("node {node} does not hear of changes"))
+                    Err(format!("node {node} has stale metadata although it has been healthy"))
                 } else {
                     Ok(false)
                 };
             }
         }
-        // What was acknowledged must be known by now, however short a time ago that was.
+        // Every acknowledged change must be visible by now, however recent it is.
         for history in self.rights.facts.values_mut() {
             history
                 .changes

@@ -1,12 +1,12 @@
-//! Segment files as an outside tool reads them (core/docs/safety.md, rule 34), and the counts of reused files and
-//! of reads ahead. Part of the [`World`].
+//! Checks segment files as an external tool would read them (core/docs/safety.md, rule 34), and collects the
+//! counts of reused files and read-ahead bytes. Part of the [`World`].
 
 use chronik_wal::batch::LENGTH_PREFIX_BYTES;
 
 use super::world::World;
 
 impl World {
-    /// Called once for each process, at its end. Checks that only zeros follow the batches of each `.log` file.
+    /// Checks that only zeros follow the batches in each `.log` file. Called once per process, when it exits.
     pub(super) fn check_segments(&mut self, node: usize) -> Result<(), String> {
         let node = &self.nodes[node];
         for metrics in node.hosts.iter().map(|host| host.shard.metrics()) {
@@ -18,7 +18,7 @@ impl World {
                 *self.report.counts.entry(name).or_default() += counter.get();
             }
         }
-        // With more nodes, the blocks of a batch that a new leader has replaced may follow.
+        // In a cluster, the batches may be followed by the blocks of a batch that a new leader has replaced.
         if !self.plan.pools || self.plan.nodes > 1 || !node.is_up() {
             return Ok(());
         }

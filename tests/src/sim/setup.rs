@@ -1,5 +1,5 @@
-//! How a run is set up: sizes so small that rolling, recycling, retention and compaction happen within
-//! seconds of virtual time, the planted bugs, and the faults that may strike.
+//! The configuration of a run: the planted bugs, the permitted faults, and sizes small enough that segment
+//! rolling, recycling, retention and compaction happen within seconds of virtual time.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,13 +24,13 @@ use super::incidents::Incident;
 /// The data directory on the simulated disk.
 pub const DATA: &str = "/data";
 
-/// The node in this place.
+/// Returns the ID of the node with this index.
 #[must_use]
 pub fn node_id(number: usize) -> NodeId {
     NodeId(number as i32 + 1)
 }
 
-/// The place of a node.
+/// Returns the index of the node with this ID.
 #[must_use]
 pub fn node_number(node: NodeId) -> usize {
     node.0 as usize - 1
@@ -39,75 +39,77 @@ pub fn node_number(node: NodeId) -> usize {
 /// Unix time at the start of a run.
 pub const WALL_START_MS: i64 = 1_750_000_000_000;
 
-/// A bug of the kind that the simulator must catch, put between the shard and the disk or the clients.
+/// A planted bug that the simulator must detect. Most are injected between the shard and the disk or the
+/// clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
-    /// A turn is reported durable before it is written.
+    /// A WAL write is reported as durable before it is written.
     DurableBeforeWrite,
-    /// The fdatasync of WAL segments is left out.
+    /// The fdatasync of WAL segments is skipped.
     TurnNotSynced,
-    /// The last sectors of a turn are not written.
+    /// The last sectors of a WAL write are not written.
     TurnCutShort,
-    /// The fdatasync of partition files is left out.
+    /// The fdatasync of partition files is skipped.
     FilesNotSynced,
     /// Directories are never synced.
     NamesNotSynced,
-    /// Producer snapshots come back empty after a crash.
+    /// Producer snapshots are empty after a crash.
     ProducersForgotten,
-    /// An error of a WAL write is passed over.
+    /// A WAL write error is ignored.
     WriteErrorIgnored,
-    /// A WAL turn that a full disk did not take counts as written.
+    /// A WAL write that a full disk rejected counts as written.
     RefusedTurnPassedOver,
-    /// Some answers are sent twice.
+    /// Some responses are sent twice.
     AnsweredTwice,
-    /// Some answers are never sent.
+    /// Some responses are never sent.
     AnswerLost,
-    /// The high watermark in an answer lies beyond the log's.
+    /// A response reports a higher high watermark than the partition has.
     WatermarkAhead,
-    /// A node whose disk was wiped comes back as the replica that it was.
+    /// A node whose disk was wiped returns with its old replica identity.
     WipedVotes,
-    /// A bug within the product.
+    /// A bug planted inside the broker's code.
     Within(Bug),
 }
 
-/// What a run is allowed to meet.
+/// The features and faults that a run may use.
 #[derive(Clone, Debug)]
 pub struct RunPlan {
-    /// Where all randomness comes from.
+    /// Seed of all randomness in the run.
     pub seed: u64,
-    /// Nodes.
+    /// Number of nodes.
     pub nodes: usize,
-    /// How many of them come later, with an empty disk, to the cluster that the others have formed.
+    /// Number of those nodes that join the cluster later, with an empty disk.
     pub joiners: usize,
-    /// Operations of the clients before the faults stop.
+    /// Number of client operations before the faults stop.
     pub operations: u64,
-    /// Crashes, at most.
+    /// Maximum number of crashes.
     pub crashes: u32,
-    /// Whether crashes are power cuts, kills of the process, or either.
+    /// Whether a crash may be a power cut. If false, every crash is a process kill.
     pub power_cuts: bool,
-    /// Errors of the disk (each ends the process), full disks and slow ones.
+    /// Disks may be full or slow, or return errors, each of which terminates the process.
     pub disk_faults: bool,
-    /// Starts with another shard count.
+    /// A node may restart with a different shard count.
     pub reshard: bool,
-    /// Cut networks, and processes that stand still.
+    /// The network may be partitioned, and processes may be paused.
     pub cuts: bool,
-    /// Raft's messages may come twice and out of order.
+    /// Raft messages may be duplicated and reordered.
     pub disorder: bool,
-    /// Wall clocks that jump.
+    /// Wall clocks may jump.
     pub clock_jumps: bool,
-    /// Disks may be lost for good, one after the other.
+    /// Disks may be lost permanently, one at a time.
     pub wipes: bool,
-    /// Bits of a stopped node's WAL may turn over, as seldom.
+    /// Bits in a stopped node's WAL may flip. This counts toward the same limit as lost disks.
     pub bit_rot: bool,
-    /// Replicas are moved, and names of topics go out of use and others come.
+    /// Replicas are reassigned, and topic names with an unknown state are replaced by new ones.
     pub moves: bool,
     /// One of the topics is compacted.
     pub compacts: bool,
     /// Some producers write in transactions.
     pub transacts: bool,
-    /// They also write to a topic that is truncated, reassigned and re-created meanwhile.
+    /// Transactional producers also write to a topic that is concurrently truncated, reassigned and
+    /// re-created.
     pub churns: bool,
-    /// Some topics have a retention by time or size.
+    /// Some topics have time-based or size-based retention.
     pub retains: bool,
     /// Clients send DeleteRecords.
     pub deletes_records: bool,
@@ -117,35 +119,37 @@ pub struct RunPlan {
     pub small_limits: bool,
     /// Leadership returns to preferred replicas, and must have done so at the end.
     pub balances: bool,
-    /// Some batches are large, and go straight to their files.
+    /// Some batches are large and are written directly to their partition files.
     pub places: bool,
-    /// Partitions with large batches begin their segments in the files of deleted ones.
+    /// Partitions with large batches reuse the files of deleted segments for new segments.
     pub pools: bool,
-    /// Fetches from files are followed by a read ahead.
+    /// Fetches from files trigger read-ahead.
     pub reads_ahead: bool,
-    /// Nodes keep a disk reserve, their WALs begin with short segments, and their starts have little memory.
+    /// Nodes keep a disk reserve, start their WALs with short segments, and have a small memory budget for
+    /// recovery.
     pub watches_space: bool,
     /// All topics have `write.caching`, and WAL writes are slow enough for it to matter.
     pub caching: Option<Caching>,
-    /// The one incident of a run without other faults.
+    /// The incident of a run that has no other faults.
     pub incident: Option<Incident>,
-    /// Users need rights, which come and go.
+    /// Users need permissions, which are granted and revoked during the run.
     pub rights: bool,
-    /// There are a consumer group of the new protocol and a share group.
+    /// The run has a consumer group that uses the new protocol, and a share group.
     pub groups: bool,
-    /// That consumer group is a streams group.
+    /// The consumer group of `groups` is a streams group.
     pub streams: bool,
-    /// Or some of its members speak the classic protocol.
+    /// Some members of the consumer group of `groups` use the classic protocol. Not combined with `streams`.
     pub migrates: bool,
-    /// Crash at this writing step of the disk, counted from the start, and at that one of the recovery after
-    /// it.
+    /// The disk write step at which to crash, counted from the start, and optionally the step at which to
+    /// crash again during the recovery.
     pub crash_at_steps: Option<(u64, Option<u64>)>,
-    /// The bug to be found.
+    /// The planted bug that the run should detect.
     pub planted: Option<Planted>,
 }
 
 impl RunPlan {
-    /// A random run of a node that is its own cluster: everything that can happen, happens.
+    /// Returns a random plan for a single-node cluster, with crashes, power cuts, disk faults and shard count
+    /// changes.
     #[must_use]
     pub fn random(seed: u64) -> Self {
         Self {
@@ -186,15 +190,16 @@ impl RunPlan {
         }
     }
 
-    /// A random run of a cluster that so many nodes form; in every fourth another one joins.
+    /// Returns a random plan for a cluster that `nodes` nodes form. For every fourth seed, one more node
+    /// joins.
     #[must_use]
     pub fn cluster(seed: u64, nodes: usize) -> Self {
         let joiners = usize::from(seed % 4 == 1);
         Self { nodes: nodes + joiners, joiners, moves: true, ..Self::fixed_cluster(seed, nodes) }
     }
 
-    /// A random run of so many nodes, of which none joins and none leaves, and no replica moves but off a
-    /// lost disk.
+    /// Returns a random plan for `nodes` nodes in which no node joins or leaves, and replicas move only after
+    /// a disk loss.
     #[must_use]
     pub fn fixed_cluster(seed: u64, nodes: usize) -> Self {
         Self {
@@ -210,20 +215,20 @@ impl RunPlan {
         }
     }
 
-    /// How many nodes form the cluster.
+    /// Returns the number of nodes that initially form the cluster.
     #[must_use]
     pub fn founders(&self) -> usize {
         self.nodes - self.joiners
     }
 
-    /// How many replicas a topic gets.
+    /// Returns the replication factor of topics.
     #[must_use]
     pub fn replicas(&self) -> usize {
         self.nodes.min(3)
     }
 }
 
-/// Sizes of a run, drawn from its seed.
+/// Returns the WAL sizes and shard limits of a run, chosen from its seed.
 #[must_use]
 pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
     let identity = WalIdentity { node: node_id(0), directory: [7; 16], shard: ShardId(0) };
@@ -253,13 +258,14 @@ pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
     (wal, limits)
 }
 
-/// The same where large batches are placed: as soon as a whole block fits them.
+/// Adjusts the sizes for runs with direct writes, so that any batch that covers a whole block is written
+/// directly.
 pub fn sizes_for_places(rng: &mut SmallRng, wal: &mut WalConfig, limits: &mut ShardLimits) {
     wal.placed_bytes_min = 8_300;
     limits.ahead_bytes = rng.random_range(32..256) << 10;
 }
 
-/// Limits on producer state that a run reaches.
+/// Sets limits on producer state that are low enough for a run to reach.
 pub fn small_limits(rng: &mut SmallRng, limits: &mut ShardLimits) {
     limits.producer_state_bytes_max = rng.random_range(0..400);
     limits.producer_replay_bytes = 1 << rng.random_range(10..22);
@@ -289,7 +295,7 @@ pub fn broker_configs(number: usize, nodes: usize) -> BTreeMap<String, String> {
     configs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// What a start of a node is given.
+/// Returns the settings for one start of a node.
 #[must_use]
 pub fn data_setup(
     number: usize,
@@ -313,14 +319,14 @@ pub fn data_setup(
         first_users: Vec::new(),
         recency: Arc::default(),
         files: Arc::new(FileCache::new(24)),
-        // One after the other: a run is repeated by its seed.
+        // Recover sequentially, so that the seed reproduces the run.
         recovery_threads: 1,
         seed,
         wall_ms,
     }
 }
 
-/// Where clients reach a node.
+/// Returns the client endpoint of a node.
 #[must_use]
 pub fn endpoint(number: usize) -> Endpoint {
     Endpoint { host: "localhost".to_owned(), port: 9092 + number as u16 }

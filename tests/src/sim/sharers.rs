@@ -1,8 +1,9 @@
-//! Members of a share group that accept, release and forget the records of a topic of their own.
+//! Members of a share group that accept, release and abandon the records of a dedicated topic.
 //!
-//! No record is delivered twice with one count, beyond its limit, or after it was accepted. The group's start passes a
-//! record only when somebody has accepted it or its deliveries are used up, those with lost answers among them. At the
-//! end it has passed all, and the group is deleted.
+//! No record may be delivered twice with the same delivery count, beyond the delivery limit, or after it was
+//! accepted. The share group's start offset may pass a record only if a member has accepted it or its
+//! delivery attempts are used up, including attempts whose responses were lost. At the end, the start offset
+//! must have passed all records, and the share group is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,21 +30,21 @@ use super::world::{Phase, World};
 use crate::groups::{ACCEPT, FROM_START, RELEASE};
 use crate::topics::{GROUP_RESOURCE, alteration, text};
 
-/// Of the topic, and of the share group.
+/// Name of both the topic and the share group.
 pub const TOPIC: &str = "queue";
 pub const PARTITIONS: usize = 4;
 pub const ASK_MS: u64 = 10_000;
-/// The first so many partitions get records.
+/// Number of partitions, starting from the first, that receive records.
 const USED: usize = 2;
 const BATCH_RECORDS: i64 = 3;
 const WRITE_TIMEOUT_US: u64 = 1_000_000;
 
-/// The broker configs of a run with groups.
+/// Returns the broker configs of a run with consumer and share groups.
 pub fn configs() -> impl Iterator<Item = (String, String)> {
     let session_ms = SESSION_US / 1_000;
     let own = [
         ("group.min.session.timeout.ms", session_ms),
-        // Groups change and come to rest many times in a run.
+        // Use short intervals, so that groups rebalance and stabilize many times per run.
         ("group.consumer.min.heartbeat.interval.ms", 5),
         ("group.consumer.heartbeat.interval.ms", 5),
         ("group.consumer.assignment.interval.ms", 5),
@@ -64,7 +65,7 @@ pub fn configs() -> impl Iterator<Item = (String, String)> {
 /// The members, and what they have seen.
 #[derive(Debug, Default)]
 pub struct Sharers {
-    /// The offsets that each has in its partition; none while it asks.
+    /// The offsets that each member has acquired in its partition. `None` while its request is in flight.
     hands: BTreeMap<usize, Option<Vec<i64>>>,
     partitions: [Partition; USED],
     is_making: bool,
@@ -76,29 +77,29 @@ pub struct Sharers {
 struct Partition {
     records: BTreeMap<i64, Record>,
     start: i64,
-    /// Fetches that may have acquired something which nobody got.
+    /// Number of fetches that may have acquired records that no member received.
     lost_count: usize,
 }
 
 #[derive(Debug, Default)]
 struct Record {
     counts: BTreeSet<i16>,
-    /// The partition's `lost_count` when it was last asked for with success, or sent.
+    /// The partition's `lost_count` when this record was last fetched successfully, or produced.
     lost_before: usize,
     may_be_accepted: bool,
     accepted_us: Option<u64>,
 }
 
-/// What they ask.
+/// A request from a share group member.
 #[derive(Clone, Debug)]
 pub enum SharerAsk {
-    /// A change of the metadata that they need.
+    /// A metadata change that the members need.
     Make,
-    /// A batch for a partition, with its `lost_count`.
+    /// A batch for a partition, with the partition's `lost_count`.
     Produce(usize, usize),
-    /// A member accepts these offsets, and fetches; with its partition's `lost_count`.
+    /// A fetch in which a member also accepts these offsets, with the partition's `lost_count`.
     Fetch(usize, Vec<i64>, usize),
-    /// Something of the group's coordinator.
+    /// A request to the group coordinator.
     Group,
 }
 
@@ -107,7 +108,8 @@ impl World {
         if self.plan.seed.is_multiple_of(3) { 3 } else { 10 }
     }
 
-    /// The id of the topic, once all is there that groups need. Until then it is asked for.
+    /// Returns the topic's ID once all topics and configs that the groups need exist. Until then, requests
+    /// the next missing one.
     pub(super) fn queue_id(&mut self) -> Option<Uuid> {
         let snapshot = self.some_snapshot()?;
         let request = match [CONSUMER_OFFSETS, SHARE_STATE, TOPIC]
@@ -138,7 +140,7 @@ impl World {
         None
     }
 
-    /// One of them does something.
+    /// Runs one action of a random member.
     pub(super) fn sharer_step(&mut self) {
         let Some(topic_id) = self.queue_id() else { return };
         let asked = Asked::Sharer(SharerAsk::Group);
@@ -243,7 +245,7 @@ impl World {
         }
     }
 
-    /// An answer.
+    /// Checks a response to a member.
     pub(super) fn sharer_told(&mut self, ask: SharerAsk, asked_us: u64, reply: Reply) -> Result<(), String> {
         match (ask, reply) {
             (SharerAsk::Produce(partition, lost_before), Reply::Produce(outcomes))
@@ -339,7 +341,8 @@ impl World {
         lost.map_or(Ok(()), |lost| Err(format!("a record is lost below {row:?}: {lost:?}")))
     }
 
-    /// When the faults have ended: whether all records are done, and the group is gone.
+    /// Returns whether all records have been processed and the share group has been deleted. Called after the
+    /// faults have ended.
     pub(super) fn sharers_are_done(&mut self) -> bool {
         let has_more =
             self.sharers.partitions.iter().any(|one| one.records.range(one.start..).next().is_some());

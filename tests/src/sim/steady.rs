@@ -1,14 +1,14 @@
-//! Which nodes have had no trouble for so long that they must know whatever is new.
+//! Tracks which nodes have been healthy for so long that their metadata must be fresh.
 
 use chronik_wal::types::RaftGroupId;
 
 use super::node::Node;
 use super::world::World;
 
-/// A node without trouble has heard from others within this time, and they from it, whatever befalls the rest.
+/// Time within which healthy nodes must have exchanged messages, regardless of faults on other nodes.
 const STEADY_US: u64 = 8_000_000;
 
-/// Since when a node has had no trouble, and which run of it that is.
+/// The time since which a node has been healthy, and the start count of that process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Steady {
     since_us: u64,
@@ -16,7 +16,7 @@ pub struct Steady {
 }
 
 impl World {
-    /// Notes which nodes are in trouble.
+    /// Resets the healthy period of each node that has a fault or has restarted.
     pub(super) fn note_troubles(&mut self) {
         let now_us = self.now_us();
         for (number, node) in self.nodes.iter().enumerate() {
@@ -32,7 +32,7 @@ impl World {
         }
     }
 
-    /// Whether this node and enough others to make a majority with it have had no trouble for long.
+    /// Whether this node belongs to a majority of nodes that have been healthy for `STEADY_US`.
     pub(super) fn must_be_recent(&self, node: usize) -> bool {
         let is_steady = |steady: &Steady| steady.since_us + STEADY_US <= self.now_us();
         let count = self.steady.iter().filter(|steady| is_steady(steady)).count();
@@ -40,7 +40,8 @@ impl World {
     }
 }
 
-/// Whether a running node is a voter of the metadata group. With a new disk it adds to no majority before that.
+/// Whether a running node is a voter in the metadata quorum. A node with a new disk does not count toward a
+/// majority until it is.
 fn votes_on_metadata(node: &Node) -> bool {
     let (driver, group) = (node.hosts[0].shard.driver(), RaftGroupId::METADATA);
     let own = driver.state(group).zip(driver.configuration(group));

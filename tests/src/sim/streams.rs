@@ -1,5 +1,5 @@
-//! The members of `consumers` as instances of a Streams application: a task stands for a partition, and all that is
-//! checked of the one is checked of the other.
+//! Runs the members of `consumers` as instances of a Kafka Streams application. Each task corresponds to a
+//! partition, so all checks on partitions apply to tasks.
 
 use chronik_net::codec::Uuid;
 use chronik_net::codec::modern::{
@@ -9,7 +9,7 @@ use chronik_net::codec::modern::{
 
 const SUBTOPOLOGY: &str = "0";
 
-/// What an instance asks where a consumer asks this.
+/// Converts a consumer group request into the equivalent streams group request.
 pub(super) fn request(of_consumer: ModernRequest) -> ModernRequest {
     let beat = match of_consumer {
         ModernRequest::ConsumerGroupHeartbeat(beat) => beat,
@@ -35,7 +35,7 @@ pub(super) fn request(of_consumer: ModernRequest) -> ModernRequest {
     })
 }
 
-/// An answer to an instance, as a consumer would hear it.
+/// Converts a streams group response into the equivalent consumer group response.
 pub(super) fn response(to_instance: ModernResponse) -> ModernResponse {
     match to_instance {
         ModernResponse::StreamsGroupHeartbeat(answer) => {

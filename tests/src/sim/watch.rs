@@ -1,9 +1,11 @@
-//! Sees what no node of the cluster sees as a whole: checks every replica of every group after every turn of
-//! its shard.
+//! A global observer that checks every replica of every Raft group after each step of its shard.
 //!
-//! One leader a term; what is committed at an index is the same everywhere and for ever; a leader has
-//! everything that was ever committed; high watermark and log start of a replica never move back while its
-//! process lives.
+//! The invariants are:
+//!
+//! - A term has at most one leader.
+//! - The entry committed at an index is the same on every replica and never changes.
+//! - A leader has every entry that was ever committed.
+//! - A replica's high watermark and log start offset never move backwards while its process runs.
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;
@@ -18,11 +20,11 @@ use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::producers::ProducerHistory;
 
-/// Another leader of a newer term may be unknown to an older one for so long: two election timeouts and what
-/// the links take to notice silence, with room for slow turns.
+/// Maximum time for which a deposed leader may be unaware of a newer one: two election timeouts plus the peer
+/// connection timeout, with a margin for slow shard steps.
 pub const STALE_US_MAX: u64 = 1_500_000;
 
-/// A replica as it was seen last.
+/// The last observed state of a replica.
 #[derive(Clone, Copy, Debug, Default)]
 struct Replica {
     peer: PeerId,
@@ -32,18 +34,18 @@ struct Replica {
     leads: Option<Term>,
 }
 
-/// The newest leader of a group that was seen to serve.
+/// The latest leader of a Raft group that was observed serving.
 #[derive(Clone, Copy, Debug)]
 pub struct Leading {
-    /// Its term.
+    /// The leader's term.
     pub term: Term,
-    /// Its node.
+    /// The leader's node.
     pub node: usize,
-    /// Since when.
+    /// Time at which the leader was first observed serving.
     pub since_us: u64,
 }
 
-/// The history of a group: term and hash of each committed entry, where it was seen.
+/// The history of a Raft group: the term and hash of each committed entry that was observed.
 #[derive(Debug, Default)]
 struct History {
     entries: BTreeMap<u64, (Term, Option<u64>)>,
@@ -51,42 +53,43 @@ struct History {
     producers: ProducerHistory,
 }
 
-/// All that was seen.
+/// Everything that has been observed.
 #[derive(Debug, Default)]
 pub struct Watch {
     terms: BTreeMap<(RaftGroupId, Term), usize>,
     histories: BTreeMap<RaftGroupId, History>,
     replicas: BTreeMap<(usize, RaftGroupId), Replica>,
     leading: BTreeMap<RaftGroupId, Leading>,
-    /// The disk that each replica lives on, by node and disk.
+    /// The node and disk number that each replica is stored on.
     disks: BTreeMap<(RaftGroupId, PeerId), (usize, u64)>,
-    /// Up to where each replica's own disk had the committed log when its process was seen last.
+    /// Highest committed index that was durable on each replica's own disk when its process was last
+    /// observed.
     durable: BTreeMap<(RaftGroupId, PeerId), RaftIndex>,
-    /// The highest high watermark of any replica of a group: so much is committed.
+    /// The committed offset of each Raft group, which is the highest high watermark of any of its replicas.
     offsets: BTreeMap<RaftGroupId, i64>,
-    /// Changes of leaders.
+    /// Number of leader changes.
     pub elections: u64,
-    /// How often a replica's producer state was compared with the history.
+    /// Number of times a replica's producer state was compared with the history.
     pub states_compared: u64,
-    /// How often it could not be, because an entry had left memory before it was seen.
+    /// Number of comparisons skipped because an entry had left memory before it was observed.
     pub states_unknown: u64,
 }
 
 impl Watch {
-    /// The newest leader of a group that was seen to serve.
+    /// Returns the latest leader of a Raft group that was observed serving.
     #[must_use]
     pub fn leader(&self, group: RaftGroupId) -> Option<Leading> {
         self.leading.get(&group).copied()
     }
 
-    /// Since when another node leads in a newer term than anything that this node may say of the group; none
-    /// while it may be the newest.
+    /// Returns the time since which another node has led the Raft group in a newer term, or `None` if `node`
+    /// may be the latest leader.
     #[must_use]
     pub fn superseded_since(&self, node: usize, group: RaftGroupId) -> Option<u64> {
         self.leading.get(&group).filter(|leading| leading.node != node).map(|leading| leading.since_us)
     }
 
-    /// The last index that is committed for certain.
+    /// Returns the last index that is known to be committed.
     #[must_use]
     pub fn committed(&self, group: RaftGroupId) -> u64 {
         self.histories
@@ -101,26 +104,26 @@ impl Watch {
         self.histories.get(&group)?.entries.get(&index.0).map(|(term, _)| *term)
     }
 
-    /// The offset up to which a group is committed, as far as any replica knows.
+    /// Returns the highest offset that any replica of a Raft group knows to be committed.
     #[must_use]
     pub fn committed_offset(&self, group: RaftGroupId) -> i64 {
         self.offsets.get(&group).copied().unwrap_or(0)
     }
 
-    /// A process is gone.
+    /// Discards the observed replica states of a process that has exited.
     pub fn node_died(&mut self, node: usize) {
         self.replicas.retain(|(other, _), _| *other != node);
     }
 
-    /// The replicas of a node have gone back to an older copy of its disk.
+    /// Notes that a node's replicas were restored from an older copy of its disk.
     pub fn disk_restored(&mut self, node: usize) {
         self.durable.retain(|replica, _| self.disks.get(replica).is_none_or(|(other, _)| *other != node));
     }
 
-    /// Looks at the replicas of a shard.
+    /// Checks the replicas of a shard.
     ///
     /// # Errors
-    /// What must not be.
+    /// Describes the first violated invariant.
     pub fn look(&mut self, node: usize, disk: u64, shard: &Shard, now_us: u64) -> Result<(), String> {
         for (group, partition) in shard.partitions() {
             let (group, driver) = (*group, shard.driver());
@@ -147,7 +150,7 @@ impl Watch {
             }
             let offset = self.offsets.entry(group).or_insert(0);
             *offset = now.high_watermark.max(*offset);
-            // One that went and came again is another, which begins with nothing.
+            // A replica that was removed and added again is a new replica, which starts empty.
             let before = self.replicas.insert((node, group), now).filter(|before| before.peer == now.peer);
             self.remembers(node, disk, shard, group, before.is_none())?;
             let from = before.map_or(0, |before| before.applied);
@@ -157,7 +160,7 @@ impl Watch {
                 return Err(format!("group {group} on node {node}: {before:?} has become {now:?}"));
             }
             self.look_at_committed(node, shard, group, from, applied)?;
-            // After a start, a Raft snapshot or a new log start, and now and then.
+            // Check after a start, a Raft snapshot or a new log start offset, and periodically.
             if before.is_none_or(|before| before.log_start != now.log_start || from / 16 != applied / 16) {
                 self.check_producers(node, partition, &[])?;
             }
@@ -168,8 +171,8 @@ impl Watch {
         Ok(())
     }
 
-    /// A peer id names one incarnation of a replica, which forgets nothing that it had on its disk
-    /// (core/docs/safety.md, rule 8).
+    /// Checks that a peer ID identifies one incarnation of a replica, and that this incarnation never loses
+    /// what it had on its disk (core/docs/safety.md, rule 8).
     fn remembers(
         &mut self,
         node: usize,
@@ -192,7 +195,8 @@ impl Watch {
         let before = self.durable.insert((group, peer), durable).unwrap_or_default();
         if is_new && last < before {
             return Err(format!(
-                "group {group}: replica {peer} on node {node} ends at {last}, it had {before} on its disk, committed"
+                "group {group}: replica {peer} on node {node} ends at {last}, but it had committed index \
+                 {before} on its disk"
             ));
         }
         Ok(())
@@ -208,7 +212,7 @@ impl Watch {
     ) -> Result<(), String> {
         let history = self.histories.entry(group).or_default();
         let driver = shard.driver();
-        // Replicas of a compacted log differ in what stands for removed batches.
+        // Replicas of a compacted partition log differ in the placeholders for removed batches.
         let is_compacted = shard.partitions().get(&group).is_some_and(|partition| partition.is_compacted());
         if history.topic.is_none() {
             history.topic = shard.partitions().get(&group).map(|partition| partition.name.topic.clone());
@@ -217,7 +221,7 @@ impl Watch {
             let entry = driver.tail(group).and_then(|tail| tail.entry(RaftIndex(index)));
             entry.inspect(|entry| history.producers.add(entry));
             let term = entry.map(|entry| entry.term).or_else(|| driver.term(group, RaftIndex(index)));
-            // Compacted before it was looked at: nothing to compare.
+            // The entry was compacted before it was observed, so there is nothing to compare.
             let Some(term) = term else { continue };
             let hash = entry.filter(|_| !is_compacted).map(hash);
             let known = history.entries.entry(index).or_insert((term, hash));
@@ -242,8 +246,7 @@ impl Watch {
         term: Term,
     ) -> Result<(), String> {
         let driver = shard.driver();
-        // A leader that learns late of its election need not have the entries that later terms have
-        // committed.
+        // A leader that learns of its election late need not have the entries committed in later terms.
         let entries = self.histories.get(&group).map(|history| history.entries.iter().rev());
         let last = entries.and_then(|mut entries| entries.find(|(_, (of_term, _))| *of_term <= term));
         if let Some((index, (of_term, _))) = last {
@@ -265,10 +268,11 @@ impl Watch {
         Ok(())
     }
 
-    /// Compares a replica's producer state with the history. `entries` are some of those in its files.
+    /// Compares a replica's producer state with the history. `entries` is a subset of the entries in its
+    /// files.
     ///
     /// # Errors
-    /// The first difference.
+    /// Describes the first difference.
     pub fn check_producers(
         &mut self,
         node: usize,
@@ -304,8 +308,8 @@ impl Watch {
             })
     }
 
-    /// For each partition that a topic of this name ever had: the values in its ended transactions, and whether
-    /// they are committed.
+    /// Returns, for each partition that a topic with this name has ever had, the record values of its ended
+    /// transactions and whether each was committed.
     #[must_use]
     pub fn ended_in(&self, topic: &str) -> Vec<Vec<(u64, bool)>> {
         let of_topic = self.histories.iter().filter(|(_, history)| history.topic.as_deref() == Some(topic));
@@ -314,7 +318,7 @@ impl Watch {
         expected.map(|expected| expected.ended).collect()
     }
 
-    /// The first replica of a shard that has not applied everything that is committed.
+    /// Returns the first replica on a shard that has not applied all committed entries.
     #[must_use]
     pub fn lags(&self, node: usize, shard: &Shard) -> Option<(RaftGroupId, String)> {
         shard.partitions().keys().find_map(|group| {
@@ -325,10 +329,10 @@ impl Watch {
         })
     }
 
-    /// Compares what a replica's log holds, files included, with what was committed.
+    /// Compares the entries of a replica's log, including its files, with the committed history.
     ///
     /// # Errors
-    /// The first entry that differs.
+    /// Names the first entry that differs.
     pub fn compare(&self, node: usize, group: RaftGroupId, entries: &[LogEntry]) -> Result<(), String> {
         let Some(history) = self.histories.get(&group) else { return Ok(()) };
         for entry in entries {

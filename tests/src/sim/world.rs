@@ -1,7 +1,7 @@
-//! One run: the nodes, their clients and what befalls them, from one seed to a verdict.
+//! One simulation run: the nodes, their clients and the injected faults, from a seed to a result.
 //!
 //! ```text
-//! operations and faults ──▶ settle (no faults: everything is answered) ──▶ probe (every partition takes a record)
+//! operations and faults ──▶ settle (no faults, all requests complete) ──▶ probe (every partition accepts a record)
 //!   ──▶ read everything ──▶ power cut ──▶ read everything again
 //! ```
 
@@ -33,32 +33,32 @@ use super::sharers::Sharers;
 use super::steady::Steady;
 use super::watch::Watch;
 
-/// No run takes so many steps.
+/// Maximum number of steps. A run that takes more fails.
 const STEPS_MAX: u64 = 4_000_000;
 
-/// A node that joins a cluster is started after this time at the latest.
+/// Latest time at which a joining node is started.
 const JOINS_US_MAX: u64 = 12_000_000;
 
-/// What is left of a run that went well.
+/// The statistics of a successful run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// Steps of the simulation.
+    /// Number of simulation steps.
     pub steps: u64,
     /// A hash of everything that happened, in order.
     pub trace: u64,
-    /// Writing steps of all the disks.
+    /// Number of write steps on all disks.
     pub disk_steps: u64,
-    /// Records acknowledged.
+    /// Number of acknowledged records.
     pub acknowledged: u64,
     /// Virtual time, in milliseconds.
     pub virtual_ms: u64,
-    /// What happened how often.
+    /// Event counters, by name.
     pub counts: BTreeMap<&'static str, u64>,
 }
 
-/// What counts as a fault.
+/// Names of the counters that count faults.
 const FAULTS: [&str; 24] = [
     "at the last write of the start",
     "bit rot",
@@ -87,48 +87,48 @@ const FAULTS: [&str; 24] = [
 ];
 
 impl Report {
-    /// How many faults struck.
+    /// Returns the number of faults that occurred.
     #[must_use]
     pub fn faults(&self) -> u64 {
         FAULTS.iter().filter_map(|name| self.counts.get(name)).sum()
     }
 }
 
-/// Where a run stands.
+/// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Clients do what they like; faults strike.
+    /// Clients run a random workload while faults are injected.
     Work,
-    /// Faults have stopped; everything must be answered.
+    /// Faults have stopped, and every request must get a response.
     Settle,
-    /// Every partition takes a record.
+    /// Every partition must accept a record.
     Probe,
-    /// Everything is read; the number counts the readings.
+    /// All data is read. The value is the number of the read pass.
     Read(u32),
-    /// No client asks anything: the nodes have nothing to say to each other.
+    /// Clients are idle, and the nodes must stop exchanging Raft messages.
     Quiet,
     /// The run is over.
     Done,
 }
 
-/// What is to happen outside the nodes.
+/// A scheduled event outside the nodes.
 pub enum Happening {
-    /// Clients do something.
+    /// The clients run one step.
     Clients,
-    /// An answer reaches a client, with the groups of which its node was not the newest leader when it left,
-    /// and since when.
+    /// A response reaches a client. It carries the Raft groups that had a newer leader on another node when
+    /// it was sent, each with the time of that leader change.
     Reply(u64, Reply, Vec<(RaftGroupId, u64)>),
-    /// The weather changes.
+    /// A fault may start or end.
     Weather,
     /// Some of these nodes are killed or lose power at once.
     Strike(Vec<usize>),
     /// A node is started.
     Start(usize),
-    /// A process that stood still goes on.
+    /// A paused process resumes.
     Resume(usize),
-    /// What was cut is whole again, unless it was cut anew.
+    /// The network heals, unless a newer partition has started.
     Heal(u64),
-    /// Something in the network.
+    /// A network event.
     Network(NetEvent),
 }
 
@@ -150,7 +150,7 @@ pub struct World {
     pub(super) rights: Rights,
     pub(super) consumers: Consumers,
     pub(super) sharers: Sharers,
-    /// Since when each node has had no trouble.
+    /// The healthy period of each node.
     pub(super) steady: Vec<Steady>,
     pub(super) pending: BTreeMap<u64, Pending>,
     pub(super) phase: Phase,
@@ -158,14 +158,14 @@ pub struct World {
     pub(super) tail_bytes_max: u64,
     /// The offset after the last fetch of each partition.
     pub(super) fetched_to: BTreeMap<Place, i64>,
-    /// The report of what is unsettled lists every replica, which takes long.
+    /// Whether the description of an unsettled cluster lists every replica, which is slow.
     pub(super) tells_all: bool,
 }
 
 /// Runs a plan to its end.
 ///
 /// # Errors
-/// What was violated, with the seed and the time.
+/// Describes the violation, with the seed and the virtual time.
 pub fn run(plan: &RunPlan) -> Result<Report, String> {
     let seed = plan.seed;
     let bug = match plan.planted {
@@ -304,7 +304,7 @@ impl World {
             _ => (other_us, None),
         };
         if time_us == u64::MAX {
-            return Err("nothing happens any more".into());
+            return Err("no events are left in any queue".into());
         }
         self.queue.set_now(time_us);
         self.nodes.iter_mut().for_each(|node| node.queue.set_now(time_us));
@@ -363,8 +363,8 @@ impl World {
             }
         }
         turned.into_iter().for_each(|shard| self.produce_after_changes(node, shard));
-        // One slice may pass when nothing else is in memory, and what the broker itself writes asks for no
-        // room.
+        // Allow some slack: one produce slice may exceed the limit when nothing else is in memory, and the
+        // broker's own writes do not reserve memory.
         let slack = if self.plan.places { 192 << 10 } else { 64 << 10 };
         let bytes = self.nodes[node].tail_bytes() as u64;
         let bound = self.tail_bytes_max;
@@ -396,19 +396,20 @@ impl World {
         self.queue.after(delay_us, Happening::Reply(id, reply, stale));
     }
 
-    /// Which of these groups another node leads in a newer term, and since when.
+    /// Returns the Raft groups among `groups` that another node leads in a newer term, each with the time of
+    /// that leader change.
     fn superseded(&self, node: usize, groups: &[RaftGroupId]) -> Vec<(RaftGroupId, u64)> {
         let since = |group: &RaftGroupId| Some((*group, self.watch.superseded_since(node, *group)?));
         groups.iter().filter_map(since).collect()
     }
 
-    /// Mixes something into the hash of the run.
+    /// Mixes a value into the hash of the run.
     pub(super) fn trace(&mut self, what: u64) {
         let mixed = (self.report.trace ^ what).wrapping_mul(0x0000_0100_0000_01b3);
         self.report.trace = mixed.rotate_left(23);
     }
 
-    /// Counts that something happened.
+    /// Increments the event counter `what`.
     pub(super) fn count(&mut self, what: &'static str) {
         *self.report.counts.entry(what).or_insert(0) += 1;
     }

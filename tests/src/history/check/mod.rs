@@ -1,24 +1,24 @@
 //! The checks of Jepsen's Kafka workload over a [`History`]. Pure.
 //!
-//! | anomaly | what it says |
+//! | anomaly | meaning |
 //! |---|---|
-//! | `Lost` | an acknowledged record is not in the partition's last read |
+//! | `Lost` | an acknowledged record is not in the partition's final read |
 //! | `Inconsistent` | an offset held two values, in two reads or in a read and an acknowledgement |
-//! | `Vanished` | a record that some consumer was given is not in the last read: it was served before it was committed |
-//! | `Duplicate` | a value at two offsets |
+//! | `Vanished` | a record that a consumer received is not in the final read, so it was served before it was committed |
+//! | `Duplicate` | a value is stored at two offsets |
 //! | `Reordered` | a producer's records are not in the order in which it sent them |
-//! | `RealTime` | a record acknowledged before another was sent has the higher offset |
-//! | `Refused` | a record that was certainly refused was read |
-//! | `Invented` | a value that no producer sent |
-//! | `Backward`, `Skipped` | a consumer's position went back or jumped, inside a poll or across polls |
+//! | `RealTime` | a record was acknowledged before another was sent, but has the higher offset |
+//! | `Refused` | a record that was definitely rejected was read |
+//! | `Invented` | a value was read that no producer sent |
+//! | `Backward`, `Skipped` | a consumer's position moved back or skipped ahead, within a poll or across polls |
 //!
-//! Offsets are dense: no control batches, no compaction, no deletes in these workloads.
+//! Offsets have no gaps, because these workloads use no control batches, compaction or deletion.
 
 use super::{History, Outcome, Place, Poll, Send};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Anomalies of one kind that are listed; their number is whole.
+/// Maximum number of examples listed per kind of anomaly. The count still includes every occurrence.
 const EXAMPLES_MAX: usize = 5;
 
 /// A kind of anomaly.
@@ -37,18 +37,18 @@ pub enum Kind {
     Skipped,
 }
 
-/// What was found, and how much was looked at.
+/// The anomalies found, and the amount of data checked.
 #[derive(Debug, Clone, Default)]
 pub struct Findings {
-    /// How often each kind was found, with the first few in words.
+    /// Number of occurrences of each kind, with descriptions of the first few.
     pub anomalies: BTreeMap<Kind, (usize, Vec<String>)>,
-    /// Acknowledged records.
+    /// Number of acknowledged records.
     pub acknowledged: usize,
-    /// Sends of unknown outcome, and how many of them are in the log.
+    /// Number of sends with an unknown outcome, and how many of those are in the partition log.
     pub unknown: (usize, usize),
-    /// Records read by consumers, the last reads not among them.
+    /// Number of records read by consumers, excluding the final reads.
     pub read: usize,
-    /// Partitions.
+    /// Number of partitions.
     pub partitions: usize,
 }
 
@@ -65,11 +65,11 @@ impl Findings {
     pub fn assert_clean(&self, least: usize) {
         assert!(self.anomalies.is_empty(), "{self:#?}");
         let enough = self.acknowledged >= least && self.read >= least;
-        assert!(enough, "too little happened for this to say anything: {self:?}");
+        assert!(enough, "too few records were acknowledged or read for the check to be meaningful: {self:?}");
     }
 }
 
-/// Checks a whole history, whose last reads cover every place that was written to.
+/// Checks a complete history. Its final reads must cover every partition that was written to.
 #[must_use]
 pub fn check(history: &History) -> Findings {
     let mut findings = Findings::default();
@@ -120,7 +120,7 @@ impl Partition<'_> {
                         && log.get(&offset) != Some(&send.value)
                     {
                         let there = log.get(&offset);
-                        findings.add(Kind::Inconsistent, || format!("{send:?}, but there is {there:?}"));
+                        findings.add(Kind::Inconsistent, || format!("{send:?}, but that offset holds {there:?}"));
                     }
                 }
                 Outcome::Refused if present.contains(&send.value) => {
@@ -135,7 +135,7 @@ impl Partition<'_> {
         }
     }
 
-    /// Every read against the last one.
+    /// Compares every poll with the final read.
     fn reads(&self, log: &BTreeMap<i64, u64>, by_value: &BTreeMap<u64, &Send>, findings: &mut Findings) {
         let place = self.place;
         for poll in &self.polls {
@@ -144,13 +144,13 @@ impl Partition<'_> {
                     Some(there) if there == value => {}
                     Some(there) => findings.add(Kind::Inconsistent, || {
                         format!(
-                            "{place:?} at {offset}: consumer {} got {value}, at last {there}",
+                            "{place:?} at {offset}: consumer {} got {value}, the final read has {there}",
                             poll.consumer
                         )
                     }),
                     None => findings.add(Kind::Vanished, || {
                         format!(
-                            "{place:?} at {offset}: consumer {} got {value}, at last nothing",
+                            "{place:?} at {offset}: consumer {} got {value}, the final read has nothing",
                             poll.consumer
                         )
                     }),
@@ -168,7 +168,7 @@ impl Partition<'_> {
         }
     }
 
-    /// Values at two offsets, and values from nowhere, in the last read.
+    /// Checks the final read for duplicate values and for values that no producer sent.
     fn copies(&self, by_value: &BTreeMap<u64, &Send>, findings: &mut Findings) {
         let mut first_at: BTreeMap<u64, i64> = BTreeMap::new();
         for (offset, value) in self.last {
@@ -183,14 +183,14 @@ impl Partition<'_> {
         for (index, (offset, _)) in self.last.iter().enumerate() {
             if i64::try_from(index).ok() != Some(*offset) {
                 findings.add(Kind::Skipped, || {
-                    format!("{:?}: the last read has {offset} as {index}th", self.place)
+                    format!("{:?}: the final read has offset {offset} at position {index}", self.place)
                 });
                 return;
             }
         }
     }
 
-    /// The records of one producer that are in the log must be there in the order in which it sent them.
+    /// Checks that each producer's records appear in the partition log in the order in which they were sent.
     fn order_of_producers(&self, offset_of: &BTreeMap<u64, i64>, findings: &mut Findings) {
         let mut last_of: BTreeMap<u32, (i64, u64)> = BTreeMap::new();
         for send in &self.sends {
@@ -208,7 +208,8 @@ impl Partition<'_> {
         }
     }
 
-    /// Going down from the end: nothing may have been sent after something above it was acknowledged.
+    /// Checks, from the highest offset down, that no record was sent after one with a higher offset was
+    /// acknowledged.
     fn order_in_time(&self, offset_of: &BTreeMap<u64, i64>, findings: &mut Findings) {
         let acknowledged = self.sends.iter().filter_map(|send| match send.outcome {
             Outcome::Acknowledged(_) => Some((*offset_of.get(&send.value)?, *send)),
@@ -220,7 +221,7 @@ impl Partition<'_> {
             if let Some((completed, above)) = earliest
                 && completed < send.invoked
             {
-                findings.add(Kind::RealTime, || format!("{send:?} lies below {above:?}"));
+                findings.add(Kind::RealTime, || format!("{send:?} has a lower offset than {above:?}"));
             }
             if earliest.is_none_or(|(completed, _)| send.completed < completed) {
                 earliest = Some((send.completed, send));
@@ -229,7 +230,7 @@ impl Partition<'_> {
     }
 }
 
-/// Positions of consumers: within an assignment each record is the next one.
+/// Checks that each consumer reads consecutive offsets within an assignment.
 fn positions(history: &History, findings: &mut Findings) {
     let mut next: BTreeMap<(u32, &Place), (u64, i64)> = BTreeMap::new();
     for poll in &history.polls {
@@ -239,10 +240,10 @@ fn positions(history: &History, findings: &mut Findings) {
         for (offset, _) in &poll.records {
             match expected {
                 Some(wanted) if *offset < wanted => findings.add(Kind::Backward, || {
-                    format!("consumer {} of {:?}: {offset} after {wanted} was due", poll.consumer, poll.place)
+                    format!("consumer {} of {:?}: went back to {offset}, expected {wanted}", poll.consumer, poll.place)
                 }),
                 Some(wanted) if *offset > wanted => findings.add(Kind::Skipped, || {
-                    format!("consumer {} of {:?}: {offset} where {wanted} was due", poll.consumer, poll.place)
+                    format!("consumer {} of {:?}: skipped to {offset}, expected {wanted}", poll.consumer, poll.place)
                 }),
                 _ => {}
             }

@@ -1,4 +1,4 @@
-//! Each anomaly planted into a sound history, and found as what it is.
+//! Plants each anomaly in a valid history and checks that it is reported as the right kind.
 
 use super::*;
 
@@ -11,7 +11,8 @@ fn send(producer: u32, value: u64, times: (u64, u64), outcome: Outcome) -> Send 
     Send { producer, place: place(), value, invoked, completed, outcome }
 }
 
-/// Two producers, four records, the third of unknown outcome; a consumer that reads all of it in two polls.
+/// Returns a valid history: two producers write four records, the third with an unknown outcome, and one
+/// consumer reads them all in two polls.
 fn sound() -> History {
     let log = vec![(0, 10), (1, 20), (2, 11), (3, 21)];
     let poll = |records: &[(i64, u64)]| Poll {
@@ -44,14 +45,14 @@ fn planted(plant: impl FnOnce(&mut History)) -> Vec<Kind> {
 }
 
 #[test]
-fn a_sound_history_is_clean_and_counted() {
+fn valid_history_has_no_anomalies_and_correct_counts() {
     let findings = check(&sound());
     findings.assert_clean(3);
     assert_eq!((findings.acknowledged, findings.unknown, findings.read), (3, (1, 1), 4));
 }
 
 #[test]
-fn each_planted_anomaly_is_found_as_what_it_is() {
+fn each_planted_anomaly_is_reported_as_its_kind() {
     let lost = planted(|history| {
         history.last_reads[0].1.truncate(3);
         history.polls.truncate(1);
@@ -83,7 +84,7 @@ fn each_planted_anomaly_is_found_as_what_it_is() {
 }
 
 #[test]
-fn a_new_assignment_may_begin_anywhere() {
+fn new_assignment_may_start_at_any_offset() {
     let again = planted(|history| {
         let mut again = history.polls[0].clone();
         again.assignment = 1;
@@ -93,7 +94,7 @@ fn a_new_assignment_may_begin_anywhere() {
 }
 
 #[test]
-fn lines_of_other_programs_become_sends() {
+fn parses_output_of_external_clients_into_sends() {
     let lines = ["acked 0 0", "acked 2 1", "sent 3"].map(str::to_owned);
     let sends = super::super::lines::sends(7, &place(), &lines);
     let outcomes: Vec<Outcome> = sends.iter().map(|send| send.outcome).collect();
