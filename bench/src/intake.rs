@@ -198,7 +198,10 @@ mod tests {
         assert!(one.record(now_ns, 0, 0, b"") && two.record(now_ns, 1, 0, b""));
         // The idle time of an intake may have started as late as this.
         let began_ns = run.clock.now_ns();
-        assert!(one.idle(began_ns + 2 * IDLE_END_NS).unwrap(), "this intake still counts two records as unread");
+        assert!(
+            one.idle(began_ns + 2 * IDLE_END_NS).unwrap(),
+            "this intake still counts two records as unread"
+        );
         assert!(two.record(now_ns, 1, 0, b"") && two.idle(began_ns).unwrap(), "all has been read");
         assert!(!one.idle(began_ns + 2 * IDLE_END_NS).unwrap());
         unread.report(-1);

@@ -61,7 +61,11 @@ mod tests {
         assert_eq!(of("/home/x").as_deref(), Some("ext4"));
         assert_eq!(of("/data/kafka/0.log").as_deref(), Some("xfs"));
         assert_eq!(of("/data").as_deref(), Some("xfs"));
-        assert_eq!(of("/database/0.log").as_deref(), Some("ext4"), "mount points match whole path components");
+        assert_eq!(
+            of("/database/0.log").as_deref(),
+            Some("ext4"),
+            "mount points match whole path components"
+        );
     }
 
     #[test]

@@ -122,7 +122,10 @@ fn flag(key: &str, value: &Value) -> Result<Option<OsString>> {
         Value::Boolean(yes) => yes.to_string(),
         _ => bail!("`{key}` must be a string, a number, true or false"),
     };
-    ensure!(key != "mode" || text != Mode::Scenario.name(), "a run cannot use scenario mode: scenarios cannot be nested");
+    ensure!(
+        key != "mode" || text != Mode::Scenario.name(),
+        "a run cannot use scenario mode: scenarios cannot be nested"
+    );
     ensure!(!takes_no_value(argument.get_action()), "`{key}` must be true or false");
     Ok(Some(format!("--{key}={text}").into()))
 }

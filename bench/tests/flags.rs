@@ -181,7 +181,11 @@ fn unusable_port_process_or_file_is_rejected_before_the_run() {
     std::fs::write(&foreign, "a,b\n1,2\n").unwrap();
     let said = refusal(&format!("--csv-output {}", foreign.display()));
     assert!(said.contains("its columns differ from those of this version"), "{said}");
-    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "the writability check leaves no file behind");
+    assert_eq!(
+        std::fs::read_dir(directory.path()).unwrap().count(),
+        1,
+        "the writability check leaves no file behind"
+    );
 }
 
 #[test]

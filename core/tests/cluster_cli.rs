@@ -328,7 +328,7 @@ fn one_of_three_nodes_is_drained_removed_and_added_again() {
         assert!(begun.elapsed() < PATIENCE, "{}", nodes.logs());
         sleep(Duration::from_millis(100));
     }
-    assert!(!nodes.log(3).contains("link between nodes refused"), "{}", nodes.log(3));
+    assert!(!nodes.log(3).contains("peer connection refused"), "{}", nodes.log(3));
     assert_eq!(nodes.status(1)["nodes"].as_array().unwrap().len(), 2);
 
     nodes.kill(3);

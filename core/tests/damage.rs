@@ -103,7 +103,7 @@ fn a_flipped_bit_in_the_wal_takes_one_partition_offline_until_it_is_repaired() {
     assert_offline(&mut client, 0);
     assert_serves(&mut client, 1, 20);
     assert_eq!(client.produce("orders", 1, &value(1, 20)), (NONE, 20));
-    assert!(server.log().contains("orders-0 is damaged and stays offline"), "{}", server.log());
+    assert!(server.log().contains("orders-0 is corrupt and stays offline"), "{}", server.log());
     let (code, _, error) = repair(&dir, &[]);
     assert!(code == 1 && error.contains("in use by another chronik-server"), "{error}");
     server.stop();
@@ -158,7 +158,7 @@ fn records_in_partition_files_survive_wal_corruption() {
     assert_offline(&mut server.client(), 0);
     server.stop();
     let (code, report, _) = repair(&dir, &["--accept-loss"]);
-    assert!(code == 0 && report.contains("offsets 0..20") && report.contains("nothing known"), "{report}");
+    assert!(code == 0 && report.contains("offsets 0..20") && report.contains("none known"), "{report}");
     let server = Server::start(&dir);
     assert_serves(&mut server.client(), 0, 20);
     server.stop();
@@ -278,7 +278,7 @@ fn corrupt_metadata_log_prevents_startup_until_repaired() {
     std::fs::remove_dir_all(dir.join("data")).ok();
     flip(&dir, "wal", "\"later\"");
     let error = start_fails(&dir, &[]);
-    assert!(error.contains("the metadata log: it is damaged") && error.contains("log repair"), "{error}");
+    assert!(error.contains("the metadata log: it is corrupt") && error.contains("log repair"), "{error}");
     let (code, report, _) = repair(&dir, &[]);
     assert!(code == 1 && report.contains("__cluster_metadata-0"), "{report}");
     assert_eq!(repair(&dir, &["--accept-loss"]).0, 0);
@@ -303,16 +303,16 @@ fn start_on_a_foreign_data_directory_fails_with_one_line() {
     let (code, _, error) = repair(&dir, &["--node-id", "2"]);
     assert!(code == 1 && error.contains("belongs to node 1, this is node 2"), "{error}");
     let (code, _, error) = repair(&dir.join("data"), &[]);
-    assert!(code == 1 && error.contains("is no data directory"), "{error}");
+    assert!(code == 1 && error.contains("is not a data directory"), "{error}");
 
     let properties = dir.join("meta.properties");
     let good = std::fs::read_to_string(&properties).unwrap();
     std::fs::write(&properties, good.replace("shards=1", "shards=3")).unwrap();
     let error = start_fails(&dir, &[]);
-    assert!(error.contains("meta.properties is damaged: the checksum does not fit"), "{error}");
+    assert!(error.contains("meta.properties is corrupt: the checksum does not match"), "{error}");
     std::fs::write(&properties, good.replace("version=1", "version=99")).unwrap();
     let error = start_fails(&dir, &[]);
-    assert!(error.contains("has version 99, this program knows up to 2; start a newer one"), "{error}");
+    assert!(error.contains("has version 99, but this program supports only versions up to 2"), "{error}");
     std::fs::write(&properties, good).unwrap();
     Server::start(&dir).stop();
 }

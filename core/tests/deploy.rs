@@ -40,7 +40,11 @@ fn the_three_node_files_are_three_nodes_of_one_cluster() {
         assert_eq!(config.admin, endpoint("127.0.0.1", 9643 + node));
         assert_eq!(config.peers, configs[0].peers, "all lists are the same");
         let own = &config.peers[&config.node_id];
-        assert_eq!((&own.kafka, &own.raft), (&kafka.advertise, &raft.advertise), "the peer list matches the node's own addresses");
+        assert_eq!(
+            (&own.kafka, &own.raft),
+            (&kafka.advertise, &raft.advertise),
+            "the peer list matches the node's own addresses"
+        );
         assert_eq!(config.kafka["default.replication.factor"], "3");
         assert_eq!(config.kafka["min.insync.replicas"], "2");
     }

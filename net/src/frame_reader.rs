@@ -25,7 +25,9 @@ const PREFIX_BYTES: usize = 4;
 
 /// A frame length outside the allowed range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid frame length of {length} bytes: must be between 1 and {max_bytes} (socket.request.max.bytes)")]
+#[error(
+    "invalid frame length of {length} bytes: must be between 1 and {max_bytes} (socket.request.max.bytes)"
+)]
 pub struct FrameError {
     /// The length that was read. It is signed in the protocol.
     pub length: i32,

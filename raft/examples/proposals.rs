@@ -104,7 +104,9 @@ fn measure(groups: u64, per_turn: usize) {
             .collect();
         let start = Instant::now();
         for (group, data) in proposals {
-            driver.propose(group, Proposal { kind: EntryKind::Batch, data }).expect("the leader accepts the proposal");
+            driver
+                .propose(group, Proposal { kind: EntryKind::Batch, data })
+                .expect("the leader accepts the proposal");
         }
         committed += turn(&mut driver, &mut sink, &mut out);
         spent += start.elapsed();

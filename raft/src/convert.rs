@@ -202,7 +202,10 @@ mod tests {
             assert_eq!((taken.base_offset, taken.next_offset()), (has, next));
             chronik_wal::batch::check_crc(&taken.data).unwrap();
         }
-        assert!(!reaches_back(&batch_bytes(4, 5, 2, 10), KafkaOffset(6)), "a batch with records must not overlap the log");
+        assert!(
+            !reaches_back(&batch_bytes(4, 5, 2, 10), KafkaOffset(6)),
+            "a batch with records must not overlap the log"
+        );
     }
 
     #[test]

@@ -300,7 +300,7 @@ fn io_uring_forbidden_is_told_or_done_without() {
     assert_eq!(read_all(&mut broker.connect(), "without", 0).expect("it can be read").len(), 200);
     process.signal(libc::SIGTERM);
     assert!(process.wait(REFUSAL_TIMEOUT).is_some_and(|status| status.success()), "{}", broker.log());
-    assert!(broker.log().contains("shards run on epoll"), "{}", broker.log());
+    assert!(broker.log().contains("using the epoll runtime"), "{}", broker.log());
 }
 
 /// A seccomp filter that answers EPERM to io_uring_setup, as container runtimes do.

@@ -268,7 +268,8 @@ impl Identity {
         Ok(Self {
             cluster_id: (!cluster_id.is_empty()).then(|| cluster_id.to_owned()),
             node: NodeId(node),
-            directory: parse_hex(field("directory.id")?).ok_or_else(|| damaged("directory.id is not a valid id"))?,
+            directory: parse_hex(field("directory.id")?)
+                .ok_or_else(|| damaged("directory.id is not a valid id"))?,
             shards,
             wal_switch,
             wal_dir,

@@ -61,7 +61,11 @@ pub fn reshard(
     if identity.shards == shards {
         return Ok(identity);
     }
-    tracing::info!(from = identity.shards, to = shards, "redistributing the WALs because the number of shards changed");
+    tracing::info!(
+        from = identity.shards,
+        to = shards,
+        "redistributing the WALs because the number of shards changed"
+    );
     rewrite(disk, data_directory, identity, shards, template, None)
 }
 

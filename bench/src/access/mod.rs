@@ -56,10 +56,7 @@ impl Access {
             return Ok(Self { properties, ..Self::default() });
         }
         if let Some(other) = others.first() {
-            bail!(
-                "-X {}: the native client supports only security.protocol, sasl.* and ssl.*",
-                other.key
-            );
+            bail!("-X {}: the native client supports only security.protocol, sasl.* and ssl.*", other.key);
         }
         let tls = match security.protocol.has_tls() {
             true => Some(client_of(&security).context("cannot set up TLS")?),
@@ -171,7 +168,9 @@ fn for_librdkafka(security: &ClientSecurity, others: Vec<Property>) -> Result<Ve
         Some(ClientLogin::Password { mechanism, .. }) => {
             bail!("sasl.mechanism={mechanism} needs the TLS library, and {INSTEAD}")
         }
-        Some(ClientLogin::Delegated { .. }) => bail!("a delegation token needs the TLS library, and {INSTEAD}"),
+        Some(ClientLogin::Delegated { .. }) => {
+            bail!("a delegation token needs the TLS library, and {INSTEAD}")
+        }
         Some(ClientLogin::Bearer { .. }) => {
             bail!("sasl.mechanism=OAUTHBEARER needs the TLS library, and {INSTEAD}")
         }

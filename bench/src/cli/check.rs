@@ -86,10 +86,14 @@ impl Options {
             );
         }
         if self.transaction_size.is_some() {
-            anyhow::bail!("--client native does not support --transaction-size: {instead}, or omit --transaction-size");
+            anyhow::bail!(
+                "--client native does not support --transaction-size: {instead}, or omit --transaction-size"
+            );
         }
         if self.consumer_group.is_some() {
-            anyhow::bail!("--client native does not support --consumer-group: {instead}, or omit --consumer-group");
+            anyhow::bail!(
+                "--client native does not support --consumer-group: {instead}, or omit --consumer-group"
+            );
         }
         Ok(())
     }

@@ -257,7 +257,8 @@ fn decode_description(mut response: FrameReader) -> Result<Described> {
 
 /// Checks that the response includes the topic and reports no error for it.
 fn check(mut answer: FrameReader, topic: &str, has_message: bool) -> Result<()> {
-    let (error, message) = decode_answer(&mut answer, topic, has_message).context("cannot decode the response")?;
+    let (error, message) =
+        decode_answer(&mut answer, topic, has_message).context("cannot decode the response")?;
     match (error, message) {
         (Some(ErrorCode::None), _) => Ok(()),
         (Some(error), Some(message)) => bail!("{error}: {message}"),

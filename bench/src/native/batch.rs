@@ -101,7 +101,8 @@ pub fn read_records(
     mut each: impl FnMut(i64, i64, &[u8]) -> bool,
 ) -> Result<i64> {
     let mut next_offset = offset;
-    let broken = |error: BatchError| anyhow!("cannot decode a batch in {} at offset {offset}: {error}", name());
+    let broken =
+        |error: BatchError| anyhow!("cannot decode a batch in {} at offset {offset}: {error}", name());
     for batch in batches(bytes) {
         let (info, batch) = batch.map_err(broken)?;
         if info.compression() != Ok(Compression::None) {

@@ -227,7 +227,10 @@ impl<T> Channel<T> {
             // Put the request back, so that its context is reported to the caller as lost.
             Ok(_) | Err(_) => {
                 self.in_flight.push_front(request);
-                Err(io::Error::new(ErrorKind::InvalidData, "received a response that does not match the oldest outstanding request"))
+                Err(io::Error::new(
+                    ErrorKind::InvalidData,
+                    "received a response that does not match the oldest outstanding request",
+                ))
             }
         }
     }

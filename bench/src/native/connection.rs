@@ -208,7 +208,8 @@ impl Inbound {
         let length = match usize::try_from(announced) {
             Ok(length) if length <= ANSWER_BYTES_MAX => length,
             _ => {
-                let text = format!("invalid response size of {announced} bytes: the maximum is {ANSWER_BYTES_MAX}");
+                let text =
+                    format!("invalid response size of {announced} bytes: the maximum is {ANSWER_BYTES_MAX}");
                 return Err(io::Error::new(ErrorKind::InvalidData, text));
             }
         };

@@ -54,9 +54,15 @@ impl Login {
                     ErrorCode::None => {}
                     ErrorCode::UnsupportedSaslMechanism => {
                         let known = known.join(", ");
-                        return Err(denied(format!("the broker does not support {mechanism}; it supports {known}")));
+                        return Err(denied(format!(
+                            "the broker does not support {mechanism}; it supports {known}"
+                        )));
                     }
-                    error => return Err(denied(format!("the broker rejected the SASL mechanism {mechanism}: {error}"))),
+                    error => {
+                        return Err(denied(format!(
+                            "the broker rejected the SASL mechanism {mechanism}: {error}"
+                        )));
+                    }
                 }
                 self.header.api = ApiKey::SaslAuthenticate;
                 self.header.api_version = AUTHENTICATE_VERSION;

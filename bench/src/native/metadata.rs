@@ -230,7 +230,8 @@ impl Tasks {
                 Ok(None) => return,
                 Ok(Some(Finished { kept: intended_ns, answer })) => {
                     self.free.give_back(index);
-                    let answer = answer.context("no response").and_then(|answer| Ok(decode_metadata(answer)?));
+                    let answer =
+                        answer.context("no response").and_then(|answer| Ok(decode_metadata(answer)?));
                     match answer.and_then(|response| check(&response, &self.topic)) {
                         Ok(()) => recorder.complete(now_ns, intended_ns, 0),
                         Err(error) => {
@@ -250,7 +251,8 @@ impl Tasks {
     fn give_up_overdue(&mut self, now_ns: u64, recorder: &mut Recorder) {
         for index in 0..self.channels.len() {
             if self.channels[index].is_overdue(now_ns) {
-                let error = std::io::Error::new(std::io::ErrorKind::TimedOut, "timed out waiting for a response");
+                let error =
+                    std::io::Error::new(std::io::ErrorKind::TimedOut, "timed out waiting for a response");
                 self.fail(index, &error, now_ns, recorder);
             }
         }

@@ -54,8 +54,9 @@ impl Tls {
     /// Starts a handshake with `host`. Returns `None` if TLS is not configured.
     pub fn begin(access: &Access, host: &str) -> io::Result<Option<Self>> {
         let Some(config) = access.tls() else { return Ok(None) };
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| io::Error::new(ErrorKind::InvalidInput, "the broker's host name is not a valid TLS server name"))?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| {
+            io::Error::new(ErrorKind::InvalidInput, "the broker's host name is not a valid TLS server name")
+        })?;
         let engine = UnbufferedClientConnection::new(Arc::clone(config), name).map_err(told)?;
         let mut tls = Self {
             engine: Box::new(engine),
@@ -101,7 +102,10 @@ impl Tls {
             }
             let space = &mut self.received[self.held..];
             if space.is_empty() {
-                return Err(io::Error::new(ErrorKind::InvalidData, "received a TLS message that is too long"));
+                return Err(io::Error::new(
+                    ErrorKind::InvalidData,
+                    "received a TLS message that is too long",
+                ));
             }
             match socket.read(space)? {
                 0 => return Ok(0),

@@ -80,11 +80,7 @@ pub fn percentiles(latency: &Latency, what: &str) -> Markup {
     if last.fract() > 0.35 {
         ticks.push((last, "max".to_owned()));
     }
-    let x = Axis {
-        scale: Scale::linear((0.0, last), ACROSS),
-        ticks,
-        title: "percentile (%)".to_owned(),
-    };
+    let x = Axis { scale: Scale::linear((0.0, last), ACROSS), ticks, title: "percentile (%)".to_owned() };
     let y = milliseconds_axis(&values);
     let name = what.to_owned();
     let series = vec![Series { name, class: "curve", style: Style::Line, values, text: milliseconds }];

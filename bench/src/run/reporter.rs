@@ -76,8 +76,9 @@ impl<'a> Reporter<'a> {
         while running > 0 {
             if self.heeds_signals && self.run.interrupted_ns().is_none() && interrupt::asked() {
                 self.run.interrupt();
-                self.progress
-                    .say("interrupted: waiting for outstanding messages; interrupt again to exit immediately");
+                self.progress.say(
+                    "interrupted: waiting for outstanding messages; interrupt again to exit immediately",
+                );
             }
             match events.recv_timeout(self.until_next()) {
                 Ok(Event::Begun(window)) => self.begun(window),

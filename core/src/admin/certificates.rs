@@ -52,7 +52,9 @@ pub fn warning(place: &str, expires_at_s: i64, now_s: i64) -> Option<String> {
         DAY_S..SOON_S => format!("expires in {} days", left_s / DAY_S),
         _ => return None,
     };
-    Some(format!("the certificate for {place} {end}; replace its files, which are reloaded without a restart"))
+    Some(format!(
+        "the certificate for {place} {end}; replace its files, which are reloaded without a restart"
+    ))
 }
 
 /// Returns the certificates as JSON for `/v1/status`.
@@ -77,7 +79,10 @@ mod tests {
         let told = |left_s| warning("links", 1_000 + left_s, 1_000);
         assert_eq!(told(SOON_S), None);
         let text = told(SOON_S - 1).unwrap();
-        assert!(text.starts_with("the certificate for links expires in 13 days; replace its files"), "{text}");
+        assert!(
+            text.starts_with("the certificate for links expires in 13 days; replace its files"),
+            "{text}"
+        );
         assert!(told(DAY_S - 1).unwrap().contains("expires within a day"));
         assert!(told(0).unwrap().contains("has expired") && told(-DAY_S).unwrap().contains("has expired"));
     }

@@ -100,7 +100,9 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
         reasons.push("stopping: no new connections are accepted".to_owned());
     }
     let Some(NodeView { snapshot, .. }) = state.view.get() else {
-        reasons.push("starting: recovery is in progress, the listeners do not accept connections yet".to_owned());
+        reasons.push(
+            "starting: recovery is in progress, the listeners do not accept connections yet".to_owned(),
+        );
         return verdict;
     };
     // ORDER: read before the snapshot. Once the node is open, its snapshot contains its registration, and
@@ -120,9 +122,9 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     verdict.degraded = damaged(&snapshot, answers);
     let count = verdict.degraded.len();
     if count > 0 {
-        verdict
-            .reasons
-            .push(format!("{count} corrupt partitions are offline; the server log explains how to repair each"));
+        verdict.reasons.push(format!(
+            "{count} corrupt partitions are offline; the server log explains how to repair each"
+        ));
     }
     if state.protection.is_on() {
         // Authorized users can get the names from `/v1/status`.
@@ -201,7 +203,9 @@ fn leaderless(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
                      of them is back (if their disks are lost, run chronik-server cluster recover --unsafe)",
                     away.join(", ")
                 ),
-                false => "the metadata quorum has no leader: an election is pending or in progress".to_owned(),
+                false => {
+                    "the metadata quorum has no leader: an election is pending or in progress".to_owned()
+                }
             })
         }
     }

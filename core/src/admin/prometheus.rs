@@ -102,13 +102,17 @@ fn sum(view: &NodeView, counter: impl Fn(&ShardMetrics) -> &Counter) -> u64 {
 
 fn node(families: &mut Families, state: &State, view: &NodeView) {
     let build = vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("node", view.node.0.to_string())];
-    families.gauge("chronik_build_info", "Always 1. The labels give the version and the node id.").set(build, 1);
+    families
+        .gauge("chronik_build_info", "Always 1. The labels give the version and the node id.")
+        .set(build, 1);
     families
         .gauge("chronik_uptime_seconds", "Time since this node was started.")
         .set_float(vec![], state.uptime_ms() as f64 / 1e3);
     let process = Process::read();
     if let Some(bytes) = process.resident_bytes {
-        families.gauge("process_resident_memory_bytes", "Resident memory size of the process.").set(vec![], bytes);
+        families
+            .gauge("process_resident_memory_bytes", "Resident memory size of the process.")
+            .set(vec![], bytes);
     }
     if let Some(seconds) = process.cpu_seconds {
         families
@@ -126,7 +130,12 @@ fn node(families: &mut Families, state: &State, view: &NodeView) {
     }
     if let Some((total, free)) = disk(&view.data_dir) {
         families.gauge("chronik_disk_total_bytes", "Size of the data directory's disk.").set(vec![], total);
-        families.gauge("chronik_disk_free_bytes", "Free space available to this node on the data directory's disk.").set(vec![], free);
+        families
+            .gauge(
+                "chronik_disk_free_bytes",
+                "Free space available to this node on the data directory's disk.",
+            )
+            .set(vec![], free);
     }
     if let Some((_, free)) = view.wal_dir.as_deref().and_then(disk) {
         families
@@ -171,7 +180,8 @@ pub(super) fn by_answer(families: &mut Families, answers: &Answers, value: impl 
 }
 
 fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
-    families.gauge("chronik_shard_up", "1 if the shard responded to this scrape within a second, otherwise 0.");
+    families
+        .gauge("chronik_shard_up", "1 if the shard responded to this scrape within a second, otherwise 0.");
     for report in &answers.reports {
         families.set(label("shard", report.shard.0), 1);
     }
@@ -200,10 +210,8 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
         "Shard wake-ups caused only by the safety timer. These should be rare.",
     );
     by_shard(families, view, |metrics| &metrics.safety_wakes);
-    families.gauge(
-        "chronik_shard_timer_late_seconds_max",
-        "Longest delay of the shard's timer since startup.",
-    );
+    families
+        .gauge("chronik_shard_timer_late_seconds_max", "Longest delay of the shard's timer since startup.");
     seconds_by_shard(families, view, |metrics| &metrics.safety_late_us);
     families.counter(
         "chronik_shard_pauses_total",
@@ -224,9 +232,15 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
         "Bytes of partition log entries in memory: not yet written to files, or cached for consumers.",
     );
     by_answer(families, answers, |totals| totals.tail_bytes);
-    families.gauge("chronik_produce_waiting", "Produce requests (counted per shard) waiting for their batches to become durable.");
+    families.gauge(
+        "chronik_produce_waiting",
+        "Produce requests (counted per shard) waiting for their batches to become durable.",
+    );
     by_answer(families, answers, |totals| totals.produces as u64);
-    families.gauge("chronik_produce_stalled", "Produce requests (counted per shard) waiting for free memory or WAL space.");
+    families.gauge(
+        "chronik_produce_stalled",
+        "Produce requests (counted per shard) waiting for free memory or WAL space.",
+    );
     by_answer(families, answers, |totals| totals.stalled as u64);
     families.gauge("chronik_fetch_waiting", "Fetch requests waiting for records or for a file read.");
     by_answer(families, answers, |totals| totals.fetches as u64);
@@ -302,9 +316,7 @@ fn traffic(families: &mut Families, view: &NodeView) {
         ("chronik_produce_failed_total", "Partition-level errors in produce responses.", |m| {
             &m.produce_failed
         }),
-        ("chronik_fetch_failed_total", "Partition-level errors in fetch responses.", |m| {
-            &m.fetch_failed
-        }),
+        ("chronik_fetch_failed_total", "Partition-level errors in fetch responses.", |m| &m.fetch_failed),
     ];
     for (name, help, counter) in counters {
         families.counter(name, help).set(vec![], sum(view, counter));
@@ -340,10 +352,8 @@ fn traffic(families: &mut Families, view: &NodeView) {
         "Bytes of fetched records that were read ahead from files before the fetch arrived.",
     );
     by_shard(families, view, |metrics| &metrics.read_ahead_bytes);
-    families.counter(
-        "chronik_segments_reused_total",
-        "Log segments that reused the file of a deleted segment.",
-    );
+    families
+        .counter("chronik_segments_reused_total", "Log segments that reused the file of a deleted segment.");
     by_shard(families, view, |metrics| &metrics.segments_reused);
     families
         .counter("chronik_connections_refused_total", "Kafka connections closed because a limit was reached.")
@@ -352,7 +362,10 @@ fn traffic(families: &mut Families, view: &NodeView) {
         .gauge("chronik_fetch_sessions", "Incremental fetch sessions in the cache.")
         .set(vec![], sum(view, |metrics| &metrics.fetch_sessions));
     families
-        .counter("chronik_leadership_changes_total", "Leader changes of partitions that have a replica on this node.")
+        .counter(
+            "chronik_leadership_changes_total",
+            "Leader changes of partitions that have a replica on this node.",
+        )
         .set(vec![], sum(view, |metrics| &metrics.leadership_changes));
 }
 
@@ -373,17 +386,24 @@ fn cluster(families: &mut Families, view: &NodeView, answers: &Answers) {
         answers.reports.iter().map(|report| figure(&report.totals)).sum::<usize>()
     };
     families
-        .gauge("chronik_fenced_brokers", "Registered brokers that are fenced as unreachable, according to this node's metadata.")
+        .gauge(
+            "chronik_fenced_brokers",
+            "Registered brokers that are fenced as unreachable, according to this node's metadata.",
+        )
         .set(vec![], snapshot.fenced.len());
     let gauges: [Figure<TotalOf>; 9] = [
         ("chronik_partitions", "Partition replicas on this node.", |t| t.partitions),
         ("chronik_leaders", "Partitions led by this node.", |t| t.leaders),
-        ("chronik_offline_partitions", "Replicas on this node whose partition has no leader, including corrupt replicas.", |t| {
-            t.offline
-        }),
-        ("chronik_under_replicated_partitions", "Partitions led by this node that have a replica outside the ISR.", |t| {
-            t.under_replicated
-        }),
+        (
+            "chronik_offline_partitions",
+            "Replicas on this node whose partition has no leader, including corrupt replicas.",
+            |t| t.offline,
+        ),
+        (
+            "chronik_under_replicated_partitions",
+            "Partitions led by this node that have a replica outside the ISR.",
+            |t| t.under_replicated,
+        ),
         (
             "chronik_under_min_isr_partitions",
             "Partitions led by this node with fewer in-sync replicas than acks=all requires. Such writes \
@@ -398,7 +418,9 @@ fn cluster(families: &mut Families, view: &NodeView, answers: &Answers) {
         ("chronik_reassigning_partitions", "Partitions led by this node that are being reassigned.", |t| {
             t.moving
         }),
-        ("chronik_resting_groups", "Quiescent Raft groups on this node (no messages in flight).", |t| t.resting),
+        ("chronik_resting_groups", "Quiescent Raft groups on this node (no messages in flight).", |t| {
+            t.resting
+        }),
         ("chronik_coordinators_loading", "Group coordinators that are still loading their state.", |t| {
             t.coordinators_loading
         }),
@@ -427,7 +449,11 @@ fn partitions(families: &mut Families, answers: &Answers) -> usize {
         ("chronik_partition_size_bytes", "Bytes of the partition's log.", |row| row.bytes as i64),
         ("chronik_partition_log_start_offset", "First offset that can be read.", |row| row.log_start.0),
         ("chronik_partition_log_end_offset", "Offset of the next record.", |row| row.log_end.0),
-        ("chronik_partition_high_watermark", "High watermark: the offset up to which consumers may read.", |row| row.high_watermark.0),
+        (
+            "chronik_partition_high_watermark",
+            "High watermark: the offset up to which consumers may read.",
+            |row| row.high_watermark.0,
+        ),
         ("chronik_partition_segments", "Segment files of the partition.", |row| row.segment_count as i64),
     ];
     for (name, help, value) in gauges {

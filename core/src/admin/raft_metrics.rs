@@ -17,9 +17,11 @@ type LinkOf = fn(&LinkReport) -> u64;
 /// Adds the Raft metrics, summed per shard. One series per Raft group would be too many.
 pub(super) fn raft(families: &mut Families, view: &NodeView, answers: &Answers) {
     let counters: [Figure<CountOf>; 6] = [
-        ("chronik_raft_elections_total", "Elections started on this node because the leader's node was lost.", |c| {
-            c.elections_begun
-        }),
+        (
+            "chronik_raft_elections_total",
+            "Elections started on this node because the leader's node was lost.",
+            |c| c.elections_begun,
+        ),
         ("chronik_raft_messages_in_total", "Raft messages from other nodes that were processed.", |c| {
             c.messages_stepped
         }),
@@ -39,7 +41,10 @@ pub(super) fn raft(families: &mut Families, view: &NodeView, answers: &Answers) 
         families.counter(name, help);
         by_answer(families, answers, |totals| counter(&totals.raft));
     }
-    families.counter("chronik_catch_up_bytes_total", "Partition log bytes read from files for lagging followers.");
+    families.counter(
+        "chronik_catch_up_bytes_total",
+        "Partition log bytes read from files for lagging followers.",
+    );
     by_shard(families, view, |metrics| &metrics.catch_up_bytes);
     if let Some(metadata) = super::cluster::metadata(answers) {
         let raft = &metadata.raft;
@@ -55,7 +60,9 @@ pub(super) fn raft(families: &mut Families, view: &NodeView, answers: &Answers) 
         families
             .gauge("chronik_metadata_applied", "Index of the last metadata log entry applied on this node.")
             .set(vec![], raft.applied.0);
-        families.gauge("chronik_metadata_epoch", "Raft term of the metadata quorum.").set(vec![], raft.term.0);
+        families
+            .gauge("chronik_metadata_epoch", "Raft term of the metadata quorum.")
+            .set(vec![], raft.term.0);
     }
 }
 
@@ -69,9 +76,7 @@ pub(super) fn links(families: &mut Families, answers: &Answers) {
         ("chronik_links_up", "Established connections from this node's shards to the peer node.", |l| {
             u64::from(l.is_up)
         }),
-        ("chronik_link_waiting_bytes", "Bytes waiting to be sent to the peer node.", |l| {
-            l.waiting.1 as u64
-        }),
+        ("chronik_link_waiting_bytes", "Bytes waiting to be sent to the peer node.", |l| l.waiting.1 as u64),
     ];
     for (name, help, figure) in gauges {
         families.gauge(name, help);
@@ -101,9 +106,15 @@ pub(super) fn links(families: &mut Families, answers: &Answers) {
         .counter("chronik_link_frames_in_total", "Frames received from other nodes.")
         .set(vec![], sum(|incoming| incoming.frames));
     families
-        .counter("chronik_link_frames_in_dropped_total", "Frames from other nodes that were dropped because this node could not use them.")
+        .counter(
+            "chronik_link_frames_in_dropped_total",
+            "Frames from other nodes that were dropped because this node could not use them.",
+        )
         .set(vec![], sum(|incoming| incoming.dropped_frames));
     families
-        .counter("chronik_link_frames_unsent_total", "Frames for other nodes that were dropped because there was no peer connection.")
+        .counter(
+            "chronik_link_frames_unsent_total",
+            "Frames for other nodes that were dropped because there was no peer connection.",
+        )
         .set(vec![], sum(|incoming| incoming.unsent_frames));
 }

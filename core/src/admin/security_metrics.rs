@@ -18,10 +18,7 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
     arrivals(families, protection);
     let counts = &protection.security.audit.counts;
     families
-        .counter(
-            "chronik_acl_refusals_total",
-            "Operations that ACLs did not allow, by outcome.",
-        )
+        .counter("chronik_acl_refusals_total", "Operations that ACLs did not allow, by outcome.")
         .set(label("outcome", "refused"), counts.refused.get())
         .set(label("outcome", "let_through"), counts.let_through.get());
     families
@@ -34,9 +31,7 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
     let state = &snapshot.security;
     let users: BTreeSet<&str> = state.credentials.keys().map(|key| key.user.as_str()).collect();
     families.gauge("chronik_users", "Users of the cluster that have a password.").set(vec![], users.len());
-    families
-        .gauge("chronik_acls", "ACL bindings in the cluster.")
-        .set(vec![], state.acls.len());
+    families.gauge("chronik_acls", "ACL bindings in the cluster.").set(vec![], state.acls.len());
     let quotas = state.quotas.describe(&Filter::default()).len();
     families.gauge("chronik_quotas", "Users, clients and addresses that have quotas.").set(vec![], quotas);
     families.counter("chronik_throttled_seconds_total", "Time for which clients were throttled, by quota.");
@@ -68,10 +63,7 @@ fn arrivals(families: &mut Families, protection: &Protection) {
             families.set([label("listener", name), label("secured", secured)].concat(), count.get());
         }
     }
-    families.counter(
-        "chronik_tls_handshakes_total",
-        "TLS handshakes with clients, by endpoint and outcome.",
-    );
+    families.counter("chronik_tls_handshakes_total", "TLS handshakes with clients, by endpoint and outcome.");
     for (name, listener) in counts.listeners() {
         if protection.security.gate(name).is_some_and(|gate| gate.identity.is_some()) {
             outcomes(families, &label("place", format!("listener {name}")), &listener.handshakes);

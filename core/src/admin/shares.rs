@@ -10,17 +10,24 @@ pub(super) fn metrics(families: &mut Families, answers: &Answers) {
     let sum = |of: &dyn Fn(&ShareFigures) -> u64| -> u64 {
         answers.reports.iter().map(|report| of(&report.totals.shares)).sum()
     };
-    families
-        .gauge("chronik_share_partitions", "Share-partitions (pairs of a share group and a partition) served by this node.");
+    families.gauge(
+        "chronik_share_partitions",
+        "Share-partitions (pairs of a share group and a partition) served by this node.",
+    );
     families.set(Vec::new(), sum(&|figures| figures.windows));
     families.gauge("chronik_share_locked_records", "Records currently acquired by members of share groups.");
     families.set(Vec::new(), sum(&|figures| figures.locked));
     families.counter("chronik_share_delivered_records_total", "Deliveries to members of share groups.");
     families.set(Vec::new(), sum(&|figures| figures.delivered));
-    families
-        .counter("chronik_share_exhausted_records_total", "Records archived because they reached the delivery count limit.");
+    families.counter(
+        "chronik_share_exhausted_records_total",
+        "Records archived because they reached the delivery count limit.",
+    );
     families.set(Vec::new(), sum(&|figures| figures.exhausted));
-    families.counter("chronik_share_acknowledged_records_total", "Records acknowledged by members of share groups, by acknowledgement type.");
+    families.counter(
+        "chronik_share_acknowledged_records_total",
+        "Records acknowledged by members of share groups, by acknowledgement type.",
+    );
     for (place, name) in ["gap", "accept", "release", "reject", "renew"].into_iter().enumerate() {
         families.set(label("type", name), sum(&|figures| figures.acknowledged[place]));
     }

@@ -152,7 +152,10 @@ pub(super) fn partitions(view: &NodeView, get: &Get) -> Response {
         (Ok(limit), Ok(after)) => (limit, after),
         (Err(refusal), _) => return refusal,
         (_, Err(_)) => {
-            return Response::error(400, "after must be the Raft group id of the last row of the previous page");
+            return Response::error(
+                400,
+                "after must be the Raft group id of the last row of the previous page",
+            );
         }
     };
     let page = PartitionPage { after, limit: limit + 1 };

@@ -45,10 +45,16 @@ pub(super) fn metrics(families: &mut Families, answers: &Answers) {
         .gauge("chronik_transactions_open", "Open transactions that this node coordinates.")
         .set(vec![], all.open);
     families
-        .gauge("chronik_transaction_oldest_seconds", "Age of the oldest open transaction that this node coordinates.")
+        .gauge(
+            "chronik_transaction_oldest_seconds",
+            "Age of the oldest open transaction that this node coordinates.",
+        )
         .set_float(vec![], all.oldest_ms as f64 / 1e3);
     families
-        .counter("chronik_transactions_total", "Completed transactions that this node coordinated, by outcome.")
+        .counter(
+            "chronik_transactions_total",
+            "Completed transactions that this node coordinated, by outcome.",
+        )
         .set(label("outcome", "committed"), all.committed)
         .set(label("outcome", "aborted"), all.aborted);
     let open: usize = totals().map(|totals| totals.open_in_partitions).sum();

@@ -46,7 +46,10 @@ impl Access {
         let file = args.command_config.clone().or(variable.map(PathBuf::from));
         let text = match &file {
             Some(file) => file::read(file, Latin1::Everywhere).map_err(|error| {
-                Failure::Refused(format!("cannot read the client properties file {}: {error}", file.display()))
+                Failure::Refused(format!(
+                    "cannot read the client properties file {}: {error}",
+                    file.display()
+                ))
             })?,
             None => String::new(),
         };

@@ -152,8 +152,10 @@ impl Change {
         if !view.nodes.get(&node).is_some_and(|node| node.is_up) {
             how_to_start(&view, node, self.client.is_secured()).lines().for_each(progress);
         }
-        let what = format!("node {node} has not been started or was rejected by the cluster (its server log gives the \
-             reason)");
+        let what = format!(
+            "node {node} has not been started or was rejected by the cluster (its server log gives the \
+             reason)"
+        );
         self.wait_until(&what, |view| view.nodes.get(&node).is_some_and(|node| node.is_up))?;
         progress(&format!("node {node} is registered"));
         self.make_voter(node)?;
@@ -343,9 +345,10 @@ impl Change {
                 .collect();
             return match failed.first() {
                 None => Ok(()),
-                Some(first) => {
-                    Err(Failure::Refused(format!("reassignment of {} partition(s) was rejected: {first}", failed.len())))
-                }
+                Some(first) => Err(Failure::Refused(format!(
+                    "reassignment of {} partition(s) was rejected: {first}",
+                    failed.len()
+                ))),
             };
         }
     }
@@ -384,7 +387,10 @@ impl Change {
             .with_topic_partitions(Some(topics.collect()));
         let answer: ElectLeadersResponse = self.client.ask(ApiKey::ElectLeaders, &request)?;
         if answer.error_code == ResponseError::ClusterAuthorizationFailed.code() {
-            return Err(Failure::Refused(format!("no leader was changed: {}", said(answer.error_code, None))));
+            return Err(Failure::Refused(format!(
+                "no leader was changed: {}",
+                said(answer.error_code, None)
+            )));
         }
         if answer.error_code != 0 {
             return Ok(Some(error_name(answer.error_code)));

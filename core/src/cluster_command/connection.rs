@@ -128,7 +128,9 @@ impl Connection {
         self.transport.write_all(&[&length.to_be_bytes()[..], &body].concat())?;
         self.transport.flush()?;
         let mut answer = self.receive().map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "the node closed the connection without a response"),
+            io::ErrorKind::UnexpectedEof => {
+                io::Error::new(error.kind(), "the node closed the connection without a response")
+            }
             _ => error,
         })?;
         let header =
@@ -149,7 +151,8 @@ impl Connection {
         }
         let length = (&length[..]).get_i32();
         let length = usize::try_from(length).ok().filter(|length| *length <= ANSWER_BYTES_MAX);
-        let mut frame = BytesMut::zeroed(length.ok_or_else(|| malformed("the response has an invalid length"))?);
+        let mut frame =
+            BytesMut::zeroed(length.ok_or_else(|| malformed("the response has an invalid length"))?);
         self.transport.read_exact(&mut frame)?;
         Ok(frame.freeze())
     }

@@ -39,7 +39,9 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
         ClientLogin::Delegated { id, .. } => {
             (format!("delegation token '{id}'"), "the token has expired, or its HMAC is wrong")
         }
-        ClientLogin::Bearer { .. } => ("the token".to_owned(), "it may have expired, or be issued for another audience"),
+        ClientLogin::Bearer { .. } => {
+            ("the token".to_owned(), "it may have expired, or be issued for another audience")
+        }
     };
     let mechanism = exchange.mechanism().name();
     choose(connection, mechanism)?;

@@ -60,7 +60,9 @@ fn warning(survey: &Survey) -> String {
         ));
     }
     for (partition, reason) in &survey.damaged {
-        text.push_str(&format!("- {partition} is also corrupt on this node and keeps only its valid data: {reason}\n"));
+        text.push_str(&format!(
+            "- {partition} is also corrupt on this node and keeps only its valid data: {reason}\n"
+        ));
     }
     text
 }
@@ -118,7 +120,9 @@ mod tests {
     #[test]
     fn warning_lists_everything_that_is_lost() {
         let text = warning(&lost_two());
-        for part in ["ALONE", "[2, 3] are abandoned", "LOST", "NO replica on this node", "t-4", "a flipped bit"] {
+        for part in
+            ["ALONE", "[2, 3] are abandoned", "LOST", "NO replica on this node", "t-4", "a flipped bit"]
+        {
             assert!(text.contains(part), "{part} is missing in\n{text}");
         }
     }

@@ -110,7 +110,9 @@ fn explain(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) else { return error };
     match cause {
         Error::InvalidCertificate(certificate) => denied(distrust(certificate)),
-        Error::InvalidMessage(_) => denied("the listener does not use TLS, but security.protocol requires it"),
+        Error::InvalidMessage(_) => {
+            denied("the listener does not use TLS, but security.protocol requires it")
+        }
         Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateRequired => denied(
                 "the listener requires a client certificate: set ssl.keystore.location, or \

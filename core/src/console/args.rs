@@ -154,7 +154,7 @@ Examples:
   echo 'alice:hello' | chronik-server produce greetings --key-separator :
   chronik-server consume old --from beginning --until-end --json | chronik-server produce new --from-json
 
-Ends with 0 when every record is on the disks of a majority; else with 1, and names the lines that are not.")]
+Exits with 0 when every record was acknowledged with acks=all. Otherwise exits with 1 and lists the failed lines.")]
 pub struct ProduceArgs {
     /// Connection and output flags.
     #[command(flatten)]

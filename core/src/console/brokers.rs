@@ -144,7 +144,9 @@ impl Brokers {
             None => Connection::open(address, &self.access).map_err(told)?,
         };
         let answer = connection.ask(api, request).map_err(told)?;
-        let lacks = || io::Error::new(io::ErrorKind::Unsupported, format!("{address} does not support {}", api.name()));
+        let lacks = || {
+            io::Error::new(io::ErrorKind::Unsupported, format!("{address} does not support {}", api.name()))
+        };
         let answer = answer.ok_or_else(lacks)?;
         self.connections.insert(node, connection);
         Ok(answer)

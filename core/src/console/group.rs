@@ -162,7 +162,9 @@ fn reset(
     if topics.is_empty() {
         return Err(match group.group_state.as_str() {
             DEAD => unknown(name),
-            _ => Failure::Refused(format!("group '{name}' has no committed offsets: specify a topic with --topic")),
+            _ => Failure::Refused(format!(
+                "group '{name}' has no committed offsets: specify a topic with --topic"
+            )),
         });
     }
     let committed: BTreeMap<TopicPartition, i64> = committed.into_iter().collect();

@@ -39,8 +39,7 @@ impl FromStr for Place {
         }
         let time = time(text, Timestamp::now(), &TimeZone::system());
         time.map(|time| Self::Time(time.as_millisecond())).ok_or_else(|| {
-            "must be beginning, end, an offset, a time (2026-01-31T12:00) or an age (10m, 2h, 1d)"
-                .to_owned()
+            "must be beginning, end, an offset, a time (2026-01-31T12:00) or an age (10m, 2h, 1d)".to_owned()
         })
     }
 }

@@ -26,7 +26,9 @@ pub(super) fn unescape(text: &str) -> Result<Bytes, String> {
                 let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
                 byte.ok_or("\\x must be followed by two hexadecimal digits")?
             }
-            _ => return Err("a backslash must be followed by t, n, r, 0, xHH or another backslash".to_owned()),
+            _ => {
+                return Err("a backslash must be followed by t, n, r, 0, xHH or another backslash".to_owned());
+            }
         });
         rest = &rest[at + length..];
     }

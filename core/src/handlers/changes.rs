@@ -173,7 +173,7 @@ fn made(rows: impl Iterator<Item = (i16, String)>) -> Vec<String> {
     let told = rows.filter_map(|(code, what)| match code {
         0 => Some(what),
         // The change is applied despite the timeout.
-        LATE => Some(format!("{what} (not yet when the client was answered)")),
+        LATE => Some(format!("{what} (still pending when the response was sent)")),
         _ => None,
     });
     told.collect()
@@ -272,7 +272,7 @@ mod tests {
         let request = Request::CreateTopics(CreateTopicsRequest::default());
         let (what, things) = done(&request, &Response::CreateTopics(answer));
         assert_eq!(what, "topics created");
-        assert_eq!(things, [r#""a""#, r#""c" (not yet when the client was answered)"#]);
+        assert_eq!(things, [r#""a""#, r#""c" (still pending when the response was sent)"#]);
         assert!(is_change(&request));
         assert!(!is_change(&Request::CreateTopics(CreateTopicsRequest::default().with_validate_only(true))));
     }

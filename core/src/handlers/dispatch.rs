@@ -318,7 +318,9 @@ fn now(header: &RequestHeader, response: Response) -> Later {
 /// the client would keep asking this node. Closing the connection makes it ask another node.
 pub fn frame_or_leave(encoded: Result<ResponseFrame, EncodeError>, is_orphaned: bool) -> Outcome {
     match frame(encoded) {
-        outcome if is_orphaned => outcome.then_close("this node knows no leader for a requested partition; the client should ask another node"),
+        outcome if is_orphaned => outcome.then_close(
+            "this node knows no leader for a requested partition; the client should ask another node",
+        ),
         outcome => outcome,
     }
 }

@@ -106,7 +106,12 @@ fn coordinator(
     match key_type {
         GROUP | TRANSACTION => {}
         // Clients do not retry INVALID_REQUEST; they immediately show this message to the user.
-        2 => return failed(ResponseError::InvalidRequest, "Share coordinators are internal to the cluster and cannot be looked up by clients."),
+        2 => {
+            return failed(
+                ResponseError::InvalidRequest,
+                "Share coordinators are internal to the cluster and cannot be looked up by clients.",
+            );
+        }
         _ => return failed(ResponseError::InvalidRequest, "Unknown coordinator type."),
     }
     let leader = leader_of(snapshot, key, key_type).filter(|leader| !lost.contains(&leader.node));

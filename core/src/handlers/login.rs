@@ -164,7 +164,8 @@ impl Reply {
         let text = format!(
             "Authentication failed during authentication due to invalid credentials with SASL mechanism {name}"
         );
-        self.send(ErrorCode::SaslAuthenticationFailed, Some(text), Vec::new(), 0).then_close("authentication failed")
+        self.send(ErrorCode::SaslAuthenticationFailed, Some(text), Vec::new(), 0)
+            .then_close("authentication failed")
     }
 
     async fn check(self, check: PasswordCheck, pending: Pending) -> Outcome {

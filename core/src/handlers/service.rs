@@ -328,7 +328,9 @@ impl From<Outcome> for connection::Outcome {
             },
             Outcome::Refuse(reason) => Self::Close(CloseReason::Service(reason)),
             Outcome::NoReply => Self::NoReply,
-            Outcome::Close => Self::Close(CloseReason::Service("the protocol has no response for this request")),
+            Outcome::Close => {
+                Self::Close(CloseReason::Service("the protocol has no response for this request"))
+            }
         }
     }
 }

@@ -259,7 +259,11 @@ mod tests {
         assert!(forwarded.contains(stored.trim_end_matches('}')));
         let secret =
             |changes: &[PasswordChange]| changes[0].credential.as_ref().unwrap().as_decoy().secret.to_vec();
-        assert_ne!(secret(&changes), secret(&sort_out(&request).0), "the decoy secret is not derived from the password");
+        assert_ne!(
+            secret(&changes),
+            secret(&sort_out(&request).0),
+            "the decoy secret is not derived from the password"
+        );
         assert!(forwarded.contains("stored_key") && !forwarded.contains("BwcHBwcH"), "{forwarded}");
     }
 

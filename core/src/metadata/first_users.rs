@@ -103,9 +103,12 @@ impl<'a> Fields<'a> {
         let mut fields = Self::default();
         for field in text.split(',') {
             // A password that contains a comma causes this error, so the message must not include the field.
-            let unknown =
-                || format!("has a field other than {FIELDS}; a password with a comma must be given as \
-                     saltedpassword");
+            let unknown = || {
+                format!(
+                    "has a field other than {FIELDS}; a password with a comma must be given as \
+                     saltedpassword"
+                )
+            };
             let (key, value) = field.split_once('=').ok_or_else(unknown)?;
             let place = match key {
                 "name" => &mut fields.name,
@@ -186,7 +189,10 @@ mod tests {
             ("SCRAM-SHA-512=[name=admin,password=a,saltedpassword=secret]", "leave one out"),
             ("SCRAM-SHA-512=[name=admin,saltedpassword=secret]", "needs the salt"),
             ("SCRAM-SHA-512=[name=admin,salt=~secret,saltedpassword=YQ==]", "salt is not valid base64"),
-            ("SCRAM-SHA-512=[name=admin,salt=YQ==,saltedpassword=~secret]", "saltedpassword is not valid base64"),
+            (
+                "SCRAM-SHA-512=[name=admin,salt=YQ==,saltedpassword=~secret]",
+                "saltedpassword is not valid base64",
+            ),
             ("SCRAM-SHA-512=[name=admin,salt=YQ==,saltedpassword=YQ==]", "wrong length"),
             ("SCRAM-SHA-512=[name=admin,password=secret,iterations=many]", "not a number"),
             ("SCRAM-SHA-512=[name=admin,password=secret,iterations=4294967295]", "from 4096 to 16384"),

@@ -52,7 +52,9 @@ pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
             create_dirs_durably(&OsDisk, &log)?;
             match ask_in_place(&log) {
                 Ok(true) => return Ok(()),
-                Ok(false) => "the file system is btrfs and the WAL was created without `chattr +C`".to_owned(),
+                Ok(false) => {
+                    "the file system is btrfs and the WAL was created without `chattr +C`".to_owned()
+                }
                 Err(error) => format!("the file system is btrfs and `chattr +C` failed ({error})"),
             }
         }

@@ -5,7 +5,7 @@
 //! jobs to the helper threads.
 //!
 //! Invariants: the pump awaits only when there is nothing to do; it never awaits a send; the WAL task is
-//! never cancelled, and a WAL error terminates the process (core/docs/safety.md, rules 1 and 5;
+//! never cancelled, and a permanent WAL error ends the process (core/docs/safety.md, rules 1 and 5;
 //! core/docs/design.md, decision 7).
 
 use std::cell::RefCell;

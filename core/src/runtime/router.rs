@@ -372,7 +372,11 @@ mod tests {
         let most = MESSAGES_PER_MAIL as u64;
         send(1, 0..most + 1);
         assert!(router.flush());
-        assert_eq!(received(1), [(0..most).collect(), vec![most]], "batches are limited in size and keep their order");
+        assert_eq!(
+            received(1),
+            [(0..most).collect(), vec![most]],
+            "batches are limited in size and keep their order"
+        );
         assert!(received(0).is_empty());
     }
 

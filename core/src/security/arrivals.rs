@@ -120,7 +120,10 @@ mod tests {
         let none = i32::MAX.to_string();
         assert_eq!(let_in(&mut rates(&none, &[]), "10.0.0.1"), 10_000);
         assert!((45..=60).contains(&let_in(&mut rates("5", &[]), "10.0.0.1")));
-        assert!((9..=13).contains(&let_in(&mut rates("0", &[]), "10.0.0.1")), "an administrator can still connect to raise the limit");
+        assert!(
+            (9..=13).contains(&let_in(&mut rates("0", &[]), "10.0.0.1")),
+            "an administrator can still connect to raise the limit"
+        );
         let mut of_addresses = rates(&none, &[(None, 5.0), (Some("10.0.0.2"), 20.0)]);
         for (from, expected) in [("10.0.0.1", 45..=60), ("10.0.0.3", 45..=60), ("10.0.0.2", 180..=230)] {
             let count = let_in(&mut of_addresses, from);

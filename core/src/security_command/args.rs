@@ -22,7 +22,7 @@ pub enum SecurityCommand {
     /// Clients, other nodes and the admin endpoint use TLS only, clients authenticate with SCRAM-SHA-512, and
     /// ACLs are enabled. Existing files are never overwritten.
     #[command(after_help = "\
-One node, and the way in:
+One node, and a client that connects to it:
   chronik-server security init --dir secured --host broker.example --kafka 0.0.0.0:9093
   chronik-server start --config secured/node.toml &
   chronik-server cluster health --command-config secured/admin.properties
@@ -35,9 +35,9 @@ Three nodes on one machine:
   chronik-server start --config secured/node-3/node.toml &
   chronik-server cluster health --command-config secured/admin.properties
 
-For nodes on machines of their own, add --data-dir DIR, and copy each folder node-N to its machine, and nothing else.
-Kafka's tools take admin.properties as their --command-config. Whoever has ca.key can make a node: keep it where the
-nodes are not.")]
+For nodes on separate machines, add --data-dir DIR, and copy only the folder node-N to each machine.
+Kafka's tools accept admin.properties as their --command-config. Anyone who has ca.key can issue a node
+certificate, so do not store it on the nodes.")]
     Init(InitArgs),
 }
 

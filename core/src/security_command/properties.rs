@@ -32,10 +32,7 @@ impl fmt::Display for WayIn<'_> {
             quoted(self.user),
             quoted(self.password)
         );
-        writeln!(
-            f,
-            "# Whoever has this file is this user. Kafka's tools take it as their --command-config."
-        )?;
+        writeln!(f, "# This file holds a user's credentials. Pass it to Kafka's tools as --command-config.")?;
         writeln!(f, "bootstrap.servers={}", escaped(self.bootstrap))?;
         writeln!(f, "security.protocol={}", self.protocol.name())?;
         writeln!(f, "sasl.mechanism={}", self.mechanism)?;

@@ -52,7 +52,8 @@ pub(super) fn carry_out(args: &UserArgs) -> Result<Outcome, Failure> {
             check_name(name)?;
             let known = ways(&mut client, name)?;
             if let Some(taken) = mechanism.iter().find(|mechanism| known.contains_key(mechanism)) {
-                let why = format!("user '{name}' already has a password for {taken}; change it with user passwd");
+                let why =
+                    format!("user '{name}' already has a password for {taken}; change it with user passwd");
                 return Err(Failure::Refused(why));
             }
             store(&mut client, &access, name, mechanism, password, "was created")

@@ -247,7 +247,11 @@ impl Shard {
         let limits = producer_limits(&self.context.config);
         let wall_ms = self.context.now.wall_ms;
         let Some(partition) = self.context.partitions.get_mut(group) else { return };
-        tracing::info!(group = group.0, start = log_start.offset.0, "installed a Raft snapshot, which replaces this replica's log");
+        tracing::info!(
+            group = group.0,
+            start = log_start.offset.0,
+            "installed a Raft snapshot, which replaces this replica's log"
+        );
         partition.fail_waiters(&mut decided);
         partition.install(*log_start, data, limits, wall_ms);
         partition.logged_start = (log_start.offset, installed.turn);

@@ -99,6 +99,10 @@ mod tests {
             held.hold(socket(), until_ms);
         }
         assert_eq!(held.sockets.len(), HELD_MAX);
-        assert_eq!(held.close_due(0), Some(100), "the connection with the earliest deadline was closed early");
+        assert_eq!(
+            held.close_due(0),
+            Some(100),
+            "the connection with the earliest deadline was closed early"
+        );
     }
 }

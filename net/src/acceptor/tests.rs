@@ -157,7 +157,10 @@ fn a_reserved_port_refuses_clients_and_is_held_until_it_opens() {
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
         assert!(matches!(reserve(&local(port)), Err(BindError::InUse { .. })));
         assert!(matches!(bind(&local(port)), Err(BindError::InUse { .. })));
-        assert!(std::net::TcpListener::bind(address).is_err(), "the port cannot be bound with SO_REUSEADDR either");
+        assert!(
+            std::net::TcpListener::bind(address).is_err(),
+            "the port cannot be bound with SO_REUSEADDR either"
+        );
         let listener = reserved.listen().unwrap();
         let client = TcpStream::connect(address).unwrap();
         assert!(matches!(reserve(&local(port)), Err(BindError::InUse { .. })));

@@ -5,7 +5,9 @@ pub const FRAME_BYTES_MAX_DEFAULT: usize = 104_857_600;
 
 /// An invalid request length. The connection must be closed, as in Kafka.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid request length of {announced} bytes: must be between 0 and {max} (socket.request.max.bytes)")]
+#[error(
+    "invalid request length of {announced} bytes: must be between 0 and {max} (socket.request.max.bytes)"
+)]
 pub struct FrameLengthError {
     /// The length that the client declared.
     pub announced: i32,

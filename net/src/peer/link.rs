@@ -436,7 +436,9 @@ async fn connect(
     let now_ms = clock::monotonic_ms();
     let claim = match core.registry.admit(Direction::Out, core.source_shard, &theirs, now_ms, timeout_ms) {
         Admission::Admitted(claim) => claim,
-        Admission::Wait => return Err(DownReason::Protocol("two peer connections from one shard to the same node")),
+        Admission::Wait => {
+            return Err(DownReason::Protocol("two peer connections from one shard to the same node"));
+        }
         Admission::Refused(refusal) => {
             session.refuse(&refusal);
             return Err(DownReason::RefusedByUs(refusal));

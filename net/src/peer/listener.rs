@@ -454,7 +454,9 @@ async fn receive<S: FrameSink>(
             _ => {}
         }
         if frame.source_shard != from.source_shard {
-            return DownReason::Protocol("a frame from a different source shard than the handshake specified");
+            return DownReason::Protocol(
+                "a frame from a different source shard than the handshake specified",
+            );
         }
         if frame.kind == KIND_PIECE {
             frame = match joiner.take(frame) {

@@ -380,7 +380,10 @@ mod tests {
         let mut claims = Claims::default();
         let node = greeting(2, 20, 7);
         let Admission::Admitted(first) = admit(&mut claims, 0, &node, 0) else { panic!() };
-        assert!(matches!(admit(&mut claims, 1, &node, 0), Admission::Admitted(_)), "a connection from another shard");
+        assert!(
+            matches!(admit(&mut claims, 1, &node, 0), Admission::Admitted(_)),
+            "a connection from another shard"
+        );
         assert!(!first.is_superseded());
         assert!(matches!(admit(&mut claims, 0, &node, 10), Admission::Wait));
         assert!(first.is_superseded());

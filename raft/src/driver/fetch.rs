@@ -65,7 +65,10 @@ impl Driver {
             "a log start never moves back"
         );
         assert!(log_start.index <= group.applied, "only applied entries are compacted");
-        assert!(log_start.base_offset <= log_start.offset, "the first retained entry begins at or before the log start offset");
+        assert!(
+            log_start.base_offset <= log_start.offset,
+            "the first retained entry begins at or before the log start offset"
+        );
         let term = group.storage().term_runs.term(log_start.index);
         assert_eq!(term, Some(log_start.term), "the log start names an entry of the log");
         group.compaction = Some((log_start, snapshot_data));

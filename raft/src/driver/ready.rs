@@ -330,7 +330,10 @@ fn route_messages(
         last.held.extend(held);
         return None;
     }
-    assert!(group.durable_term == term || held.is_empty(), "no vote or acknowledgement is sent before its term is durable");
+    assert!(
+        group.durable_term == term || held.is_empty(),
+        "no vote or acknowledgement is sent before its term is durable"
+    );
     send_all(group, out, held);
     Some(number)
 }

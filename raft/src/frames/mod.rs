@@ -298,7 +298,10 @@ fn decode_protobuf(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFau
 }
 
 fn row_of(group: RaftGroupId, message: &Message) -> Row {
-    debug_assert!(message.context.is_empty() && message.entries.is_empty(), "batched heartbeats have no context or entries");
+    debug_assert!(
+        message.context.is_empty() && message.entries.is_empty(),
+        "batched heartbeats have no context or entries"
+    );
     Row {
         group: group.0.into(),
         from: message.from.into(),

@@ -182,9 +182,7 @@ impl GroupStorage {
 
 /// Encodes a configuration for storage in `GroupState`.
 pub(crate) fn encode_configuration(configuration: &ConfState) -> Bytes {
-    Bytes::from(
-        configuration.write_to_bytes().expect("encoding cannot fail without required fields"),
-    )
+    Bytes::from(configuration.write_to_bytes().expect("encoding cannot fail without required fields"))
 }
 
 impl Storage for GroupStorage {

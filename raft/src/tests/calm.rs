@@ -117,7 +117,11 @@ fn partitioned_quiescent_leader_is_replaced_and_then_follows() {
         assert!(!cluster.leads(old, group), "seed {seed}: the old leader has stepped down");
         cluster.sides = [0; NODES];
         (0..300).for_each(|_| cluster.step());
-        assert_eq!(cluster.leader_of(group), Some(new), "seed {seed}: the old leader's return causes no leader change");
+        assert_eq!(
+            cluster.leader_of(group),
+            Some(new),
+            "seed {seed}: the old leader's return causes no leader change"
+        );
         assert_eq!(cluster.awake_members(group), [], "seed {seed}: all members are quiescent again");
     }
 }

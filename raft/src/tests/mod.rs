@@ -494,7 +494,12 @@ impl Cluster {
             let leader =
                 self.leader_of(group).unwrap_or_else(|| panic!("seed {}: no leader of {group}", self.seed));
             assert!(self.committed_len(group) > before, "seed {}: group {group} commits again", self.seed);
-            assert_eq!(self.awake_members(group), [], "seed {}: all members of {group} are quiescent", self.seed);
+            assert_eq!(
+                self.awake_members(group),
+                [],
+                "seed {}: all members of {group} are quiescent",
+                self.seed
+            );
             let driver = &self.nodes[leader].driver;
             let last = driver.last_index(group).unwrap();
             assert_eq!(driver.commit(group), Some(last), "seed {}: all is committed", self.seed);

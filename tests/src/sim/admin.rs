@@ -401,7 +401,9 @@ impl World {
                 // time.
                 let here = self.plan.nodes == 1 && self.now_us() < asked_us + LEADERS_WAIT_US;
                 if here && view.partitions.iter().any(|partition| partition.leader.is_none()) {
-                    return Err(format!("the creation of {name} was acknowledged before its partitions had leaders"));
+                    return Err(format!(
+                        "the creation of {name} was acknowledged before its partitions had leaders"
+                    ));
                 }
                 self.topic_appeared(&view)
             }

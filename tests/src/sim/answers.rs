@@ -65,9 +65,9 @@ impl World {
                 self.offset_told(place, timestamp, floor, answers[0])
             }
             (Asked::DeleteRecords(place, target, floor), Reply::Deleted(outcomes)) => match outcomes[0] {
-                Ok(KafkaOffset(low)) if low < target => {
-                    Err(format!("{place:?}: deleted up to {target}, but the response has log start offset {low}"))
-                }
+                Ok(KafkaOffset(low)) if low < target => Err(format!(
+                    "{place:?}: deleted up to {target}, but the response has log start offset {low}"
+                )),
                 Ok(KafkaOffset(low)) => {
                     let high_watermark = floor.high_watermark.max(low);
                     self.model.bounds(place, floor, Bounds { high_watermark, log_start: low, ..floor })
@@ -197,7 +197,9 @@ impl World {
         let base = outcome.base_offset.0;
         if item.again.is_some_and(|again| again != base) {
             let known = self.model.floor(place);
-            return Err(format!("a retry was acknowledged at a different offset {base}, {known:?}: {item:?}"));
+            return Err(format!(
+                "a retry was acknowledged at a different offset {base}, {known:?}: {item:?}"
+            ));
         }
         self.model.acknowledged(&item.sent, base)?;
         if let Some(producer) = item.producer {
@@ -312,7 +314,9 @@ impl World {
             if end.is_some_and(|end| end <= offset || end > told.high_watermark)
                 || end.is_none() && offset < told.high_watermark && single
             {
-                return Err(format!("{place:?}: fetched from {offset} with {told:?}, got records up to {end:?}"));
+                return Err(format!(
+                    "{place:?}: fetched from {offset} with {told:?}, got records up to {end:?}"
+                ));
             }
             return seen.into_iter().try_for_each(|seen| self.model.record_at(place, seen));
         }
@@ -322,7 +326,10 @@ impl World {
             return if empty { Err(format!("{place:?}: nothing at {offset} of {told:?}")) } else { Ok(()) };
         };
         if first.offset > offset || last.offset < offset || last.offset >= told.high_watermark {
-            return Err(format!("{place:?}: fetched from {offset}, got offsets {} to {}", first.offset, last.offset));
+            return Err(format!(
+                "{place:?}: fetched from {offset}, got offsets {} to {}",
+                first.offset, last.offset
+            ));
         }
         for seen in seen {
             self.model.record_at(place, seen)?;
@@ -410,7 +417,9 @@ impl World {
         let known = self.model.commits.entry((group.to_owned(), place)).or_default();
         let asked = offset == -1 || known.1.contains(&offset);
         if !asked || offset < floor.unwrap_or(-1) {
-            return Err(format!("{group} fetched offset {offset} for {place:?}, but {floor:?} was committed"));
+            return Err(format!(
+                "{group} fetched offset {offset} for {place:?}, but {floor:?} was committed"
+            ));
         }
         Ok(())
     }

@@ -239,7 +239,9 @@ impl World {
         let has_said_all = !std::mem::replace(&mut member.is_known, answer.fault.is_none());
         match answer.fault.code {
             0 if has_said_all && answer.assignment.is_none() && !self.plan.streams => {
-                return Err(format!("{member:?} may have missed a response, but its assignment was not sent again"));
+                return Err(format!(
+                    "{member:?} may have missed a response, but its assignment was not sent again"
+                ));
             }
             0 => {
                 let given = answer

@@ -67,7 +67,10 @@ impl World {
             let waiting: Vec<_> = self.pending.values().take(3).collect();
             self.tells_all = true;
             let unsettled = self.unsettled();
-            return Err(format!("not settled: {unsettled:?}, {} requests in flight: {waiting:?}", self.pending.len()));
+            return Err(format!(
+                "not settled: {unsettled:?}, {} requests in flight: {waiting:?}",
+                self.pending.len()
+            ));
         }
         match self.phase {
             Phase::Settle => self.settle(),
@@ -349,7 +352,9 @@ impl World {
                     let refused = self.report.counts.get("probe refused").copied().unwrap_or(0);
                     return match refused < PROBES_REFUSED_MAX {
                         true => Ok(()),
-                        false => Err(format!("{:?} rejects records although the disk has free space", sent.place)),
+                        false => {
+                            Err(format!("{:?} rejects records although the disk has free space", sent.place))
+                        }
                     };
                 }
                 let moved = [ErrorCode::NotLeaderOrFollower, ErrorCode::NotEnoughReplicas].contains(&code);

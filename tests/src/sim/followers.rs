@@ -71,9 +71,10 @@ impl World {
                 self.count("out of range nearby");
                 Ok(())
             }
-            ErrorCode::None if outcome.high_watermark.0 > committed => {
-                Err(format!("{place:?}: the response has high watermark {}, but only {committed} is committed", outcome.high_watermark))
-            }
+            ErrorCode::None if outcome.high_watermark.0 > committed => Err(format!(
+                "{place:?}: the response has high watermark {}, but only {committed} is committed",
+                outcome.high_watermark
+            )),
             ErrorCode::None => {
                 self.count(if log_start <= offset { "read nearby" } else { "read below the start" });
                 let known = self.model.floor(place);

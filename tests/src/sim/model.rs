@@ -122,10 +122,7 @@ impl Model {
         let at = (place, seen.offset);
         let before = *self.found.entry(seen.record).or_insert(at);
         if before != at {
-            return Err(format!(
-                "record {} is stored twice, at {at:?} and at {before:?}",
-                seen.record
-            ));
+            return Err(format!("record {} is stored twice, at {at:?} and at {before:?}", seen.record));
         }
         let Some(partition) = self.partition(place) else { return Ok(()) };
         match partition.log.get_mut(&seen.offset) {
@@ -167,7 +164,10 @@ impl Model {
                 self.record_at(place, seen)?;
                 self.acknowledged += 1;
             } else if known != Some((place, offset)) {
-                return Err(format!("record {} is at {known:?}, but was acknowledged at {place:?} {offset}", first + number));
+                return Err(format!(
+                    "record {} is at {known:?}, but was acknowledged at {place:?} {offset}",
+                    first + number
+                ));
             }
         }
         if let Some(partition) = self.partition(place) {

@@ -131,8 +131,10 @@ impl World {
             let known = self.movers.all.get(mover).and_then(|mover| mover.transactions.get(&number));
             let Some((partitions, fate)) = known else { return Err(format!("{moved:?} was never sent")) };
             if *fate == Fate::Aborted || sent_to != partition || !partitions.contains(&partition) {
-                return Err(format!("{TOPIC}-{partition}: {moved:?} was visible to a consumer, and its transaction is \
-                     {fate:?}"));
+                return Err(format!(
+                    "{TOPIC}-{partition}: {moved:?} was visible to a consumer, and its transaction is \
+                     {fate:?}"
+                ));
             }
         }
         let of_producer = |wanted: usize| {

@@ -139,7 +139,8 @@ pub fn read(pieces: &[bytes::Bytes], place: Place, is_compacted: bool) -> Result
     let mut next = None;
     for piece in pieces {
         for item in batch::batches(piece) {
-            let (info, bytes) = item.map_err(|error| format!("invalid batch in a fetch response: {error}"))?;
+            let (info, bytes) =
+                item.map_err(|error| format!("invalid batch in a fetch response: {error}"))?;
             if next
                 .is_some_and(|next| next > info.base_offset.0 || (next < info.base_offset.0 && !is_compacted))
             {

@@ -51,7 +51,7 @@ fn wait_for_line(broker: &Broker, text: &str) -> String {
 fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     let _machine = lock::beside_others();
     let mut cluster = Cluster::start("bad-peers");
-    for expected in ["is of cluster", "is connected already", "was dialled"] {
+    for expected in ["belongs to cluster", "is already connected", "was dialled"] {
         cluster.expect_in_log(expected);
     }
 
@@ -67,17 +67,17 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     let options = outsider_options(4, raft_port, &listed(&cluster, &[1, 2, 3])).data_dir(&data);
     let mut foreign_again = Broker::prepare("foreign-again", options);
     foreign_again.spawn();
-    let line = wait_for_line(&foreign_again, "is of cluster");
+    let line = wait_for_line(&foreign_again, "belongs to cluster");
     assert!(line.contains(&id) && line.contains("correct the peer list"), "{line}");
     for member in cluster.ids() {
-        eventually("each member refuses it", PATIENCE, || cluster.log(member).contains("is of cluster"));
+        eventually("each member refuses it", PATIENCE, || cluster.log(member).contains("belongs to cluster"));
     }
     foreign_again.kill();
 
     // A second node 2, with a disk of its own.
     let mut double = outsider("double", 2, &listed(&cluster, &[1, 3]));
     double.spawn();
-    let line = wait_for_line(&double, "is connected already");
+    let line = wait_for_line(&double, "is already connected");
     assert!(line.contains("give each node its own id"), "{line}");
     double.kill();
 
@@ -87,12 +87,12 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     (swapped[0].2, swapped[1].2) = (two, one);
     let mut confused = outsider("confused", 4, &swapped);
     confused.spawn();
-    let line = wait_for_line(&confused, "node 1 was dialled, node 2 answers");
+    let line = wait_for_line(&confused, "node 1 was dialled, but node 2 responded");
     assert!(line.contains("correct the address in the peer list"), "{line}");
     confused.kill();
 
     for rogue in [&foreign_again, &double, &confused] {
-        let count = rogue.log().lines().filter(|line| line.contains("link between nodes refused")).count();
+        let count = rogue.log().lines().filter(|line| line.contains("peer connection refused")).count();
         // Three nodes may refuse it, each for one reason, by its own words and by ours.
         assert!((1..=6).contains(&count), "refusals are not said again and again:\n{}", rogue.log_tail());
     }

@@ -50,7 +50,7 @@ fn health_warns_of_few_replicas_and_of_node_files_that_disagree() {
     let health = cluster.command("cluster health");
     let warnings: Vec<&str> = health.lines().filter_map(|line| line.strip_prefix("warning: ")).collect();
     let expected = [
-        "1 topic(s) have one replica and lose records with its disk: one;",
+        "1 topic(s) have one replica and lose records if its disk fails: one;",
         "1 topic(s) have two replicas and are unavailable while either is down: two;",
         "the nodes disagree on log.retention.ms: 5000 on node 2, no value on node 1 and 3;",
     ];

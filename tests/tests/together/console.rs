@@ -273,7 +273,7 @@ fn groups(shell: &Shell) {
     let mut one = Process::spawn("consume", consume.stdout(Stdio::piped())).expect("it starts");
     let mut output = BufReader::new(one.child().stdout.take().expect("a pipe"));
     output.read_line(&mut String::new()).expect("it writes");
-    assert!(shell.refused("group reset shared --to latest").contains("stop them first"));
+    assert!(shell.refused("group reset shared --to latest").contains("stop them before resetting"));
     assert!(shell.refused("group delete shared").contains("it has members"));
     one.signal(libc::SIGINT);
     let drained = std::io::copy(&mut output, &mut std::io::sink()).expect("it ends");

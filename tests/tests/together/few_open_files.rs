@@ -126,5 +126,5 @@ fn a_limit_that_is_too_low_is_refused_with_the_remedy() {
     broker.spawn();
     let (status, log) = broker.wait_for_refusal(PATIENCE);
     assert!(!status.success());
-    assert!(log.contains("limit of open files is 128") && log.contains("LimitNOFILE"), "{log}");
+    assert!(log.contains("open file limit is 128") && log.contains("LimitNOFILE"), "{log}");
 }

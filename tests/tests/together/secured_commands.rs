@@ -70,7 +70,7 @@ fn a_missing_acl_is_reported_as_such() {
     ] {
         let (code, text) = as_bob(line);
         assert_eq!(code, Some(1), "{line}: {text}");
-        assert!(text.contains("AUTHORIZATION_FAILED") && !text.contains("no leader"), "{line}: {text}");
+        assert!(text.contains("AUTHORIZATION_FAILED") && !text.contains("leader"), "{line}: {text}");
     }
     // The command that the message gives is enough.
     let text = as_bob("cluster status").1;

@@ -136,10 +136,7 @@ fn frames_of_strangers_are_short_and_take_no_memory_of_the_others() {
     broker.connect().metadata_all().unwrap();
     guess(&address, "alice");
     let log = broker.log();
-    assert!(
-        log.contains("a frame of 524289 bytes")
-            && log.contains("too many clients have still to authenticate")
-    );
+    assert!(log.contains("a frame of 524289 bytes") && log.contains("too many unauthenticated connections"));
 }
 
 #[test]

@@ -49,7 +49,10 @@ fn tokens_let_their_bearers_in_and_show_in_no_log() {
     run("chronik-bench", bench.args("--client native -m metadata -t hers -c 1 -w 0 -n 5".split(' ')));
 
     let logs: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
-    assert!(logs.contains("it is from somebody else") && logs.contains("delegation token made"));
+    assert!(
+        logs.contains("its issuer (iss) is not the configured one")
+            && logs.contains("delegation token created")
+    );
     let delegated = said.lines().find_map(|line| line.strip_prefix("secret ")).unwrap();
     let signed = std::fs::read_to_string(provider.path().join("theirs")).unwrap();
     assert!(!logs.contains(delegated) && !logs.contains(&signed) && !logs.contains("nobody else"));

@@ -27,7 +27,9 @@ pub enum BatchError {
         have: usize,
     },
     /// Bytes follow the batch, but a producer must send exactly one batch per partition. INVALID_RECORD (87).
-    #[error("{extra} bytes follow the record batch, but a producer must send exactly one batch per partition")]
+    #[error(
+        "{extra} bytes follow the record batch, but a producer must send exactly one batch per partition"
+    )]
     TrailingBytes {
         /// Number of trailing bytes.
         extra: usize,

@@ -67,7 +67,8 @@ pub fn visible(data: Bytes, from: KafkaOffset) -> Bytes {
 #[must_use]
 pub fn in_place_of(base: KafkaOffset, next: KafkaOffset, epoch: LeaderEpoch) -> Bytes {
     assert!(base < next, "a removed batch has at least one offset");
-    let last_offset_delta = i32::try_from(next.0 - base.0 - 1).expect("a segment has fewer offsets than a batch can hold");
+    let last_offset_delta =
+        i32::try_from(next.0 - base.0 - 1).expect("a segment has fewer offsets than a batch can hold");
     let length = (HEADER_BYTES - LENGTH_PREFIX_BYTES) as i32;
     seal(BatchHeader {
         base_offset: base.0.into(),

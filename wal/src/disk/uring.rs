@@ -70,7 +70,10 @@ impl<P: AsyncFn()> TurnWriter<P> {
         }
         let file = OpenOptions::new().read(true).write(true).dma_open(&turn.path).await.map_err(of_system)?;
         if !(BLOCK as u64).is_multiple_of(file.alignment()) {
-            let why = format!("the file system requires O_DIRECT writes to be aligned to {} bytes", file.alignment());
+            let why = format!(
+                "the file system requires O_DIRECT writes to be aligned to {} bytes",
+                file.alignment()
+            );
             return Err(io::Error::new(io::ErrorKind::Unsupported, why));
         }
         self.open = Some((turn.slot, file));

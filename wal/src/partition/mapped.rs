@@ -229,7 +229,11 @@ mod tests {
         }
         assert!(noting.released.lock().unwrap().is_empty(), "the first in the queue is held");
         drop(held);
-        assert_eq!(noting.released.lock().unwrap().len(), 1, "the window is queued again, which exceeds the limit by one");
+        assert_eq!(
+            noting.released.lock().unwrap().len(),
+            1,
+            "the window is queued again, which exceeds the limit by one"
+        );
     }
 
     #[test]

@@ -76,9 +76,11 @@ impl PartitionLog {
         let segment = point.map(|point| point.segment_base);
         if let Some(odd) = placed.batches.iter().find(|placed| Some(placed.place.segment_base) != segment) {
             let path = log_path(&log.dir, odd.place.segment_base);
-            let what =
-                format!("raft index {} was written directly to this segment, but the checkpoint does not refer \
-                     to the segment", odd.index);
+            let what = format!(
+                "raft index {} was written directly to this segment, but the checkpoint does not refer \
+                     to the segment",
+                odd.index
+            );
             return Err(FilesError::damaged(&path, odd.place.position, what));
         }
         log.placed = placed;
@@ -87,8 +89,10 @@ impl PartitionLog {
             None if !found => Ok(Opened { log, snapshot: None, replay_from: start.base_offset }),
             None => open_empty(disk, log),
             Some(point) if !found => {
-                let what =
-                    format!("the directory is missing, including the partition log up to offset {}", point.next_offset);
+                let what = format!(
+                    "the directory is missing, including the partition log up to offset {}",
+                    point.next_offset
+                );
                 Err(FilesError::damaged(&log.dir, 0, what))
             }
             Some(point) => open_at(disk, log, point),

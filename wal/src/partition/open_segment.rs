@@ -41,7 +41,10 @@ impl Opener<'_> {
         let bytes = bytes.map_err(|error| missing(FilesError::read(&path, error), 0))?;
         let file = RaftFile::decode(&path, bytes, wanted)?;
         if file.header.base_offset != self.base || file.header.group != self.log.identity.group {
-            let what = format!("the file belongs to base offset {} and Raft group {}", file.header.base_offset, file.header.group);
+            let what = format!(
+                "the file belongs to base offset {} and Raft group {}",
+                file.header.base_offset, file.header.group
+            );
             return Err(FilesError::damaged(&path, 0, what));
         }
         Ok(file)
@@ -131,8 +134,10 @@ impl Opener<'_> {
         let kept = self.last_mark(&files, &mut shape, point.position, &terms)?;
         let others_before = shape.other_count as usize;
         if others.partition_point(|other| other.entry.index <= shape.last_index) != others_before {
-            let what = format!("the index records {others_before} non-batch entries before this position, which does not \
-                 match this file");
+            let what = format!(
+                "the index records {others_before} non-batch entries before this position, which does not \
+                 match this file"
+            );
             return Err(FilesError::damaged(&files.path(Part::Raft), file.good_bytes, what));
         }
         let index = self.scan(&files, &mut shape, &others[others_before..], point.position)?;

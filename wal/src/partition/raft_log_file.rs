@@ -127,7 +127,11 @@ impl RaftFileHeader {
 
     fn decode(path: &Path, file: &[u8]) -> Result<Self, FilesError> {
         let Some(bytes) = file.first_chunk::<HEADER_BYTES>() else {
-            return Err(FilesError::damaged(path, 0, format!("the file has only {} bytes, too few for a header", file.len())));
+            return Err(FilesError::damaged(
+                path,
+                0,
+                format!("the file has only {} bytes, too few for a header", file.len()),
+            ));
         };
         if &bytes[..8] != MAGIC {
             return Err(FilesError::damaged(path, 0, "it does not begin with CHRNRAFT"));

@@ -151,7 +151,10 @@ impl SegmentView {
                     break;
                 }
                 let sound = match misplaced {
-                    true => Err(log.damaged(cursor.position, "the batch's base offset differs from the one that was written")),
+                    true => Err(log.damaged(
+                        cursor.position,
+                        "the batch's base offset differs from the one that was written",
+                    )),
                     false => log.checked(cursor.position, &info),
                 };
                 match sound {

@@ -356,7 +356,11 @@ mod tests {
         assert!(buffers.take_ahead(7, &(600_000..1_600_000)).is_none(), "all was taken");
         buffers.keep_ahead(7, piece(5_000));
         buffers.keep_ahead(7, piece(900_000));
-        assert_eq!(lock(&buffers.ahead).pieces.len(), 1, "the later piece replaces the remainder of the earlier one");
+        assert_eq!(
+            lock(&buffers.ahead).pieces.len(),
+            1,
+            "the later piece replaces the remainder of the earlier one"
+        );
         buffers.forget(7);
         assert!(buffers.take_ahead(7, &(900_000..1_500_000)).is_none());
     }

@@ -234,8 +234,11 @@ impl Walk<'_> {
             return self.ends_with(error, kept.map(|shape| (base, shape)));
         }
         if have < should {
-            let error =
-                FilesError::damaged(&path, have, format!("the file ends here, but {should} bytes were durable"));
+            let error = FilesError::damaged(
+                &path,
+                have,
+                format!("the file ends here, but {should} bytes were durable"),
+            );
             return self.ends_with(error, Some((base, shape)));
         }
         self.check_end(base, shape, seal.map(|seal| (seal.last_index, seal.next_offset)), &file, active)

@@ -39,8 +39,7 @@ impl Scan<'_> {
             None => Ok(()),
             Some(other) => {
                 let (found, after) = (other.entry.index, self.shape.last_index);
-                let what =
-                    format!("batches are missing: raft index {found} directly follows index {after}");
+                let what = format!("batches are missing: raft index {found} directly follows index {after}");
                 Err(self.log.damaged(self.shape.log_bytes, what))
             }
         }
@@ -74,7 +73,10 @@ impl Scan<'_> {
             let offset = if may_jump { info.base_offset } else { self.shape.next_offset };
             let wanted = (offset, run.map_or(self.shape.head.previous_term, |run| run.term));
             if (info.base_offset, term) != wanted {
-                let what = format!("a batch has (base offset, term) {:?}, but {wanted:?} was written", (info.base_offset, term));
+                let what = format!(
+                    "a batch has (base offset, term) {:?}, but {wanted:?} was written",
+                    (info.base_offset, term)
+                );
                 return Err(self.log.damaged(position, what));
             }
         }

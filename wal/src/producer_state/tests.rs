@@ -558,7 +558,11 @@ fn state_beyond_the_log_end_is_forgotten() {
     assert_eq!(cut.len(), 2, "producer 8 has no remaining batch");
     cut.forget_from(KafkaOffset(6), KafkaOffset(0));
     assert_eq!(cut.check(&batch(7, 0, 5, 1, 0)), duplicate(5));
-    assert_eq!(cut.check(&batch(7, 0, 6, 1, 0)), ProducerCheck::New, "replaying the partition log restores it");
+    assert_eq!(
+        cut.check(&batch(7, 0, 6, 1, 0)),
+        ProducerCheck::New,
+        "replaying the partition log restores it"
+    );
     // Reapplying the batches restores the original state.
     for offset in [6, 7] {
         cut.apply(&batch(7, 0, offset, 1, i64::from(offset)), RaftIndex(9), 1000);

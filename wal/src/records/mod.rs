@@ -67,7 +67,11 @@ impl<'a> Records<'a> {
         let count = usize::try_from(info.record_count).unwrap_or(usize::MAX);
         if count > body.len() / RECORD_BYTES_MIN {
             let value = i64::from(info.record_count);
-            return Err(BatchError::field("record count", value, "the batch is too small for that many records"));
+            return Err(BatchError::field(
+                "record count",
+                value,
+                "the batch is too small for that many records",
+            ));
         }
         Ok(Self { info, body })
     }

@@ -150,9 +150,10 @@ impl Replay<'_> {
     fn accepted_segment(&mut self, accepted: &OpenedSegment) {
         let sequence = accepted.sequence;
         let Some(&sound) = self.sound.get(&sequence) else {
-            self.damage
-                .damage_all(format!("segment {sequence} is missing, or is a placeholder for a loss that an earlier startup \
-                     found"));
+            self.damage.damage_all(format!(
+                "segment {sequence} is missing, or is a placeholder for a loss that an earlier startup \
+                     found"
+            ));
             self.gaps.push((self.live.len(), Some(sequence)));
             return;
         };
@@ -296,8 +297,10 @@ impl Replay<'_> {
         let later = self.later(scan, position, TurnNumber(self.last.0.saturating_add(1)));
         if later.is_some() || durable > self.last {
             let after = self.last;
-            let reason =
-                format!("segment {}: the WAL write after write {after}, at position {position}, is corrupt", live.sequence);
+            let reason = format!(
+                "segment {}: the WAL write after write {after}, at position {position}, is corrupt",
+                live.sequence
+            );
             self.damage.damage_all(reason);
         }
         later

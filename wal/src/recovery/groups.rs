@@ -52,7 +52,10 @@ impl GroupBuilder {
             FrameKind::Entry | FrameKind::Rewritten => self.entry(segment, turn, frame, None),
             FrameKind::Placed | FrameKind::PlacedAgain => match PlacedBatch::decode(frame.payload) {
                 Ok(batch) => self.entry(segment, turn, frame, Some(batch.place)),
-                Err(error) => damage.damage(group, format!("invalid frame of a directly written batch in WAL write {turn}: {error}")),
+                Err(error) => damage.damage(
+                    group,
+                    format!("invalid frame of a directly written batch in WAL write {turn}: {error}"),
+                ),
             },
             FrameKind::State => match decode_state(frame.payload) {
                 Ok(state) => {
@@ -62,7 +65,9 @@ impl GroupBuilder {
                     building.start_log_at(&state.log_start);
                     building.state = Some(state);
                 }
-                Err(error) => damage.damage(group, format!("invalid Raft group state in WAL write {turn}: {error}")),
+                Err(error) => {
+                    damage.damage(group, format!("invalid Raft group state in WAL write {turn}: {error}"))
+                }
             },
             FrameKind::Removed => {
                 self.ledger.removed(turn, group);

@@ -97,8 +97,8 @@ impl<'a> EntryReader<'a> {
         let mut frame = vec![0; FRAME_HEADER + location.len as usize];
         file.read_exact_at(&mut frame, u64::from(location.position))
             .map_err(|error| fail(error.to_string()))?;
-        let (header, info) =
-            FrameHeader::read(&frame).ok_or_else(|| fail("there is no frame at the entry's position".to_owned()))?;
+        let (header, info) = FrameHeader::read(&frame)
+            .ok_or_else(|| fail("there is no frame at the entry's position".to_owned()))?;
         let seed = self.identity.seed(location.sequence);
         let same = info.group == group && info.index == location.index && info.term == location.term;
         if !same || !header.verifies(seed, &info, &frame[FRAME_HEADER..]) {

@@ -24,7 +24,8 @@ const WINDOW_BYTES: usize = 8 << 20;
 /// Size of a segment's first window. It is small because in many segments only the first WAL write is read.
 const FIRST_WINDOW_BYTES: usize = 256 << 10;
 
-const _: () = assert!(BLOCK.is_multiple_of(BLOCK_BYTES), "WAL writes begin at positions aligned for O_DIRECT");
+const _: () =
+    assert!(BLOCK.is_multiple_of(BLOCK_BYTES), "WAL writes begin at positions aligned for O_DIRECT");
 
 /// A verified frame of a WAL write.
 pub(super) struct ScannedFrame<'a> {

@@ -358,7 +358,10 @@ fn unreadable_sector_affects_all_groups() {
         rig.disk.set_faults(SimFaults::default());
         let Ok(recovered) = result else { continue };
         let whole = recovered.groups.get(&A).is_some_and(|group| group.entries.len() == 2);
-        assert!(whole || recovered.damage.all.is_some(), "an entry is missing, but no corruption is reported");
+        assert!(
+            whole || recovered.damage.all.is_some(),
+            "an entry is missing, but no corruption is reported"
+        );
         struck += u32::from(recovered.damage.all.is_some());
     }
     assert!(struck > 0);

@@ -111,7 +111,9 @@ impl WalConfig {
             return wrong("piece_bytes must be a positive multiple of 4096 bytes");
         }
         if self.segment_bytes > 1 << 30 || self.first_segment_bytes > self.segment_bytes {
-            return wrong("a segment must not exceed 1 GiB, and the first segment must not be larger than the others");
+            return wrong(
+                "a segment must not exceed 1 GiB, and the first segment must not be larger than the others",
+            );
         }
         if self.first_segment_bytes < 4 * block {
             return wrong("a segment must have at least 16384 bytes");

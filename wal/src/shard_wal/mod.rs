@@ -18,8 +18,8 @@
 //!   its end frame.
 //! - A segment is released only when all its live data is durable elsewhere. [`ShardWal::release_oldest`]
 //!   checks this itself instead of trusting the caller.
-//! - Any error of a WAL write is fatal to the process. A full disk is reported only through
-//!   [`ShardWal::has_room`].
+//! - An error of a WAL write is fatal to the process, unless [`WalError::is_passing`]: then the same write is
+//!   retried. A disk too full for a new segment is reported through [`ShardWal::has_room`].
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -114,7 +114,7 @@ pub struct ShardWal {
 impl ShardWal {
     /// Returns the next WAL write if one can start: none is in flight, frames are pending, and their segment
     /// is prepared. The caller writes all of it, syncs, and calls [`ShardWal::turn_done`]. An error must stop
-    /// the process.
+    /// the process, unless [`WalError::is_passing`].
     pub fn start_turn(&mut self) -> Option<TurnWrite> {
         if self.in_flight.is_some() {
             return None;

@@ -173,7 +173,8 @@ fn the_runs_of_a_scenario_are_compared_by_name() {
     let said = |text: &[u8], planned: Planned<'_>| format!("{:#}", parse(text, planned).unwrap_err());
     let new = planned(&["new"]);
     assert!(
-        said(&scenario, Planned::Scenario(&new)).contains("none of this scenario's runs; it has large, small")
+        said(&scenario, Planned::Scenario(&new))
+            .contains("none of this scenario's runs; it has large, small")
     );
     let mut other = planned(&["small"]);
     assert!(said(&single, Planned::Scenario(&other)).contains("a single run"));

@@ -176,7 +176,11 @@ fn plain_endpoint_without_acls_is_open_to_everyone() {
     let site = Site::new(Protection::default());
     for path in ["/", "/metrics", "/v1/status", "/v1/groups", "/health"] {
         assert_eq!(site.plain(get(path, "").as_bytes()).0, 200, "{path}");
-        assert_eq!(site.plain(get(path, &basic("alice", "wrong")).as_bytes()).0, 200, "credentials are ignored: {path}");
+        assert_eq!(
+            site.plain(get(path, &basic("alice", "wrong")).as_bytes()).0,
+            200,
+            "credentials are ignored: {path}"
+        );
     }
     let mut long = b"GET / HTTP/1.1\r\nX: ".to_vec();
     long.resize(9_000, b'x');

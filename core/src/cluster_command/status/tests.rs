@@ -174,7 +174,11 @@ fn a_missing_acl_is_not_reported_as_a_missing_leader() {
     let denied = view(ResponseError::ClusterAuthorizationFailed);
     for outcome in [status(&denied), health(&denied, &Answers::new(), Vec::new())] {
         assert!(!outcome.is_well && outcome.json.to_string().contains(DENIED));
-        assert!(outcome.text.contains(DENIED) && !outcome.text.contains("no reachable leader"), "{}", outcome.text);
+        assert!(
+            outcome.text.contains(DENIED) && !outcome.text.contains("no reachable leader"),
+            "{}",
+            outcome.text
+        );
     }
     let other = health(&view(ResponseError::NotLeaderOrFollower), &Answers::new(), Vec::new());
     assert!(other.text.contains("no reachable leader (NOT_LEADER_OR_FOLLOWER)"), "{}", other.text);

@@ -43,7 +43,9 @@ fn ask(client: &mut Client) -> Result<MetadataResponse, Failure> {
 /// Returns the reason why the node rejects this client. Checks that it is one line, begins with the address,
 /// and omits the password.
 fn refusal(node: &Node, properties: &str) -> String {
-    let Err(failure) = ask(&mut client(node, properties)) else { panic!("unexpectedly accepted with {properties}") };
+    let Err(failure) = ask(&mut client(node, properties)) else {
+        panic!("unexpectedly accepted with {properties}")
+    };
     assert!(matches!(failure, Failure::Refused(_)), "{failure:?}");
     let text = failure.to_string();
     let why = text.strip_prefix(&format!("{}: ", node.address)).unwrap_or_else(|| panic!("{text}"));
@@ -76,7 +78,10 @@ fn authentication_errors_name_the_mechanism() {
     let other = login("SCRAM-SHA-256", "hunter2");
     assert!(other.contains("does not support SCRAM-SHA-256") && other.contains("(SCRAM-SHA-512)"), "{other}");
     let none = refusal(&node, &format!("security.protocol=SSL\n{}", node.trust()));
-    assert!(none.contains("requires SASL authentication with SCRAM-SHA-512: set security.protocol=SASL_SSL"), "{none}");
+    assert!(
+        none.contains("requires SASL authentication with SCRAM-SHA-512: set security.protocol=SASL_SSL"),
+        "{none}"
+    );
     let needless = refusal(&start(Protocol::SaslPlaintext), "");
     assert!(needless.contains("set security.protocol=SASL_PLAINTEXT"), "{needless}");
     let open = start(Protocol::Ssl);

@@ -169,9 +169,10 @@ pub(super) fn advertised(
 ) -> Result<Listener, String> {
     let everywhere = |endpoint: &Endpoint| is_wildcard(&endpoint.host);
     match advertise {
-        Some(advertise) if everywhere(&advertise) => {
-            Err(format!("{advertise_key} = {}: a wildcard address cannot be connected to; specify a host", advertise.host))
-        }
+        Some(advertise) if everywhere(&advertise) => Err(format!(
+            "{advertise_key} = {}: a wildcard address cannot be connected to; specify a host",
+            advertise.host
+        )),
         Some(advertise) => Ok(Listener { bind, advertise }),
         None if everywhere(&bind) => Err(format!(
             "{bind_key} listens on all interfaces, so an advertised address is required: set \

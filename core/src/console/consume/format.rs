@@ -87,7 +87,8 @@ impl FromStr for Format {
         while let Some(piece) = pieces.next() {
             let Some(field) = piece.chars().next() else {
                 // `%%`: the text after the second percent sign is literal.
-                let rest = pieces.next().ok_or("the format ends with a single %; write %% for a percent sign")?;
+                let rest =
+                    pieces.next().ok_or("the format ends with a single %; write %% for a percent sign")?;
                 plain.extend(["%".into(), unescape(rest)?]);
                 continue;
             };
@@ -99,7 +100,9 @@ impl FromStr for Format {
                 'p' => Part::Partition,
                 'o' => Part::Offset,
                 'T' => Part::Timestamp,
-                other => return Err(format!("there is no field %{other}; the fields are %k %s %h %t %p %o %T")),
+                other => {
+                    return Err(format!("there is no field %{other}; the fields are %k %s %h %t %p %o %T"));
+                }
             };
             parts.extend([Part::Text(plain.concat().into()), part]);
             plain = vec![unescape(&piece[field.len_utf8()..])?];

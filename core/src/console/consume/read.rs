@@ -308,7 +308,11 @@ mod tests {
         assert_eq!(read(at(3, 0, Some(6)), &log, 99).0, [3, 4, 5]);
         assert_eq!(read(at(3, 0, None), &log, 2), (vec![3, 4], 5, Taken::Enough));
         assert_eq!(read(at(4, 8, None), &log, 99).0, [8, 9]);
-        assert_eq!(read(at(0, 0, None), &log[..log.len() - 1], 99).1, 8, "a truncated batch is fetched again");
+        assert_eq!(
+            read(at(0, 0, None), &log[..log.len() - 1], 99).1,
+            8,
+            "a truncated batch is fetched again"
+        );
     }
 
     #[test]

@@ -124,7 +124,8 @@ impl GroupCoordinator {
                 self.watch(group_id, id, member);
             } else {
                 let is_silent = member.session_ends_ms <= self.clock.now_ms;
-                let why = if is_silent { "its session timed out" } else { "it exceeded its rebalance timeout" };
+                let why =
+                    if is_silent { "its session timed out" } else { "it exceeded its rebalance timeout" };
                 tracing::info!(group = &**group_id, member = &**id, "removing a group member: {why}");
                 self.expel(&mut group, id);
             }

@@ -25,7 +25,10 @@ impl GroupCoordinator {
         beat: &ShareHeartbeat,
     ) -> Result<HeartbeatAnswer, Fault> {
         let (id, epoch) = (&beat.member_id, beat.member_epoch);
-        require(!is_blank(Some(id)) && id.len() <= MEMBER_ID_BYTES_MAX, "MemberId must have 1 to 36 characters.")?;
+        require(
+            !is_blank(Some(id)) && id.len() <= MEMBER_ID_BYTES_MAX,
+            "MemberId must have 1 to 36 characters.",
+        )?;
         require(!is_blank(Some(&beat.group_id)), "GroupId can't be empty.")?;
         require(!is_blank(beat.rack_id.as_ref()), "RackId can't be empty.")?;
         require_small(beat.topic_names.as_ref())?;

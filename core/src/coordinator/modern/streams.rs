@@ -98,8 +98,7 @@ impl ModernGroup {
     fn check_fit(&self, topology: Option<&Topology>, owned: Option<&Units>, id: &Name) -> Result<(), Fault> {
         let application = &self.application;
         if let (Some(ours), Some(theirs)) = (&application.topology, topology) {
-            let why =
-                "Topology updates are not supported yet: delete the group, or use a different \
+            let why = "Topology updates are not supported yet: delete the group, or use a different \
                  application.id.";
             require(theirs.epoch < ours.epoch || theirs == ours, why)?;
         }
@@ -124,11 +123,17 @@ impl ModernGroup {
             all.push(status(Status::STALE_TOPOLOGY, "The member has an older topology than the group."));
         }
         if self.target_epoch < self.epoch {
-            all.push(status(Status::ASSIGNMENT_DELAYED, "The assignment is delayed briefly so that more members can join."));
+            all.push(status(
+                Status::ASSIGNMENT_DELAYED,
+                "The assignment is delayed briefly so that more members can join.",
+            ));
         }
         all.extend(application.layout.obstacle.clone());
-        let asked =
-            |id| format!("Member {id} encountered a fatal error and requested a shutdown of the whole application.");
+        let asked = |id| {
+            format!(
+                "Member {id} encountered a fatal error and requested a shutdown of the whole application."
+            )
+        };
         all.extend(
             application.stopped_by.as_ref().map(|id| status(Status::SHUTDOWN_APPLICATION, &asked(id))),
         );

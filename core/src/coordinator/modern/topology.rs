@@ -41,10 +41,7 @@ pub(super) fn check(topology: &Topology) -> Result<(), Fault> {
     }
     for part in parts {
         if let Some(topic) = part.changelogs.iter().find(|topic| topic.partitions != 0) {
-            return invalid(format!(
-                "Changelog topic {} must not specify a partition count.",
-                topic.name
-            ));
+            return invalid(format!("Changelog topic {} must not specify a partition count.", topic.name));
         }
         if BTreeSet::from_iter(part.inputs()).len() < part.inputs().count() {
             return invalid(format!("Subtopology {} lists a source topic twice.", part.id));

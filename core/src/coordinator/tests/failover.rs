@@ -53,11 +53,7 @@ fn nothing_is_served_before_the_log_is_read_and_after_leadership_is_lost() {
         let response = bench.ask(version, request);
         assert!(code(&response).is_none_or(|code| code == expected), "{response:?}");
     }
-    assert_eq!(
-        bench.heartbeat("g", "m", 1),
-        0,
-        "heartbeats succeed while the coordinator is loading"
-    );
+    assert_eq!(bench.heartbeat("g", "m", 1), 0, "heartbeats succeed while the coordinator is loading");
     bench.coordinator.deactivate();
     for (version, request) in every_request() {
         let response = bench.ask(version, request);

@@ -364,7 +364,11 @@ fn error_responses_match_the_request_version() {
     for (version, name) in [(5, Some("")), (6, Some("")), (7, None)] {
         let answer = refused(version, RequestKind::JoinGroup(Default::default()));
         let GroupResponse::JoinGroup(answer) = answer else { panic!("{answer:?}") };
-        assert_eq!(answer.protocol_name.as_deref(), name, "the protocol name is not nullable below version 7");
+        assert_eq!(
+            answer.protocol_name.as_deref(),
+            name,
+            "the protocol name is not nullable below version 7"
+        );
     }
     let topic = TxnOffsetCommitRequestTopic::default().with_partitions(vec![Default::default()]);
     let commit = TxnOffsetCommitRequest::default().with_topics(vec![topic]);

@@ -265,7 +265,10 @@ impl Simulation {
         let mut replayed = coordinator(&self.bench.config, 0);
         load(&mut replayed, &self.bench.log);
         let expected: Vec<_> = replayed.committed_offsets().collect();
-        assert!(self.bench.coordinator.committed_offsets().eq(expected), "the state differs from the partition log");
+        assert!(
+            self.bench.coordinator.committed_offsets().eq(expected),
+            "the state differs from the partition log"
+        );
         assert!(self.bench.fetched(GROUP) <= self.next_offset);
     }
 
@@ -300,7 +303,10 @@ fn check(coordinator: &GroupCoordinator) {
             |member_id: &Name| TimerKey::Session { group: group.id.clone(), member_id: member_id.clone() };
         check_members(group);
         for member in group.members.values() {
-            assert!(member.is_excused() || is_scheduled(session(&member.id)), "no session timer for {member:?}");
+            assert!(
+                member.is_excused() || is_scheduled(session(&member.id)),
+                "no session timer for {member:?}"
+            );
         }
         for member_id in &group.pending_members {
             assert!(is_scheduled(session(member_id)), "no session timer for pending member {member_id}");

@@ -72,7 +72,11 @@ fn reports_why_no_election_is_held() {
     assert_eq!(told(&world, &ask(UNCLEAN, Some(&named))), expected);
     let all = told(&world, &ask(PREFERRED, None));
     assert!(all.iter().all(|row| row.1 != index && row.2 == 0), "{all:?}");
-    assert_eq!(told(&world, &ask(UNCLEAN, None)), [], "a request for all partitions omits those that need no election");
+    assert_eq!(
+        told(&world, &ask(UNCLEAN, None)),
+        [],
+        "a request for all partitions omits those that need no election"
+    );
 }
 
 #[test]

@@ -160,8 +160,10 @@ fn enter(
     if request.is_renewal
         && [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms] != [0; 4]
     {
-        return Err(invalid("A request that renews locks cannot fetch records: MaxBytes, MinBytes, MaxRecords and MaxWaitMs \
-             must be 0."));
+        return Err(invalid(
+            "A request that renews locks cannot fetch records: MaxBytes, MinBytes, MaxRecords and MaxWaitMs \
+             must be 0.",
+        ));
     }
     let mut named = request.topics.iter().flat_map(|topic| &topic.partitions);
     match request.session_epoch {

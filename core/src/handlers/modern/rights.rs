@@ -65,7 +65,9 @@ pub(super) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -
             if let Some(name) = names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
                 return Err(Fault::new(
                     ErrorCode::StreamsInvalidTopology,
-                    format!("A topology cannot use {name}: it is an internal topic or an invalid topic name."),
+                    format!(
+                        "A topology cannot use {name}: it is an internal topic or an invalid topic name."
+                    ),
                 ));
             }
             check_topics(access, names())?;

@@ -210,7 +210,11 @@ fn authorized_operations_match_the_acls() {
     assert_eq!(ask(&mut rig, 10), (0, i32::MIN));
     rig.allow(Write, Topic, "t");
     rig.allow(Create, Cluster, "");
-    assert_eq!(ask(&mut rig, 10), (0, bits(&[Write, Describe])), "CREATE alone does not reveal the cluster's operations");
+    assert_eq!(
+        ask(&mut rig, 10),
+        (0, bits(&[Write, Describe])),
+        "CREATE alone does not reveal the cluster's operations"
+    );
     rig.allow(Describe, Cluster, "");
     assert_eq!(ask(&mut rig, 8).0, bits(&[Create, Describe]));
     assert_eq!(ask(&mut rig, 11), (i32::MIN, bits(&[Write, Describe])));
@@ -298,7 +302,11 @@ fn transactional_batch_needs_write_on_its_transactional_id() {
     assert_eq!(ask_produce(&mut rig, 12, request(Some("tx"), -1)), Some(vec![53, 53]));
     let mut plain = produce(&[named("a")], batch());
     plain.transactional_id = Some(text("tx"));
-    assert_eq!(ask_produce(&mut rig, 12, plain), Some(vec![0]), "the transactional id is ignored without a transactional batch");
+    assert_eq!(
+        ask_produce(&mut rig, 12, plain),
+        Some(vec![0]),
+        "the transactional id is ignored without a transactional batch"
+    );
 }
 
 #[test]

@@ -81,7 +81,11 @@ fn quota_changes_apply_immediately_and_per_client_id() {
     assert_eq!(produce(&mut rig, -1, "a"), (0, 0));
     assert!(produce(&mut rig, -1, "greedy").1 > 0);
     limit(&mut rig, ("user", "ANONYMOUS"), QuotaKey::ProducerByteRate, Some(1e9));
-    assert_eq!(produce(&mut rig, -1, "greedy"), (0, 0), "the user's quota takes precedence over the client id's");
+    assert_eq!(
+        produce(&mut rig, -1, "greedy"),
+        (0, 0),
+        "the user's quota takes precedence over the client id's"
+    );
     limit(&mut rig, ("user", "ANONYMOUS"), QuotaKey::ProducerByteRate, None);
     assert!(produce(&mut rig, -1, "greedy").1 > 0);
     assert_eq!(produce(&mut rig, -1, "a"), (0, 0));

@@ -76,7 +76,9 @@ fn fresh_nodes_that_agree_form_the_same_cluster() {
 fn different_peer_lists_form_no_cluster() {
     let mut own = fresh(1, &[1, 2]);
     hears(&mut own, &fresh(2, &[1, 2, 3]).hello(0), 0);
-    let Decision::Obstructed(why) = own.decide(0) else { panic!("expected an obstacle for the operator to fix") };
+    let Decision::Obstructed(why) = own.decide(0) else {
+        panic!("expected an obstacle for the operator to fix")
+    };
     assert!(why.contains("[1, 2, 3]") && why.contains("[1, 2]"), "{why}");
     let mut copied = fresh(1, &[1, 2]);
     hears(&mut copied, &Hello { directory: directory(1), ..knowing(2, &[1, 2]) }, 0);

@@ -45,7 +45,8 @@ impl Controller {
             let binding = binding.and_then(|binding| match known.len() + added.len() < BINDINGS_MAX {
                 true => Ok(binding),
                 false => {
-                    let why = format!("The limit of {BINDINGS_MAX} ACLs has been reached: use prefixed patterns");
+                    let why =
+                        format!("The limit of {BINDINGS_MAX} ACLs has been reached: use prefixed patterns");
                     Err(RowError::new(ResponseError::PolicyViolation, why))
                 }
             });

@@ -147,7 +147,8 @@ impl Controller {
         };
         if self.speculative.feature_level(allowed_by) == 0 {
             return Err(
-                "The feature can be changed once every node of the cluster has been upgraded and is up.".to_owned()
+                "The feature can be changed once every node of the cluster has been upgraded and is up."
+                    .to_owned(),
             );
         }
         if level > most {

@@ -61,9 +61,10 @@ impl Controller {
             all.partition(|token| token.grant.expires_at_ms < new.grant.issued_at_ms);
         let own = good.iter().filter(|token| token.grant.requester == new.grant.requester).count();
         if good.len() >= TOKENS_MAX || own >= TOKENS_OF_USER_MAX {
-            let why =
-                format!("the limit of {TOKENS_MAX} tokens per cluster or {TOKENS_OF_USER_MAX} per requesting \
-                     user has been reached");
+            let why = format!(
+                "the limit of {TOKENS_MAX} tokens per cluster or {TOKENS_OF_USER_MAX} per requesting \
+                     user has been reached"
+            );
             return Err(RowError::new(ResponseError::PolicyViolation, why));
         }
         let removed = ended.into_iter().map(|token| token.id.clone()).collect();

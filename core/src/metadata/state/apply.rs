@@ -70,7 +70,9 @@ impl MetadataState {
     ) -> Result<Change, Conflict> {
         let count = self.topic_by_id(id).map(|topic| topic.partitions.len());
         if count.is_none() || count != usize::try_from(first).ok() {
-            return conflict(format!("cannot add partitions to topic {id} starting at {first}: its partition count is {count:?}"));
+            return conflict(format!(
+                "cannot add partitions to topic {id} starting at {first}: its partition count is {count:?}"
+            ));
         }
         if i32::try_from(placements.len()).ok().and_then(|added| first.checked_add(added)).is_none() {
             return conflict(format!("too many partitions for {id}"));
@@ -89,7 +91,9 @@ impl MetadataState {
         let configs = match scope {
             ConfigScope::Topic(id) => match self.topic_mut(id) {
                 Some(topic) => &mut topic.configs,
-                None => return conflict(format!("cannot change the configs of topic {id}, which does not exist")),
+                None => {
+                    return conflict(format!("cannot change the configs of topic {id}, which does not exist"));
+                }
             },
             ConfigScope::Broker(node) => Arc::make_mut(&mut self.broker_configs).entry(*node).or_default(),
             ConfigScope::Cluster => &mut self.cluster_configs,
@@ -118,7 +122,10 @@ impl MetadataState {
     ) -> Result<Change, Conflict> {
         let end = first.checked_add(count);
         let Some(end) = end.filter(|_| count > 0 && first >= self.next_producer_id) else {
-            return conflict(format!("cannot allocate {count} producer ids starting at {first}: the next free id is {}", self.next_producer_id));
+            return conflict(format!(
+                "cannot allocate {count} producer ids starting at {first}: the next free id is {}",
+                self.next_producer_id
+            ));
         };
         self.next_producer_id = end;
         Ok(Change::ProducerIdsAllocated { node, first, count })
@@ -136,7 +143,10 @@ impl MetadataState {
             .leader
             .is_some_and(|(term, node)| term > leader.0 || (term == leader.0 && node != leader.1))
         {
-            return conflict(format!("cannot record the leader of {id}-{number} for term {}: a newer or different leader is known", leader.0));
+            return conflict(format!(
+                "cannot record the leader of {id}-{number} for term {}: a newer or different leader is known",
+                leader.0
+            ));
         }
         partition.leader = Some(leader);
         partition.in_sync = in_sync.into();

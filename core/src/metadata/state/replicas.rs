@@ -295,7 +295,9 @@ impl MetadataState {
         let partition = self.partition_mut(id, number)?;
         let target = partition.target();
         if !same_members(&target, reached) {
-            return conflict(format!("{id}-{number} has reached the replicas {reached:?}, but its target is {target:?}"));
+            return conflict(format!(
+                "{id}-{number} has reached the replicas {reached:?}, but its target is {target:?}"
+            ));
         }
         let nodes = |node: &NodeId| target.iter().any(|replica| replica.node == *node);
         partition.in_sync = partition.in_sync.iter().copied().filter(nodes).collect();

@@ -96,7 +96,10 @@ impl Repair<'_> {
                 (prefix.last, prefix.next_offset, term) = (location.index, end, location.term);
                 prefix.entries.push(*location);
             } else if prefix.damage.is_none() {
-                let why = entry.err().map_or_else(|| "does not follow the previous entry".to_owned(), |error| error.to_string());
+                let why = entry.err().map_or_else(
+                    || "does not follow the previous entry".to_owned(),
+                    |error| error.to_string(),
+                );
                 prefix.damage = Some(format!("entry {}: {why}", location.index));
             }
         }

@@ -91,8 +91,11 @@ impl fmt::Display for Report {
         let count = self.damaged.len();
         match self.repaired {
             true => {
-                writeln!(f, "Repaired: {count}. Start the node; consumers positioned beyond a new end offset will \
-                     detect the truncation.")
+                writeln!(
+                    f,
+                    "Repaired: {count}. Start the node; consumers positioned beyond a new end offset will \
+                     detect the truncation."
+                )
             }
             false => writeln!(
                 f,

@@ -57,7 +57,9 @@ fn log_in(
     loop {
         assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), state, now_ms), Admission::Authenticate);
         match client.take_token(&token, &Known(state), state, now_ms).expect("an exchange is under way") {
-            Progress::More(answer) => token = exchange.step(&answer).unwrap().expect("the client has another token to send"),
+            Progress::More(answer) => {
+                token = exchange.step(&answer).unwrap().expect("the client has another token to send")
+            }
             Progress::Known(answer, lifetime_ms) => {
                 assert_eq!(exchange.step(&answer), Ok(None));
                 return Ok(lifetime_ms);
@@ -241,7 +243,8 @@ fn password_changed_during_authentication_is_rejected() {
                     )
                 }
                 Progress::Check(check, pending) => {
-                    let login = check.run(&PasswordCache::new()).expect("the password was correct when it arrived");
+                    let login =
+                        check.run(&PasswordCache::new()).expect("the password was correct when it arrived");
                     pending.settle(&login, &changed, NOW_MS).is_err()
                 }
                 other => panic!("{other:?}"),

@@ -118,7 +118,9 @@ fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
     refused.dedup();
     refused.iter().for_each(|why| progress(&format!("some ACLs were not deleted: {why}")));
     if deleted.is_empty() && refused.is_empty() {
-        return Err(Failure::Refused("there is no matching ACL; chronik-server acl list shows all ACLs".to_owned()));
+        return Err(Failure::Refused(
+            "there is no matching ACL; chronik-server acl list shows all ACLs".to_owned(),
+        ));
     }
     let text = if deleted.is_empty() { String::new() } else { format!("deleted:\n{}", shown(&deleted)) };
     let is_well = refused.is_empty();

@@ -33,7 +33,9 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
         check_star(resource, name)?;
         let operations = operations(args, resource);
         if operations.is_empty() {
-            return Err(format!("the given role needs no permission on {resource} '{name}': remove this resource"));
+            return Err(format!(
+                "the given role needs no permission on {resource} '{name}': remove this resource"
+            ));
         }
         for (principal, host, permission) in who(args) {
             for operation in operations.iter().copied() {
@@ -65,7 +67,9 @@ pub(super) fn filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filt
     who.extend(principals.iter().map(|principal| (Some(principal.as_str()), None, None)));
     let resources = resources(&args.resources);
     if who.is_empty() && resources.is_empty() && args.operation.is_empty() {
-        return Err("specify which ACLs to delete with --principal, --topic or the flags given to acl add".to_owned());
+        return Err(
+            "specify which ACLs to delete with --principal, --topic or the flags given to acl add".to_owned()
+        );
     }
     if who.is_empty() {
         who.push((None, None, None));

@@ -85,7 +85,10 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
     }
     let made = found.iter().flat_map(|found| &found.made);
     if let Some((id, file)) = made.into_iter().find(|(id, _)| new.iter().any(|node| node.id == **id)) {
-        return Err(format!("node {id} already has a node file, {}, which is not overwritten", file.display()));
+        return Err(format!(
+            "node {id} already has a node file, {}, which is not overwritten",
+            file.display()
+        ));
     }
     let mut files = Vec::new();
     let (authority, all, users) = match &found {
@@ -118,7 +121,7 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
         if !is_alone {
             of_node.push((CA, authority.certificate_pem()));
         }
-        let users = users.clone().unwrap_or_else(|| "# The cluster knows its users already.\n".to_owned());
+        let users = users.clone().unwrap_or_else(|| "# The cluster already has its users.\n".to_owned());
         of_node.push((USERS, users));
         files.extend(of_node.into_iter().map(|(name, text)| (folder.join(name), text)));
     }

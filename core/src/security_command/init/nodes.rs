@@ -84,13 +84,16 @@ impl NodePlace {
         let is_wildcard = matches!(kafka.host.as_str(), "0.0.0.0" | "::");
         let host = match host {
             Some(host) => host,
-            None if is_wildcard => return Err("--kafka is a wildcard address: specify the host with --host".to_owned()),
+            None if is_wildcard => {
+                return Err("--kafka is a wildcard address: specify the host with --host".to_owned());
+            }
             None => kafka.host.as_str(),
         };
         let usual = u16::try_from(id).ok().and_then(|id| id.checked_add(RAFT_PORTS_FROM));
         let port = raft.map(|raft| raft.port).or(usual).unwrap_or(0);
         if kafka.port == 0 || port == 0 {
-            return Err("specify the ports with --kafka and --raft: clients and other nodes must know them".to_owned());
+            return Err("specify the ports with --kafka and --raft: clients and other nodes must know them"
+                .to_owned());
         }
         let reached = |port| Endpoint { host: host.to_owned(), port };
         Ok(Self { id, kafka: reached(kafka.port), raft: reached(port) })
@@ -190,7 +193,7 @@ pub(super) fn file(
         })
         .collect();
     Ok(format!(
-        r#"# Node {id}. Certificates and users lie beside this file; move them together.
+        r#"# Node {id}. Keep the certificates and the users file in the same directory as this file.
 node_id = {id}
 data_dir = {data_dir}
 {replicas}
@@ -198,13 +201,13 @@ data_dir = {data_dir}
 raft = "{raft_bind}"
 admin = "127.0.0.1:{admin_port}"
 
-# Who this node is for clients, for other nodes and at the admin endpoint.
+# The certificate that this node presents to clients, to other nodes and on the admin endpoint.
 [tls]
 certificate = "node.pem"
 key = "node.key"
 trusted = "ca.pem"
 links = "require"
-# This authority puts hosts into the certificates of nodes alone.
+# This CA puts host names only into node certificates.
 joining = ["*"]
 admin = true
 
@@ -214,15 +217,15 @@ advertise = "{advertise}"
 security_protocol = "SASL_SSL"
 sasl_mechanisms = ["SCRAM-SHA-512"]
 
-# Everybody else may do what access control lists allow.
+# ACLs apply to every principal except the super users.
 [authorization]
 super_users = ["User:{ADMIN}", "User:CN={ADMIN_CERTIFICATE}"]
 
-# Whom a new cluster knows. Later on, users are made by: chronik-server user add
+# The initial users of a new cluster. Add more with: chronik-server user add
 [users]
 first = "users"
 
-# Where the node looks for the others first.{peers}"#,
+# Initial addresses of the nodes.{peers}"#,
         raft_bind = Address(&listens.raft.cloned().unwrap_or_else(|| bind(raft))),
         kafka_bind = Address(&listens.kafka.cloned().unwrap_or_else(|| bind(kafka))),
         advertise = Address(kafka),

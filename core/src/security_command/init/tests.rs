@@ -80,7 +80,10 @@ fn adds_nodes_to_an_existing_cluster() {
     let again = carry_out(&first).unwrap_err();
     assert!(again.ends_with("already contains a cluster: use --node to add a node"), "{again}");
     let same = carry_out(&args(place.path(), &["1=localhost:9093,localhost:5001"])).unwrap_err();
-    assert!(same.contains("node 1 already has a node file") && same.ends_with("which is not overwritten"), "{same}");
+    assert!(
+        same.contains("node 1 already has a node file") && same.ends_with("which is not overwritten"),
+        "{same}"
+    );
 
     let second = args(place.path(), &["2=localhost:9094,localhost:5002"]);
     let told = carry_out(&second).unwrap().text;
@@ -136,5 +139,8 @@ fn unusable_input_is_reported() {
     let other = Authority::new("Other CA", 1).unwrap();
     let wrong = Found { ca_key: other.key_pem(), ..found().unwrap() };
     let wrong = plan(&more, Some(wrong), now_s()).err().unwrap();
-    assert!(wrong.contains("secured/ca.key: ") && wrong.contains("not that of its certificate"), "{wrong}");
+    assert!(
+        wrong.contains("secured/ca.key: ") && wrong.contains("does not match the CA certificate"),
+        "{wrong}"
+    );
 }

@@ -157,7 +157,9 @@ impl ControllerHost {
                     self.plan_request(context, asker, id, &request, timeout_ms);
                 }
             }
-            Err(error) => tracing::warn!(node = from.0, %error, "cannot decode a controller request from another node"),
+            Err(error) => {
+                tracing::warn!(node = from.0, %error, "cannot decode a controller request from another node")
+            }
         }
         Vec::new()
     }

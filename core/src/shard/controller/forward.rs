@@ -251,7 +251,9 @@ impl ControllerHost {
     pub(crate) fn answered(&mut self, context: &mut ShardContext, from: NodeId, number: u64, body: &Bytes) {
         let answer = match decode_answer(body) {
             Ok(answer) => answer,
-            Err(error) => return tracing::warn!(node = from.0, %error, "cannot decode a controller response from another node"),
+            Err(error) => {
+                return tracing::warn!(node = from.0, %error, "cannot decode a controller response from another node");
+            }
         };
         match answer {
             Answer::Hello(hello) => self.hello_heard(context, from, hello),

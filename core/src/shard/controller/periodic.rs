@@ -134,7 +134,9 @@ impl ControllerHost {
                 }
                 match context.driver.change_member(group, change) {
                     Ok(_) => tracing::info!(?change, "changing the members of the metadata quorum"),
-                    Err(error) => tracing::debug!(%error, "the members of the metadata quorum cannot be changed now"),
+                    Err(error) => {
+                        tracing::debug!(%error, "the members of the metadata quorum cannot be changed now")
+                    }
                 }
             }
         }

@@ -103,7 +103,9 @@ pub(super) fn open_group(
 ) -> Result<OpenedGroup, OpenError> {
     let fail = |why: String| OpenError::Group { group, why };
     let placed = recovered.placed();
-    let state = recovered.state.ok_or_else(|| fail("the WAL has entries for this Raft group but no state".to_owned()))?;
+    let state = recovered
+        .state
+        .ok_or_else(|| fail("the WAL has entries for this Raft group but no state".to_owned()))?;
     let start = state.log_start;
     let behind = PlacedBehind::new(placed.clone(), 0);
     let opened = PartitionLog::open(disk, store, identity, recovered.flushed, behind, start, limits);

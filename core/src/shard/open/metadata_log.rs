@@ -38,7 +38,7 @@ impl MetadataLog {
     pub fn open(disk: &dyn Disk, seed: &ShardSeed, recovered: &mut Recovered) -> Result<Self, OpenError> {
         if let Some(reason) = recovered.damage.reason(RaftGroupId::METADATA) {
             return Err(OpenError::Metadata(format!(
-                "it is damaged ({reason}); restore the data directory from a backup, or run `chronik-server \
+                "it is corrupt ({reason}); restore the data directory from a backup, or run `chronik-server \
                  log repair`, which shows what would be lost"
             )));
         }

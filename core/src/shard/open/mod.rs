@@ -378,7 +378,7 @@ impl Shard {
         tracing::error!(
             group = group.0,
             reason = damaged.reason,
-            "{topic}-{number} is damaged and stays offline (KAFKA_STORAGE_ERROR): stop this node and run \
+            "{topic}-{number} is corrupt and stays offline (KAFKA_STORAGE_ERROR): stop this node and run \
              `chronik-server log repair`"
         );
         if damaged.in_wal {

@@ -223,7 +223,9 @@ impl Replication {
                     round.gets_on = true;
                 }
                 Err(ProposeError::NotLeader) => self.drive_membership(context, group),
-                Err(error) => tracing::debug!(group = group.0, ?change, %error, "the replicas of a partition cannot be changed now"),
+                Err(error) => {
+                    tracing::debug!(group = group.0, ?change, %error, "the replicas of a partition cannot be changed now")
+                }
             },
             Step::Reached => self.tell_reached(context, group, target),
         }

@@ -54,7 +54,12 @@ impl Replication {
     ) {
         let peer = PeerId(message.from);
         if !is_replica_on(context, group, peer, from) {
-            return tracing::debug!(group = group.0, peer = peer.0, node = from.0, "dropped a Raft message from a node that does not host the sending replica");
+            return tracing::debug!(
+                group = group.0,
+                peer = peer.0,
+                node = from.0,
+                "dropped a Raft message from a node that does not host the sending replica"
+            );
         }
         context.follower_heard(group);
         let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);

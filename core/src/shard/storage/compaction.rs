@@ -280,7 +280,10 @@ impl Storage {
             FilesError::Fatal { .. } => context.fail(format!("compacting group {group}: {error}")),
             FilesError::Gone { .. } => {}
             FilesError::NoSpace { .. } => {
-                tracing::warn!(group = group.0, "not enough disk space to compact a partition; retrying later");
+                tracing::warn!(
+                    group = group.0,
+                    "not enough disk space to compact a partition; retrying later"
+                );
                 self.compactor.look_at_ms = retry_at_ms;
             }
             error if error.lacks_descriptor() => self.compactor.look_at_ms = retry_at_ms,

@@ -222,7 +222,7 @@ impl Storage {
         }
     }
 
-    /// Starts a job that modifies a partition's files. Its result goes to [`Shard::files_done`].
+    /// Starts a job that modifies a partition's files. Its result goes to [`Storage::files_done`].
     pub(crate) fn start_file_job(&mut self, context: &mut ShardContext, group: RaftGroupId, job: FileJob) {
         self.write_behind.in_flight += 1;
         context.start_job(JobOwner::Files(group), Job::File(job));

@@ -48,7 +48,11 @@ fn only_write_caching_turns_it_on_and_the_flush_configs_turn_it_off() {
         for acks in [Acks::All, Acks::Leader] {
             assert_eq!(is_acknowledged(&mut cluster, leader, group, acks), is_early, "{configs:?}, {acks:?}");
         }
-        assert_eq!(cluster.high_watermark(leader, group), 1, "consumers cannot read records that may still be lost");
+        assert_eq!(
+            cluster.high_watermark(leader, group),
+            1,
+            "consumers cannot read records that may still be lost"
+        );
     }
 }
 

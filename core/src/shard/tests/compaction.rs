@@ -357,5 +357,8 @@ fn a_stop_does_not_wait_for_a_round() {
     rig.hold_jobs = false;
     let mut rig = rig.restart();
     rig.advance(ROUND_MS);
-    assert!(read(|offset| rig.fetch(group, offset)).len() <= 6, "everything except the newest segment is compacted");
+    assert!(
+        read(|offset| rig.fetch(group, offset)).len() <= 6,
+        "everything except the newest segment is compacted"
+    );
 }

@@ -81,7 +81,10 @@ fn quiescent_leader_contacts_its_quorum_before_responding() {
     let (mut cluster, group, leader) = Cluster::led();
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(10_000);
-    assert!(!cluster[leader].shard.context.driver.has_quorum_contact(group, cluster.now.mono_ms), "the Raft group is quiescent");
+    assert!(
+        !cluster[leader].shard.context.driver.has_quorum_contact(group, cluster.now.mono_ms),
+        "the Raft group is quiescent"
+    );
     let before_ms = cluster.now.mono_ms;
     let asked = cluster[leader].ask(latest(group));
     assert!(cluster[leader].take(asked).is_none());

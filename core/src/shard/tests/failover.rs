@@ -44,7 +44,11 @@ fn batch_that_overtakes_another_after_a_leader_change_gets_a_retriable_error() {
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
     assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 0));
-    assert_eq!(send(&mut cluster, old, group, 2).0, ErrorCode::OutOfOrderSequenceNumber, "there has been no leader change");
+    assert_eq!(
+        send(&mut cluster, old, group, 2).0,
+        ErrorCode::OutOfOrderSequenceNumber,
+        "there has been no leader change"
+    );
     cluster.kill(old, true);
     let new = cluster.leader(group);
     assert_eq!(send(&mut cluster, new, group, 2).0, ErrorCode::NotLeaderOrFollower);

@@ -138,7 +138,11 @@ fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
     cluster[leader].hold_turns = true;
     let call = cluster.ask_produce(leader, group, value(), Acks::All);
     cluster.wait_until("it is committed", |cluster| cluster.high_watermark(near, group) == 1);
-    assert_eq!(cluster.high_watermark(leader, group), 0, "the leader's own disk does not have the record yet");
+    assert_eq!(
+        cluster.high_watermark(leader, group),
+        0,
+        "the leader's own disk does not have the record yet"
+    );
     assert!(cluster.produced(leader, call).is_none());
     let read = fetch_from(&mut cluster, near, fetch_item(group, 0), rack_of(near));
     assert_eq!((read.error, offsets_in(&read.records)), (ErrorCode::None, vec![0]));

@@ -410,7 +410,10 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     let voters = |cluster: &Cluster| {
         cluster[leader].shard.context.driver.configuration(group).unwrap().get_voters().to_vec()
     };
-    assert!(voters(&cluster).contains(&old.0), "the old replica is a voter until a membership change removes it");
+    assert!(
+        voters(&cluster).contains(&old.0),
+        "the old replica is a voter until a membership change removes it"
+    );
     cluster.wait_until("it is gone", |cluster| !voters(cluster).contains(&old.0));
     for _ in 0..10 {
         let records = records_of(&[b"value"], WALL_MS);

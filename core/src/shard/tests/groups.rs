@@ -315,7 +315,11 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
     cluster.kill(first, true);
     let second = cluster.leader(partition);
     assert_eq!(committed_at(&mut cluster, second, partition), (0, 5));
-    assert_eq!(heartbeat(&mut cluster, second, partition, &member), 0, "the member and its generation survive");
+    assert_eq!(
+        heartbeat(&mut cluster, second, partition, &member),
+        0,
+        "the member and its generation survive"
+    );
     assert_eq!(commit_code(Some(cluster.answer(second, commit(partition, "h", 6)))), 0);
     cluster.restart(first);
     cluster.wait_until("it follows", |cluster| {

@@ -47,18 +47,23 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
     let Reply::Controller(reply) = cluster.answer_to(controller, call) else { panic!("an answer") };
     let ControllerReply::CreateTopics(response) = *reply else { panic!("an answer to CreateTopics") };
     assert!(response.topics.iter().all(|topic| topic.error_code == 0));
-    cluster.wait_until("all partitions are created, have a leader and are quiescent on every node", |cluster| {
-        cluster.names().into_iter().all(|node| {
-            let driver = &cluster[node].shard.context.driver;
-            let topics = &cluster[node].shard.context.snapshot.topics;
-            let is_led = |name: usize| {
-                topics.get(&*format!("many-{name}")).is_some_and(|view| view.partitions[0].leader.is_some())
-            };
-            made(cluster, node) == TOPICS
-                && (0..TOPICS).all(is_led)
-                && driver.group_count() - driver.resting_count() <= 1
-        })
-    });
+    cluster.wait_until(
+        "all partitions are created, have a leader and are quiescent on every node",
+        |cluster| {
+            cluster.names().into_iter().all(|node| {
+                let driver = &cluster[node].shard.context.driver;
+                let topics = &cluster[node].shard.context.snapshot.topics;
+                let is_led = |name: usize| {
+                    topics
+                        .get(&*format!("many-{name}"))
+                        .is_some_and(|view| view.partitions[0].leader.is_some())
+                };
+                made(cluster, node) == TOPICS
+                    && (0..TOPICS).all(is_led)
+                    && driver.group_count() - driver.resting_count() <= 1
+            })
+        },
+    );
 }
 
 #[test]
@@ -86,10 +91,7 @@ fn creating_a_topic_without_a_quorum_succeeds_after_a_short_wait() {
     let ControllerReply::CreateTopics(made) = *reply else { panic!("an answer to CreateTopics") };
     assert_eq!(made.topics[0].error_code, 0, "{made:?}");
     let waited_ms = cluster.now.mono_ms - begun_ms;
-    assert!(
-        (1_000..2_000).contains(&waited_ms),
-        "it waited for {waited_ms} ms of simulated time"
-    );
+    assert!((1_000..2_000).contains(&waited_ms), "it waited for {waited_ms} ms of simulated time");
     let group = cluster[controller].group(TOPIC, 0);
     assert_eq!(cluster.leader_now(group), None, "it has no quorum");
     cluster.restart(others[1]);

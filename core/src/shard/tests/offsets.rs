@@ -285,6 +285,10 @@ fn deleted_records_stay_deleted_when_a_start_writes_the_log_to_files() {
             matches!(rig.take(call), Some(Reply::Deleted(outcomes)) if outcomes[0] == Ok(KafkaOffset(7)))
         );
         // The state with the new log start is in the next WAL write.
-        assert_eq!(rig.crash().list_offset(group, -2).offset, KafkaOffset(7), "{batch_bytes} bytes per batch");
+        assert_eq!(
+            rig.crash().list_offset(group, -2).offset,
+            KafkaOffset(7),
+            "{batch_bytes} bytes per batch"
+        );
     }
 }

@@ -54,7 +54,11 @@ fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
     cluster[follower].hold_jobs = false;
     cluster.settle();
     cluster.advance(1_000);
-    assert_eq!(written(&cluster, follower, RaftGroupId::METADATA), first, "nothing is written that the next reset would delete");
+    assert_eq!(
+        written(&cluster, follower, RaftGroupId::METADATA),
+        first,
+        "nothing is written that the next reset would delete"
+    );
     cluster[follower].hold_turns = false;
     cluster[follower].write_turn();
     cluster.topic("three", 1, &[]);

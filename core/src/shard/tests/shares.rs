@@ -163,7 +163,11 @@ fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
         queue.lose_writes(of_answers);
         assert_eq!(queue.say("one", &[(0, 3, RELEASE)]), 7, "REQUEST_TIMED_OUT");
         for _ in 0..8 {
-            assert_eq!(queue.take("other"), [], "nothing is delivered before its delivery count is committed");
+            assert_eq!(
+                queue.take("other"),
+                [],
+                "nothing is delivered before its delivery count is committed"
+            );
         }
         queue.cluster.advance(LOCK_MS);
         queue.cluster.lose = None;

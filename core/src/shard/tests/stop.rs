@@ -22,7 +22,10 @@ fn a_stop_answers_what_is_in_flight_and_closes_the_wal() {
     rig.handle(Event::Stop);
     rig.settle();
     assert!(matches!(rig.take(fetch), Some(Reply::Fetch(_))), "a shutdown completes waiting fetches");
-    assert!(rig.take(produce).is_none() && !rig.shard.has_stopped(), "a shutdown waits for batches in flight");
+    assert!(
+        rig.take(produce).is_none() && !rig.shard.has_stopped(),
+        "a shutdown waits for batches in flight"
+    );
     let refused = rig.ask(Request::Produce(slice(vec![(group, records_of(&[b"x"], WALL_MS))], Acks::All)));
     rig.settle();
     assert!(matches!(rig.take(refused), Some(Reply::Unavailable)));

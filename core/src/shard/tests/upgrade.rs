@@ -57,7 +57,11 @@ fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     }
     cluster.kill(3, true);
     cluster.advance(1_000);
-    assert_eq!(try_large(&mut cluster, "early"), INVALID_CONFIG, "the node may return with the older version");
+    assert_eq!(
+        try_large(&mut cluster, "early"),
+        INVALID_CONFIG,
+        "the node may return with the older version"
+    );
     cluster.restart(3);
     cluster.advance(1_000);
     assert_eq!(try_large(&mut cluster, "large"), 0);

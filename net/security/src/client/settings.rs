@@ -95,7 +95,8 @@ impl Settings {
             (Some(login), _) => (login, Protocol::SaslSsl),
             (None, Some(tls)) => (tls, Protocol::Ssl),
         };
-        let remedy = format!("add security.protocol={}, or the protocol that the listener uses", likely.name());
+        let remedy =
+            format!("add security.protocol={}, or the protocol that the listener uses", likely.name());
         Err(wrong(property, "has no effect without security.protocol", remedy))
     }
 
@@ -162,9 +163,7 @@ impl Settings {
             }
         };
         match self.get("ssl.key.password") {
-            Some(password) => {
-                Err(wrong(password, "encrypted keys are not supported", KEY_REMEDY))
-            }
+            Some(password) => Err(wrong(password, "encrypted keys are not supported", KEY_REMEDY)),
             None => Ok(Some(identity)),
         }
     }
@@ -288,7 +287,11 @@ impl Settings {
             return Err(PropertiesError::new(None, "OAUTHBEARER has no token", remedy));
         };
         let Some(path) = url.value.strip_prefix("file:") else {
-            return Err(wrong(url, "is not a file URL, and fetching tokens from a server is not supported", remedy));
+            return Err(wrong(
+                url,
+                "is not a file URL, and fetching tokens from a server is not supported",
+                remedy,
+            ));
         };
         let path = path.strip_prefix("//").unwrap_or(path);
         let token = file::read(path, Latin1::Nowhere)

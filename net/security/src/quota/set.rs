@@ -54,7 +54,8 @@ impl QuotaSet {
             Entity { user: None, client_id: None, .. } | Entity { ip: None, .. } => {}
             _ => {
                 return Err(
-                    "Invalid quota entity combination: an IP cannot be combined with a user or client id".to_owned()
+                    "Invalid quota entity combination: an IP cannot be combined with a user or client id"
+                        .to_owned(),
                 );
             }
         }

@@ -67,7 +67,8 @@ pub fn server_first(message: &[u8]) -> Result<ServerFirst<'_>, Fault> {
     let mut fields = ascii(message)?.split(',');
     let nonce = printable(field(fields.next(), "r=")?)?;
     let salt = decode(field(fields.next(), "s=")?)?;
-    let iterations = field(fields.next(), "i=")?.parse().map_err(|_| "its iteration count is not a number")?;
+    let iterations =
+        field(fields.next(), "i=")?.parse().map_err(|_| "its iteration count is not a number")?;
     fields.try_for_each(check_extension)?;
     Ok(ServerFirst { nonce, salt, iterations })
 }

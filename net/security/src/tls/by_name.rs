@@ -66,6 +66,9 @@ mod tests {
             assert_eq!((shaken.is_ok(), first.serves(host)), (gets_in, gets_in), "{host}");
         }
         write(3);
-        assert!(keeper.look().unwrap().unwrap().expires_at_s > first.expires_at_s, "the earliest expiry is reported");
+        assert!(
+            keeper.look().unwrap().unwrap().expires_at_s > first.expires_at_s,
+            "the earliest expiry is reported"
+        );
     }
 }

@@ -66,8 +66,7 @@ impl Authority {
     /// Loads an existing CA. `certificate_pem` has the CA's certificate first, followed by its issuers, if
     /// any.
     pub fn load(certificate_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
-        let unusable =
-            |wrong: &str| TlsError::new("CA certificate", wrong, "name its PEM file");
+        let unusable = |wrong: &str| TlsError::new("CA certificate", wrong, "name its PEM file");
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(|_| unusable("holds no PEM certificate"))?;
         let facts = Facts::of(&certificate).ok_or_else(|| unusable("cannot be parsed"))?;
@@ -78,11 +77,7 @@ impl Authority {
         let key = KeyPair::from_pem(key_pem)
             .map_err(|_| TlsError::new("CA key", "is not a PKCS#8 key in PEM format", "name its file"))?;
         if facts.public_key != key.subject_public_key_info() {
-            return Err(TlsError::new(
-                "CA key",
-                "does not match the CA certificate",
-                "name its file",
-            ));
+            return Err(TlsError::new("CA key", "does not match the CA certificate", "name its file"));
         }
         let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(|error| failed(&error))?;
         Ok(Self {
@@ -157,11 +152,19 @@ fn params(common_name: &str, days: u32, latest_s: u64) -> Result<(CertificatePar
     let chars = common_name.chars().count();
     if common_name.trim().is_empty() || chars > COMMON_NAME_CHARS_MAX {
         let wrong = format!("has {chars} characters");
-        return Err(TlsError::new("common name", wrong, format!("use 1 to {COMMON_NAME_CHARS_MAX} characters")));
+        return Err(TlsError::new(
+            "common name",
+            wrong,
+            format!("use 1 to {COMMON_NAME_CHARS_MAX} characters"),
+        ));
     }
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     if days == 0 || latest_s <= now_s {
-        return Err(TlsError::new("days", "the certificate would expire immediately", "specify at least one day, with a CA that has not expired"));
+        return Err(TlsError::new(
+            "days",
+            "the certificate would expire immediately",
+            "specify at least one day, with a CA that has not expired",
+        ));
     }
     let expires_at_s = (now_s + u64::from(days.min(DAYS_MAX)) * DAY_S).min(latest_s);
     let mut name = DistinguishedName::new();

@@ -68,7 +68,9 @@ impl MappingRules {
             };
         }
         if rules.is_empty() {
-            return Err("there are no rules, so every certificate would be rejected; write DEFAULT".to_owned());
+            return Err(
+                "there are no rules, so every certificate would be rejected; write DEFAULT".to_owned()
+            );
         }
         Ok(Self { rules })
     }

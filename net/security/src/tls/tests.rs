@@ -284,7 +284,10 @@ fn nodes_verify_each_other_and_reject_client_certificates() {
     assert!(connect(&place.client(None), &listening).is_err());
     let (_, server) =
         connect(&place.client(Some(&place.authority.client(HOST, 1).unwrap())), &listening).unwrap();
-    assert!(!is_for_host(&server.peer_certificates().unwrap()[0], HOST), "a client's common name is not a host");
+    assert!(
+        !is_for_host(&server.peer_certificates().unwrap()[0], HOST),
+        "a client's common name is not a host"
+    );
 
     let other = place.authority.node(&["node2.example".to_owned(), "*.example".to_owned()], 1).unwrap();
     let wildcard = der(&other.certificate_pem);
@@ -296,7 +299,10 @@ fn nodes_verify_each_other_and_reject_client_certificates() {
     place.issue(&place.authority.node(&["*.example".to_owned()], 1).unwrap());
     let (listening, dialling, _) = links(&place.files()).unwrap();
     assert!(connect(&dialling, &listening).is_ok(), "one certificate for all nodes");
-    assert!(!super::by_name::cover(&["*.0.0.1".to_owned()], "10.0.0.1"), "a wildcard never matches an address");
+    assert!(
+        !super::by_name::cover(&["*.0.0.1".to_owned()], "10.0.0.1"),
+        "a wildcard never matches an address"
+    );
 }
 
 #[test]

@@ -576,7 +576,11 @@ fn a_client_that_does_not_read_is_not_read_from() {
     }
     std::thread::sleep(Duration::from_millis(200));
     let stats = server.stats();
-    assert!(stats.requests < 10, "{} requests started although the client reads no responses", stats.requests);
+    assert!(
+        stats.requests < 10,
+        "{} requests started although the client reads no responses",
+        stats.requests
+    );
     let mut other = server.client();
     send(&mut other, b"e others go on");
     receive(&mut other);

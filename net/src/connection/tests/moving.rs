@@ -152,7 +152,11 @@ fn a_full_mailbox_leaves_a_connection_where_it_is() {
     assert_eq!(receive(&mut second), requests[1]);
     second.write_all(&bytes[split..]).unwrap();
     assert!(receive(&mut second) == requests[2]);
-    assert_eq!(receive(&mut second), [0, 4, 0, 1], "the move failed, and the connection continues with its buffered bytes");
+    assert_eq!(
+        receive(&mut second),
+        [0, 4, 0, 1],
+        "the move failed, and the connection continues with its buffered bytes"
+    );
     drop(unblock);
     assert_eq!(ask(&mut first, &[kind::WHERE]), [1, 2, 1, 0]);
     ask(&mut second, &[kind::MOVE, 1]);

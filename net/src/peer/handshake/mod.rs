@@ -367,8 +367,9 @@ pub fn judge(
     }
     let (wanted, is) = dialled.map_or((theirs.dialled_node, us), |dialled| (dialled, them));
     if wanted != is {
-        let text =
-            format!("node {wanted} was dialled, but node {is} responded: correct the address in the peer list");
+        let text = format!(
+            "node {wanted} was dialled, but node {is} responded: correct the address in the peer list"
+        );
         return refuse(RefusalCode::WrongNode, text);
     }
     if let (Some(our_cluster), Some(their_cluster)) = (ours.cluster, theirs.cluster)

@@ -57,7 +57,11 @@ fn each_reason_for_a_refusal() {
     assert_eq!(code(None, &fresh(2)), None, "a node with an empty disk wants to join again");
     let removed = greeting(4);
     for theirs in [removed.clone(), Greeting { cluster: None, ..removed.clone() }] {
-        assert_eq!(code(None, &theirs), Some(RefusalCode::Removed), "a removed directory is refused even if its node is listed");
+        assert_eq!(
+            code(None, &theirs),
+            Some(RefusalCode::Removed),
+            "a removed directory is refused even if its node is listed"
+        );
         assert_eq!(code(Some(4), &theirs), Some(RefusalCode::Removed));
     }
     assert_eq!(code(None, &fresh(4)), None, "it joins again");

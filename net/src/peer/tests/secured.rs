@@ -244,7 +244,10 @@ fn certificate_is_checked_against_the_known_then_advertised_then_dialled_host() 
     let judge =
         |theirs: &Greeting, known, dialled| security.judge(Some(&shown), theirs, known, dialled).is_ok();
     assert!(judge(&at("elsewhere:1"), Some("two.example"), None));
-    assert!(!judge(&at("two.example:1"), Some("elsewhere"), Some("two.example")), "the known host takes precedence over the advertised host");
+    assert!(
+        !judge(&at("two.example:1"), Some("elsewhere"), Some("two.example")),
+        "the known host takes precedence over the advertised host"
+    );
     assert!(judge(&at("two.example:1"), None, None) && judge(&at("[::1]:1"), None, None));
     assert!(!judge(&at("elsewhere:1"), None, Some("two.example")));
     assert!(judge(&greeting(2), None, Some("two.example")) && !judge(&greeting(2), None, None));

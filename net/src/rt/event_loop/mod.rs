@@ -155,7 +155,10 @@ fn schedule(runnable: async_task::Runnable) {
     let mut runnable = Some(runnable);
     with_current(|event_loop| event_loop.tasks.push(runnable.take()));
     // Dropping the task here would be as wrong as running it.
-    assert!(runnable.is_none(), "a shard's waker was used on another thread: other threads must use a mailbox");
+    assert!(
+        runnable.is_none(),
+        "a shard's waker was used on another thread: other threads must use a mailbox"
+    );
 }
 
 impl EventLoop {

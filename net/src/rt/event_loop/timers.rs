@@ -64,7 +64,10 @@ mod tests {
         assert!(timers.take_due(9).is_none());
         assert!(timers.renew(10, same, waker) && !timers.renew(11, same, waker));
         assert_eq!(timers.take_due(20).map(|(at_ns, _)| at_ns), Some(10));
-        assert!(!timers.renew(10, early, waker), "of two timers with the same deadline, the one set first fires first");
+        assert!(
+            !timers.renew(10, early, waker),
+            "of two timers with the same deadline, the one set first fires first"
+        );
         timers.unset(10, same);
         timers.unset(10, early);
         assert!(timers.take_due(20).is_none());

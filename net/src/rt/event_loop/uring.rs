@@ -136,7 +136,9 @@ impl Uring {
             if self.has_pair && taken < offered {
                 // The sync may have started without its write, so a WAL write could wrongly be reported as
                 // durable.
-                return Err(io::Error::other("io_uring accepted only part of a submission that contains a linked write and sync"));
+                return Err(io::Error::other(
+                    "io_uring accepted only part of a submission that contains a linked write and sync",
+                ));
             }
             self.has_pair = false;
         }

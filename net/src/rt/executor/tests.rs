@@ -104,7 +104,8 @@ fn wrong_counts_are_refused() {
 #[test]
 fn ring_creation_failure_is_reported_and_no_shard_runs() {
     let config = ShardsConfig { runtime: Runtime::Ring, ring_depth: 1 << 20, ..ShardsConfig::new(2) };
-    let error = run_shards(&config, vec![(), ()], |_, ()| async { panic!("a shard started despite the failure") });
+    let error =
+        run_shards(&config, vec![(), ()], |_, ()| async { panic!("a shard started despite the failure") });
     let message = error.unwrap_err().to_string();
     assert!(message.contains("io_uring") && !message.contains('\n'), "{message}");
 }

@@ -61,7 +61,10 @@ impl Shard {
             assert!(last <= self.sink.last_index(committed.group), "committed before durable");
             self.committed.extend(committed.entries);
         }
-        assert!(self.out.messages.is_empty() && self.out.heartbeats.is_empty(), "a single-replica group sends no messages");
+        assert!(
+            self.out.messages.is_empty() && self.out.heartbeats.is_empty(),
+            "a single-replica group sends no messages"
+        );
     }
 
     /// Runs one shard step and completes its WAL write. Returns whether there was anything to write.

@@ -72,7 +72,11 @@ fn paced_member_gets_one_append_per_call_to_feed() {
         leader.step(answer(MessageType::MsgAppendResponse, index, 0)).unwrap();
         assert_eq!(sent(&mut leader, 3), none());
     }
-    assert_eq!(leader.driver.commit(GROUP).unwrap().0, 5, "the paced member's entries count towards the quorum");
+    assert_eq!(
+        leader.driver.commit(GROUP).unwrap().0,
+        5,
+        "the paced member's entries count towards the quorum"
+    );
     assert!(!leader.driver.is_hungry(GROUP, PACED));
 }
 

@@ -109,7 +109,11 @@ fn a_configuration_counts_as_applied_once_it_is_durable() {
     accept.index = 2;
     replica.step(accept).unwrap();
     replica.run();
-    assert_eq!(replica.driver.configuration(GROUP).unwrap().get_learners(), [4], "the new configuration is in effect");
+    assert_eq!(
+        replica.driver.configuration(GROUP).unwrap().get_learners(),
+        [4],
+        "the new configuration is in effect"
+    );
     let next = change(ConfChangeType::AddLearnerNode, 5);
     assert_eq!(replica.driver.propose_configuration(GROUP, &next), Err(ProposeError::ConfigurationBusy));
     replica.turn();
@@ -167,7 +171,10 @@ fn transfer_blocks_proposals_until_it_times_out() {
     assert_eq!(replica.driver.propose(GROUP, batch()), Err(ProposeError::Transferring));
     replica.step(message(MessageType::MsgHeartbeatResponse, 1)).unwrap();
     (30..=330).step_by(30).for_each(|now_ms| replica.driver.tick(now_ms));
-    assert!(replica.driver.propose(GROUP, batch()).is_ok(), "the transfer is aborted after an election timeout");
+    assert!(
+        replica.driver.propose(GROUP, batch()).is_ok(),
+        "the transfer is aborted after an election timeout"
+    );
 }
 
 #[test]

@@ -213,7 +213,10 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
     replica.step(offered(2, 1)).unwrap();
     assert!(!replica.driver.is_resting(GROUP));
     replica.run();
-    assert!(replica.out.heartbeats.iter().all(|outgoing| !outgoing.message.reject), "the offer is not accepted");
+    assert!(
+        replica.out.heartbeats.iter().all(|outgoing| !outgoing.message.reject),
+        "the offer is not accepted"
+    );
     // The offer itself commits an entry, which is not applied yet.
     let mut replica = Replica::follower();
     replica.step(offered(2, 1)).unwrap();

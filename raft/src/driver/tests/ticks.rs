@@ -44,7 +44,10 @@ fn leader_keeps_leading_after_its_shard_stalls() {
             replica.driver.tick(now_ms);
             assert!(leads(&replica), "phase {phase}, {stall_ms} ms");
             if stall_ms > 300 {
-                assert!(!replica.driver.has_quorum_contact(GROUP, now_ms), "the leader has no quorum contact yet");
+                assert!(
+                    !replica.driver.has_quorum_contact(GROUP, now_ms),
+                    "the leader has no quorum contact yet"
+                );
             }
             // Responses take 60 ms.
             for later_ms in (30..900).step_by(30) {

@@ -120,7 +120,8 @@ impl Partition<'_> {
                         && log.get(&offset) != Some(&send.value)
                     {
                         let there = log.get(&offset);
-                        findings.add(Kind::Inconsistent, || format!("{send:?}, but that offset holds {there:?}"));
+                        findings
+                            .add(Kind::Inconsistent, || format!("{send:?}, but that offset holds {there:?}"));
                     }
                 }
                 Outcome::Refused if present.contains(&send.value) => {
@@ -240,10 +241,16 @@ fn positions(history: &History, findings: &mut Findings) {
         for (offset, _) in &poll.records {
             match expected {
                 Some(wanted) if *offset < wanted => findings.add(Kind::Backward, || {
-                    format!("consumer {} of {:?}: went back to {offset}, expected {wanted}", poll.consumer, poll.place)
+                    format!(
+                        "consumer {} of {:?}: went back to {offset}, expected {wanted}",
+                        poll.consumer, poll.place
+                    )
                 }),
                 Some(wanted) if *offset > wanted => findings.add(Kind::Skipped, || {
-                    format!("consumer {} of {:?}: skipped to {offset}, expected {wanted}", poll.consumer, poll.place)
+                    format!(
+                        "consumer {} of {:?}: skipped to {offset}, expected {wanted}",
+                        poll.consumer, poll.place
+                    )
                 }),
                 _ => {}
             }

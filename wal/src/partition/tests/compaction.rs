@@ -171,7 +171,10 @@ fn received(entry: &LogEntry, end: KafkaOffset) -> LogEntry {
     if entry.base_offset >= end {
         return entry.clone();
     }
-    assert!(peek(&entry.data).unwrap().is_without_records(), "only an empty batch overlaps the follower's log");
+    assert!(
+        peek(&entry.data).unwrap().is_without_records(),
+        "only an empty batch overlaps the follower's log"
+    );
     LogEntry { base_offset: end, data: removed::beginning_at(&entry.data, end), ..entry.clone() }
 }
 

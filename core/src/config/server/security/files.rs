@@ -79,9 +79,8 @@ impl Settings {
         if named.revoked.is_some() && named.trusted.is_none() {
             let keys: Vec<String> = levels.iter().map(|level| level.own("revoked")).collect();
             let key = keys.iter().find(|key| self.path(key).is_some()).map_or("tls.revoked", String::as_str);
-            let problem = format!(
-                "{key} lists revoked certificates, but no CA is trusted: add tls.trusted = FILE"
-            );
+            let problem =
+                format!("{key} lists revoked certificates, but no CA is trusted: add tls.trusted = FILE");
             return Err(self.error(key, problem));
         }
         Ok(named)
@@ -127,8 +126,7 @@ impl Settings {
         let store = self.store(&store_key, "ssl.keystore.type", types)?.map(|store| (store.clone(), store));
         match (pair, store) {
             (Some(pair), Some(store)) if pair != store => {
-                let problem =
-                    format!("{} contradicts {}: remove one of them", shown(&store_key), names[0]);
+                let problem = format!("{} contradicts {}: remove one of them", shown(&store_key), names[0]);
                 Err(self.error(&store_key, problem))
             }
             (pair, store) => Ok(pair.or(store)),

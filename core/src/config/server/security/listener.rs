@@ -69,7 +69,8 @@ impl Settings {
                 let hint = match nearest(name, names.iter().map(String::as_str)) {
                     Some(meant) => format!("did you mean {meant}?"),
                     None if name == DEFAULT_LISTENER => {
-                        "the listener of [bind] kafka is always plaintext; add another one to [listeners]".to_owned()
+                        "the listener of [bind] kafka is always plaintext; add another one to [listeners]"
+                            .to_owned()
                     }
                     None => format!("add [listeners.{name}], or remove the entry"),
                 };
@@ -168,9 +169,7 @@ impl OfListener<'_> {
         let config = "sasl.enabled.mechanisms";
         let found = self.find("sasl_mechanisms", config, |key| self.settings.words(key, MECHANISMS))?;
         let Some((key, mechanisms)) = found.filter(|(_, mechanisms)| !mechanisms.is_empty()) else {
-            return Err(
-                self.unfit("but has no SASL mechanism: add sasl_mechanisms = [\"SCRAM-SHA-512\"]")
-            );
+            return Err(self.unfit("but has no SASL mechanism: add sasl_mechanisms = [\"SCRAM-SHA-512\"]"));
         };
         let allowed = self.settings.word(&self.own("allow_plain_without_tls"), SWITCH)?.unwrap_or(false);
         if mechanisms.contains(&Mechanism::Plain) && !self.protocol.has_tls() && !allowed {

@@ -172,18 +172,21 @@ fn questionable_settings_get_one_warning_each() {
     let login = "[listeners.L]\nbind = \"127.0.0.1:1\"\nsecurity_protocol = \"SASL_SSL\"\nsasl_mechanisms = \"PLAIN\"\n\
                  [kafka]\n\"ssl.client.auth\" = \"required\"\n";
     for (text, said) in [
-        (open.to_owned(), "unauthenticated clients have full access on these listeners: PLAINTEXT (0.0.0.0:9092)"),
-        (format!("{open}[authorization]\nsuper_users = \"User:a\""), "have the permissions of User:ANONYMOUS"),
+        (
+            open.to_owned(),
+            "unauthenticated clients have full access on these listeners: PLAINTEXT (0.0.0.0:9092)",
+        ),
+        (
+            format!("{open}[authorization]\nsuper_users = \"User:a\""),
+            "have the permissions of User:ANONYMOUS",
+        ),
         (certificate.to_owned(), "the certificate of [tls] is not used"),
         (
             format!("{certificate}{login}"),
             "set ssl_client_auth of listener L to request certificates from them too",
         ),
         (node.to_owned(), "anyone who can reach it can bypass ACLs"),
-        (
-            format!("{node}{certificate}links = \"dial\""),
-            "anyone who can reach it can bypass ACLs",
-        ),
+        (format!("{node}{certificate}links = \"dial\""), "anyone who can reach it can bypass ACLs"),
         ("[authorization]".to_owned(), "there are no super users"),
         ("[authorization]\nenforce = false".to_owned(), "ACLs are not enforced"),
         (tokens.to_owned(), "listener T accepts bearer tokens without TLS"),

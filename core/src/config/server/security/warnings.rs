@@ -113,8 +113,7 @@ fn links(config: &ServerConfig) -> Option<String> {
 fn lists(config: &ServerConfig) -> Option<String> {
     let authorization = config.security.authorization.as_ref()?;
     if !authorization.enforce {
-        let said =
-            "ACLs are not enforced, because authorization.enforce is false: denied operations are only \
+        let said = "ACLs are not enforced, because authorization.enforce is false: denied operations are only \
              logged";
         return Some(said.to_owned());
     }

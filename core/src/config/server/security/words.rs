@@ -122,8 +122,7 @@ impl Settings {
             let Some(value) = read(key)? else { continue };
             match &found {
                 Some((other, known)) if *known != value => {
-                    let problem =
-                        format!("{} contradicts {}: remove one of them", shown(key), shown(other));
+                    let problem = format!("{} contradicts {}: remove one of them", shown(key), shown(other));
                     return Err(self.error(key, problem));
                 }
                 Some(_) => {}

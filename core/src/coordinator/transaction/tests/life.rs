@@ -65,7 +65,11 @@ fn a_transaction_is_aborted_when_it_times_out() {
     let mut bench = Bench::new();
     let known = open(&mut bench, 2);
     bench.advance(TIMEOUT_MS as u64 - 1_000);
-    assert_eq!(bench.begin(known, 2), TransactionAnswer::Added, "adding partitions does not extend the timeout");
+    assert_eq!(
+        bench.begin(known, 2),
+        TransactionAnswer::Added,
+        "adding partitions does not extend the timeout"
+    );
     assert_eq!(bench.state(), State::Ongoing);
     bench.advance(1_000);
     assert_eq!(bench.state(), State::PrepareAbort);

@@ -77,7 +77,9 @@ impl Bench {
             for action in actions {
                 match action {
                     Action::Reply { call, response } => self.answers.push((call, response)),
-                    Action::Share(message) => panic!("only group coordinators send share requests: {message:?}"),
+                    Action::Share(message) => {
+                        panic!("only group coordinators send share requests: {message:?}")
+                    }
                     Action::Mark(order) => self.orders.push(order),
                     Action::Append { token, records, .. } => self.held.push((token, records)),
                 }

@@ -221,7 +221,11 @@ fn epochs_run_out() {
         assert_eq!(marker.producer.epoch, if version == 2 { i16::MAX } else { i16::MAX - 1 });
         bench.mark(ErrorCode::None);
         if version == 2 {
-            assert_eq!(bench.end(current, true, 2), TransactionAnswer::Producer(next), "a retry gets the same response");
+            assert_eq!(
+                bench.end(current, true, 2),
+                TransactionAnswer::Producer(next),
+                "a retry gets the same response"
+            );
         }
         let again = bench.init(None);
         assert_eq!(

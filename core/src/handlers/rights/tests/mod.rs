@@ -153,7 +153,11 @@ fn each_missing_permission_gives_its_error() {
                 let is_by_id =
                     version >= 10 || format!("{:?}", (rule.ask)(version, &["mine"])).contains("000007");
                 if !is_by_id {
-                    assert_eq!(bytes, encoded(rule, version, refusal(&empty)), "{at}: the response reveals what exists");
+                    assert_eq!(
+                        bytes,
+                        encoded(rule, version, refusal(&empty)),
+                        "{at}: the response reveals what exists"
+                    );
                 }
             }
         }

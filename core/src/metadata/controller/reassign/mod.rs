@@ -161,7 +161,8 @@ impl Controller {
             return Err(RowError::new(ResponseError::DuplicateVoter, message));
         }
         if !given.is_nil() && given != broker.directory {
-            let message = format!("Node {node} has registered a different data directory than the one given.");
+            let message =
+                format!("Node {node} has registered a different data directory than the one given.");
             return Err(RowError::new(ResponseError::InvalidVoterKey, message));
         }
         Ok(broker.directory)

@@ -87,7 +87,11 @@ fn a_cancelled_reassignment_restores_the_same_peers() {
     assert_eq!(alter(&mut world, &move_to("t", 0, None)), (0, None));
     let partition = &world.state.topic("t").unwrap().partitions[0];
     assert_eq!(partition.target(), before.to_vec());
-    assert_eq!(nodes(&partition.removing), [4, 5], "they may already be voters, so the leader must remove them");
+    assert_eq!(
+        nodes(&partition.removing),
+        [4, 5],
+        "they may already be voters, so the leader must remove them"
+    );
     complete(&mut world);
     let none = Some("No partition reassignment is in progress.".to_owned());
     assert_eq!(alter(&mut world, &move_to("t", 0, None)), (85, none));
@@ -156,7 +160,10 @@ fn a_broker_can_be_unregistered_if_it_is_empty_or_down() {
 #[test]
 fn the_last_broker_cannot_be_unregistered() {
     let mut world = World::with(1, &[]);
-    assert_eq!(unregister(&mut world, 1, None), (42, "Broker 1 is the last one in the cluster and cannot be unregistered".to_owned()));
+    assert_eq!(
+        unregister(&mut world, 1, None),
+        (42, "Broker 1 is the last one in the cluster and cannot be unregistered".to_owned())
+    );
 }
 
 fn add_voter(world: &mut World, node: i32, directory: Uuid, cluster: Option<&str>) -> (i16, String) {

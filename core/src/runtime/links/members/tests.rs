@@ -100,7 +100,11 @@ fn advertised_address_is_used_until_it_fails_or_the_metadata_changes() {
     }
     addresses.hear(NodeId(3), address("moved"));
     assert_eq!(addresses.all().len(), 2 + HEARD_MAX);
-    assert_eq!(addresses.all()[&NodeId(3)], address("moved"), "a member's address is accepted despite the limit");
+    assert_eq!(
+        addresses.all()[&NodeId(3)],
+        address("moved"),
+        "a member's address is accepted despite the limit"
+    );
 }
 
 #[test]

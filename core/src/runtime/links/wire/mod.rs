@@ -167,7 +167,8 @@ pub fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
         KIND_DISK_LOW => Err(Malformed::Other("unexpected body in a report of low disk space")),
         KIND_LOG_START => {
             let group = RaftGroupId(frame.group);
-            let offset = sole_part(frame)?[..].try_into().map_err(|_| Malformed::Other("expected an offset"))?;
+            let offset =
+                sole_part(frame)?[..].try_into().map_err(|_| Malformed::Other("expected an offset"))?;
             Ok(PeerMessage::LogStart { group, offset: KafkaOffset(i64::from_le_bytes(offset)) })
         }
         KIND_TRANSACTION => {
@@ -208,7 +209,8 @@ fn batch_sums(parts: &[Bytes]) -> Vec<KnownSum> {
 }
 
 fn sole_part(frame: Frame) -> Result<Bytes, Malformed> {
-    let [part]: [Bytes; 1] = frame.parts.try_into().map_err(|_| Malformed::Other("expected exactly one part"))?;
+    let [part]: [Bytes; 1] =
+        frame.parts.try_into().map_err(|_| Malformed::Other("expected exactly one part"))?;
     Ok(part)
 }
 
@@ -280,7 +282,11 @@ fn decode_leaders(frame: Frame) -> Result<Vec<LeaderEvent>, Malformed> {
     }
     let events = (0..count).map(|_| decode_leader(&mut body).ok_or(Malformed::Other("invalid leader entry")));
     let events = events.collect::<Result<_, _>>()?;
-    if body.has_remaining() { Err(Malformed::Other("trailing bytes after the last leader")) } else { Ok(events) }
+    if body.has_remaining() {
+        Err(Malformed::Other("trailing bytes after the last leader"))
+    } else {
+        Ok(events)
+    }
 }
 
 fn decode_leader(body: &mut Bytes) -> Option<LeaderEvent> {

@@ -40,7 +40,11 @@ fn kafka_names_are_equivalent_to_node_file_keys() {
     let config = from_file(BY_KAFKAS_NAMES).unwrap();
     let security = &config.security;
     let clients = &security.listeners["CLIENTS"];
-    assert_eq!(clients.mechanisms, [Mechanism::ScramSha512, Mechanism::OauthBearer], "the most specific setting wins");
+    assert_eq!(
+        clients.mechanisms,
+        [Mechanism::ScramSha512, Mechanism::OauthBearer],
+        "the most specific setting wins"
+    );
     assert_eq!(clients.reauthenticate_ms, 3_600_000);
     let tls = clients.tls.as_ref().unwrap();
     let both = PathBuf::from("/etc/chronik/tls/both.pem");

@@ -85,8 +85,10 @@ fn the_address_in_the_list_of_peers_is_that_of_a_listener() {
     let wrong = node(&[listener("X", "bind = \"0.0.0.0:9094\"\nadvertise = \"host1:9094\"")]);
     let error = from_file(&wrong).unwrap_err().to_string();
     assert!(
-        error.ends_with("peers.1.kafka = host1:9093 matches none of this node's listeners (X at host1:9094): use the \
-             address of one of them"),
+        error.ends_with(
+            "peers.1.kafka = host1:9093 matches none of this node's listeners (X at host1:9094): use the \
+             address of one of them"
+        ),
         "{error}"
     );
 }

@@ -213,7 +213,11 @@ fn unsupported_kafka_configs_are_rejected_with_an_alternative() {
             "a.b.C",
             "Java classes are not loaded",
         ),
-        ("security.inter.broker.protocol", "SSL", "connections between nodes are configured with [tls] links"),
+        (
+            "security.inter.broker.protocol",
+            "SSL",
+            "connections between nodes are configured with [tls] links",
+        ),
         (
             "super.users",
             "User:a",
@@ -241,7 +245,11 @@ fn unsupported_kafka_configs_are_rejected_with_an_alternative() {
             "Y:PLAINTEXT",
             "has no entry for listener X: add X:SASL_SSL, or another protocol",
         ),
-        ("listener.security.protocol.map", "PLAINTEXT:SSL", "the listener of [bind] kafka is always plaintext"),
+        (
+            "listener.security.protocol.map",
+            "PLAINTEXT:SSL",
+            "the listener of [bind] kafka is always plaintext",
+        ),
     ] {
         let error = refused(&format!("{PLAIN}[kafka]\n\"{name}\" = \"{value}\""))
             .replace("= a.jks", "= /etc/chronik/a.jks");
