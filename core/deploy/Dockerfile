@@ -7,6 +7,8 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+# For `chronik-server version`: --build-arg GIT_COMMIT=$(git rev-parse --short=12 HEAD)
+ARG GIT_COMMIT
 RUN cargo build --release --locked --package chronik-core --bin chronik-server
 
 FROM debian:bookworm-slim

@@ -65,7 +65,7 @@ pub enum Command {
     /// Inspect or repair the WAL and partition logs of a stopped node.
     #[command(subcommand)]
     Log(LogCommand),
-    /// Print the version.
+    /// Print the version, the commit and the format levels that this build reads.
     Version,
 }
 

@@ -44,6 +44,7 @@ pub mod entry;
 pub mod epochs;
 pub mod frame;
 pub mod identity;
+pub mod levels;
 pub mod lock;
 pub mod partition;
 pub mod placing;

@@ -36,8 +36,9 @@ fn main() -> ExitCode {
             dump::to_stdout(&path, detail)
         }
         Command::Log(LogCommand::Repair(args)) => return repair_log(&args),
-        Command::Version => writeln!(std::io::stdout(), "chronik-server {}", env!("CARGO_PKG_VERSION"))
-            .map_err(|error| error.to_string()),
+        Command::Version => {
+            write!(std::io::stdout(), "{}", node::version::text()).map_err(|error| error.to_string())
+        }
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -21,6 +21,7 @@ pub mod repair;
 pub(crate) mod shard_task;
 mod sparing_disk;
 pub(crate) mod start;
+pub mod version;
 mod wal_place;
 
 use std::net::SocketAddr;

@@ -24,7 +24,7 @@ fn with_backlog(host: &'static str) -> Broker {
     connection.ensure_topic(TOPIC);
     for number in 0..RECORDS {
         let response = connection.produce(TOPIC, 0, batch(&[vec![number; RECORD_BYTES]])).unwrap();
-        assert_eq!(response.error, ErrorCode::NONE);
+        assert_eq!(response.error, ErrorCode::None);
     }
     broker.stop_cleanly();
     broker

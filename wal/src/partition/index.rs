@@ -26,7 +26,7 @@ pub(super) const HEADER_BYTES: usize = 32;
 /// Bytes of an entry.
 pub(super) const ENTRY_BYTES: usize = 32;
 /// The version that this build writes.
-pub(super) const VERSION: u16 = 1;
+pub(crate) const VERSION: u16 = 1;
 const MAGIC: &[u8; 8] = b"CHRNSIDX";
 
 /// One entry of the index, with absolute numbers.

@@ -75,11 +75,13 @@ pub use compact::{Compactable, Compaction, CompactionLimits, CompactionPolicy, C
 pub use delete::{SweepReport, sweep};
 pub use dump::dump_log;
 pub use error::FilesError;
+pub(crate) use index::VERSION as INDEX_VERSION;
 pub use jobs::{FileDone, FileJob};
 pub use names::{PartitionIdentity, log_path};
 pub use open::Opened;
 pub use pool::PoolLimits;
 pub(crate) use pool::end_mark;
+pub(crate) use raft_log_file::COMPACTED as RAFT_FILE_VERSION;
 pub use raft_log_file::TermRun;
 pub use read::{READ_BYTES_MAX, ReadBatches};
 pub use salvage::{SalvageTo, Salvaged};

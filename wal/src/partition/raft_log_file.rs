@@ -38,7 +38,7 @@ pub(super) const RECORD_BYTES: usize = 48;
 /// The version of a segment in which every batch is one entry.
 pub(super) const PLAIN: u16 = 1;
 /// The version of a compacted topic's segments, and the newest that this build supports.
-pub(super) const COMPACTED: u16 = 2;
+pub(crate) const COMPACTED: u16 = 2;
 const MAGIC: &[u8; 8] = b"CHRNRAFT";
 /// A record that marks the batch with which a new term begins.
 const TERM_RUN: u8 = 16;

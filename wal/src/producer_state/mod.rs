@@ -40,6 +40,7 @@ use crate::batch::{BatchInfo, NO_SEQUENCE};
 use crate::planted::{Bug, is_planted};
 use crate::records::Marker;
 use crate::types::{KafkaOffset, RaftIndex, Term};
+pub(crate) use snapshot::VERSION as SNAPSHOT_VERSION;
 
 /// Number of applied batches kept per producer. Clients have at most five in flight
 /// (`max.in.flight.requests.per.connection`).

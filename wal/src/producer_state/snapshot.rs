@@ -36,7 +36,7 @@ use super::{AbortedTransaction, BATCHES_KEPT, ProducerLimits, ProducerTable};
 use crate::batch::NO_SEQUENCE;
 use crate::types::KafkaOffset;
 
-const VERSION: i16 = 1;
+pub(crate) const VERSION: i16 = 1;
 /// Position of the first byte that the CRC covers, which is the count field.
 const CRC_START: usize = 6;
 const ENTRIES_START: usize = 10;

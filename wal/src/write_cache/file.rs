@@ -25,7 +25,7 @@ use crate::types::{PeerId, RaftGroupId, RaftIndex};
 const MAGIC: [u8; 8] = *b"chronWCA";
 
 /// The newest supported format. Newer formats are rejected (core/docs/safety.md, rule 25).
-const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 /// Records begin at multiples of this.
 const ALIGNMENT: usize = 8;

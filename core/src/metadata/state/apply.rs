@@ -92,7 +92,9 @@ impl MetadataState {
             ConfigScope::Topic(id) => match self.topic_mut(id) {
                 Some(topic) => &mut topic.configs,
                 None => {
-                    return conflict(format!("cannot change the configs of topic {id}, which does not exist"));
+                    return conflict(format!(
+                        "cannot change the configs of topic {id}, which does not exist"
+                    ));
                 }
             },
             ConfigScope::Broker(node) => Arc::make_mut(&mut self.broker_configs).entry(*node).or_default(),
