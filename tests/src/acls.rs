@@ -1,4 +1,4 @@
-//! Rules of access control lists, made over a bare connection.
+//! Creates ACLs over a raw connection.
 
 use chronik_net::codec::ApiKey;
 use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
@@ -8,13 +8,13 @@ use kafka_protocol::messages::{CreateAclsRequest, CreateAclsResponse};
 use crate::topics::text;
 use crate::wire::Connection;
 
-/// Broker configs: lists are asked, and what none names is open to all.
+/// Broker configs that enable the authorizer and allow everyone to access resources that have no ACL.
 pub const OPEN_WITHOUT_RULES: [(&str, &str); 2] = [
     ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
     ("allow.everyone.if.no.acl.found", "true"),
 ];
 
-/// A rule for the resource of this very name, and a user on any host.
+/// Returns an ACL for a literal resource name and a user on any host.
 #[must_use]
 pub fn rule(
     resource: ResourceType,
@@ -33,10 +33,10 @@ pub fn rule(
         .with_permission_type(permission.code())
 }
 
-/// Sends rules once.
+/// Sends one CreateAcls request, without retrying.
 ///
 /// # Errors
-/// The answer, unless all are taken.
+/// Returns the response if any ACL was rejected.
 pub fn create(connection: &mut Connection, rules: &[AclCreation]) -> Result<(), CreateAclsResponse> {
     let request = CreateAclsRequest::default().with_creations(rules.to_vec());
     let answer: CreateAclsResponse = connection.ask(ApiKey::CreateAcls, 3, &request).expect("an answer");

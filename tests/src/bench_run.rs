@@ -1,4 +1,4 @@
-//! Runs of chronik-bench, and what they report.
+//! Runs chronik-bench and reads its report.
 
 use crate::broker::{Broker, bench_binary};
 use crate::topics::create;
@@ -7,36 +7,36 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use tempfile::TempDir;
 
-/// One run of chronik-bench: how it ended, and its report.
+/// The exit status, output and report of one chronik-bench run.
 pub struct Run {
-    /// How it ended and what it printed.
+    /// Exit status and captured output.
     pub output: Output,
-    /// Its JSON output; null if it wrote none.
+    /// The JSON report, or null if none was written.
     pub report: Value,
 }
 
 impl Run {
-    /// A number of the report.
+    /// Returns a numeric field of the report.
     #[track_caller]
     #[must_use]
     pub fn number(&self, field: &str) -> u64 {
         self.report[field].as_u64().unwrap_or_else(|| panic!("no {field} in {}", self.report))
     }
 
-    /// A number of the validation.
+    /// Returns a numeric field of the report's `validation` section.
     #[track_caller]
     #[must_use]
     pub fn found(&self, field: &str) -> u64 {
         self.report["validation"][field].as_u64().unwrap_or_else(|| panic!("no {field} in {}", self.report))
     }
 
-    /// What it said on standard error.
+    /// Returns the text written to standard error.
     #[must_use]
     pub fn error_text(&self) -> String {
         String::from_utf8_lossy(&self.output.stderr).into_owned()
     }
 
-    /// The run must have ended well, nothing failed.
+    /// Asserts that the run exited successfully and reported no failures.
     #[track_caller]
     #[allow(
         clippy::must_use_candidate,
@@ -67,7 +67,7 @@ fn finished(output: Output, directory: &TempDir) -> Run {
     Run { output, report }
 }
 
-/// A broker that has `topics` of so many partitions.
+/// Starts a broker and creates `topics`, each with `partitions` partitions.
 #[must_use]
 pub fn broker_with(name: &str, partitions: i32, topics: &[&str]) -> Broker {
     let broker = Broker::start(name);
@@ -76,7 +76,7 @@ pub fn broker_with(name: &str, partitions: i32, topics: &[&str]) -> Broker {
     broker
 }
 
-/// Runs chronik-bench to its end.
+/// Runs chronik-bench to completion.
 #[must_use]
 pub fn bench(broker: &Broker, arguments: &str) -> Run {
     let directory = tempfile::tempdir().expect("a directory");
@@ -86,14 +86,14 @@ pub fn bench(broker: &Broker, arguments: &str) -> Run {
     finished(output, &directory)
 }
 
-/// Starts chronik-bench, whose report will be in the directory.
+/// Starts chronik-bench, which writes its report to `directory`.
 #[must_use]
 pub fn start(address: &str, arguments: &str, directory: &TempDir) -> Child {
     let mut command = command(address, arguments, &report_in(directory));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("chronik-bench can be started")
 }
 
-/// Waits for its end.
+/// Waits for chronik-bench to exit and reads its report.
 #[must_use]
 pub fn end(child: Child, directory: &TempDir) -> Run {
     finished(child.wait_with_output().expect("chronik-bench ends"), directory)

@@ -1,8 +1,7 @@
-//! A real `chronik-server`: built, started on free ports, waited for, killed, started again on the same data.
+//! Builds, starts, kills and restarts a real `chronik-server` process on free ports.
 //!
-//! The server is built by the first test that needs it, in the profile of the test, so that `cargo test` from
-//! a clean clone needs nothing else. Dropping a [`Broker`] stops it and fails the test if its log holds a
-//! panic.
+//! The first test that needs the server builds it in the test's own profile, so `cargo test` works from a
+//! clean clone. Dropping a [`Broker`] stops the server and fails the test if its server log contains a panic.
 
 use crate::process::{Process, eventually, free_port};
 use crate::wire::Connection;
@@ -15,27 +14,28 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Start-up waits for the disk only; ten seconds pass on a machine where all tests run at once.
+/// Time limit for startup. Startup waits only for the disk, but can take ten seconds when all tests run at
+/// once.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Batches are in their partition's file two seconds after they were produced, or sooner.
+/// Time limit for a produced batch to reach its partition file, which normally takes at most two seconds.
 const WRITE_BEHIND_TIMEOUT: Duration = Duration::from_secs(15);
-/// What must never be in a log: a panic, or the "Cannot propose" of field report 003.
+/// Text that must never appear in a server log: a panic, or the "Cannot propose" error of field report 003.
 const FORBIDDEN_IN_LOG: [&str; 3] = ["panicked at", "Cannot propose", "stack backtrace"];
 
-/// How a broker is to be started.
+/// Options for starting a broker.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Number of shards; 0 for what the server chooses.
+    /// Number of shards, or 0 to let the server choose.
     pub shards: u16,
-    /// What its shards run on; none for what the server chooses.
+    /// The runtime for the shards, or `None` to let the server choose.
     pub runtime: Option<Runtime>,
-    /// Broker configs by Kafka's own names.
+    /// Broker configs, under their Kafka names.
     pub kafka: Vec<(String, String)>,
-    /// Further command line arguments.
+    /// Additional command line arguments.
     pub arguments: Vec<String>,
-    /// Where its data is; a directory of its own by default.
+    /// The data directory. By default the broker gets a new one.
     pub data_dir: Option<PathBuf>,
-    /// Its limit of open files, soft and hard; that of the test by default.
+    /// Soft and hard limit on open files. By default the broker inherits the test's limit.
     pub open_files: Option<u64>,
     /// Loopback address of the Kafka listener.
     pub host: &'static str,
@@ -43,7 +43,8 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        // Kafka waits three seconds for more members of a new group; tests know when theirs are there.
+        // Kafka waits three seconds for more members of a new consumer group. Tests do not need that delay,
+        // because they know when their members have joined.
         let quick = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
         Self {
             shards: 2,
@@ -58,20 +59,20 @@ impl Default for Options {
 }
 
 impl Options {
-    /// With groups that change within a second.
+    /// Shortens the group intervals so that rebalances finish within a second.
     #[must_use]
     pub fn quick_groups(self) -> Self {
         crate::groups::QUICK.iter().fold(self, |options, (name, value)| options.kafka(name, value))
     }
 
-    /// With `count` shards.
+    /// Sets the number of shards.
     #[must_use]
     pub fn shards(mut self, count: u16) -> Self {
         self.shards = count;
         self
     }
 
-    /// With the broker config `name` set.
+    /// Sets the broker config `name`.
     #[must_use]
     pub fn kafka(mut self, name: &str, value: &str) -> Self {
         self.kafka.retain(|(set, _)| set != name);
@@ -79,21 +80,21 @@ impl Options {
         self
     }
 
-    /// With one more command line argument.
+    /// Adds a command line argument.
     #[must_use]
     pub fn argument(mut self, argument: &str) -> Self {
         self.arguments.push(argument.to_string());
         self
     }
 
-    /// With a limit of open files.
+    /// Sets the limit on open files.
     #[must_use]
     pub fn open_files(mut self, limit: u64) -> Self {
         self.open_files = Some(limit);
         self
     }
 
-    /// With its data in `directory`.
+    /// Sets the data directory.
     #[must_use]
     pub fn data_dir(mut self, directory: &Path) -> Self {
         self.data_dir = Some(directory.to_path_buf());
@@ -101,7 +102,7 @@ impl Options {
     }
 }
 
-/// A chronik broker of one node.
+/// A single-node chronik broker.
 #[derive(Debug)]
 pub struct Broker {
     process: Option<Process>,
@@ -109,18 +110,18 @@ pub struct Broker {
     directory: TempDir,
     kafka_port: u16,
     admin_port: u16,
-    /// A broker that was asked to fail may have anything in its log.
+    /// Whether the server log is checked on drop. False if the test expects the broker to fail.
     log_checked: bool,
 }
 
 impl Broker {
-    /// Starts a broker with default options and waits until it answers.
+    /// Starts a broker with default options and waits until it responds.
     #[must_use]
     pub fn start(name: &str) -> Self {
         Self::start_with(name, Options::default())
     }
 
-    /// Starts a broker and waits until it answers.
+    /// Starts a broker and waits until it responds.
     #[must_use]
     pub fn start_with(name: &str, options: Options) -> Self {
         let mut broker = Self::prepare(name, options);
@@ -128,7 +129,7 @@ impl Broker {
         broker
     }
 
-    /// A broker that has not been started: ports and directories are set.
+    /// Allocates a broker's ports and directories without starting it.
     #[must_use]
     pub fn prepare(name: &str, options: Options) -> Self {
         let directory = paths::scratch(name);
@@ -136,8 +137,7 @@ impl Broker {
         Self { process: None, options, directory, kafka_port, admin_port, log_checked: true }
     }
 
-    /// Starts the broker again, on the same ports and data, and waits until it answers. Gives the time that
-    /// took.
+    /// Restarts the broker on the same ports and data, and waits until it responds. Returns the time taken.
     pub fn restart(&mut self) -> Duration {
         let started = Instant::now();
         self.spawn();
@@ -145,21 +145,21 @@ impl Broker {
         started.elapsed()
     }
 
-    /// Starts the broker again with another number of shards.
+    /// Restarts the broker with a different number of shards.
     pub fn restart_with_shards(&mut self, shards: u16) {
         self.options.shards = shards;
         self.restart();
     }
 
-    /// Starts the broker again on another runtime.
+    /// Restarts the broker on a different runtime.
     pub fn restart_on(&mut self, runtime: Runtime) -> Duration {
         self.options.runtime = Some(runtime);
         self.restart()
     }
 
-    /// Starts the process without waiting for it to answer.
+    /// Starts the process without waiting for it to respond.
     pub fn spawn(&mut self) {
-        assert!(self.process.is_none(), "the broker runs already");
+        assert!(self.process.is_none(), "the broker is already running");
         let mut command = self.command();
         self.process = Some(
             Process::start("chronik-server", &mut command, &self.log_path()).expect("chronik-server starts"),
@@ -202,7 +202,7 @@ impl Broker {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             if let Some(status) = self.process().exited() {
-                panic!("chronik-server left with {status} at start:\n{}", self.log_tail());
+                panic!("chronik-server exited with {status} during startup:\n{}", self.log_tail());
             }
             if Connection::try_open(&self.address())
                 .is_ok_and(|mut connection| connection.metadata_all().is_ok())
@@ -211,7 +211,7 @@ impl Broker {
             }
             assert!(
                 Instant::now() < deadline,
-                "no answer to Metadata within {READY_TIMEOUT:?}:\n{}",
+                "no response to Metadata within {READY_TIMEOUT:?}:\n{}",
                 self.log_tail()
             );
             std::thread::sleep(Duration::from_millis(5));
@@ -230,7 +230,7 @@ impl Broker {
         format!("127.0.0.1:{}", self.admin_port)
     }
 
-    /// Where its data is.
+    /// Returns the data directory.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.options.data_dir.clone().unwrap_or_else(|| self.directory.path().join("data"))
@@ -242,13 +242,13 @@ impl Broker {
         self.data_dir().join(format!("data/{topic}-{partition}/00000000000000000000.log"))
     }
 
-    /// Waits until the first segment of a partition holds `bytes`: partition files are written behind the
-    /// write-ahead log.
+    /// Waits until the partition's first segment file contains `bytes`. Partition files are written some time
+    /// after the WAL.
     pub fn wait_for_file(&self, topic: &str, partition: i32, bytes: &[u8]) {
         let path = self.first_segment(topic, partition);
         let holds =
             || std::fs::read(&path).is_ok_and(|file| file.windows(bytes.len()).any(|window| window == bytes));
-        eventually("a partition's file has what was produced", WRITE_BEHIND_TIMEOUT, holds);
+        eventually("the partition file contains the produced bytes", WRITE_BEHIND_TIMEOUT, holds);
     }
 
     /// The process. The broker must have been started.
@@ -256,37 +256,38 @@ impl Broker {
         self.process.as_mut().expect("the broker runs")
     }
 
-    /// A connection to it.
+    /// Opens a connection to the broker.
     #[must_use]
     pub fn connect(&self) -> Connection {
         Connection::open(&self.address())
     }
 
-    /// kill -9.
+    /// Kills the broker with SIGKILL.
     pub fn kill(&mut self) {
         self.process().kill();
         self.process = None;
     }
 
-    /// Sends `signal` and waits until the broker has left; how long that took, and how it left.
+    /// Sends `signal` and waits for the broker to exit. Returns the time taken and the exit status.
     pub fn stop(&mut self, signal: i32, timeout: Duration) -> (Duration, ExitStatus) {
         let started = Instant::now();
         let process = self.process.as_mut().expect("the broker runs");
         process.signal(signal);
         let Some(status) = process.wait(timeout) else {
-            panic!("the broker is still there {timeout:?} after signal {signal}:\n{}", self.log_tail());
+            panic!("the broker is still running {timeout:?} after signal {signal}:\n{}", self.log_tail());
         };
         self.process = None;
         (started.elapsed(), status)
     }
 
-    /// SIGTERM, which must end in success.
+    /// Sends SIGTERM and asserts that the broker exits successfully.
     pub fn stop_cleanly(&mut self) {
         let (_, status) = self.stop(libc::SIGTERM, Duration::from_secs(30));
-        assert!(status.success(), "the broker left with {status} after SIGTERM:\n{}", self.log_tail());
+        assert!(status.success(), "the broker exited with {status} after SIGTERM:\n{}", self.log_tail());
     }
 
-    /// Waits until a broker that must refuse to start has left; its status, and all it said.
+    /// Waits for the exit of a broker that is expected to refuse to start. Returns its exit status and server
+    /// log.
     pub fn wait_for_refusal(&mut self, timeout: Duration) -> (ExitStatus, String) {
         self.log_checked = false;
         let status = self.process().wait(timeout);
@@ -297,20 +298,20 @@ impl Broker {
         (status, log)
     }
 
-    /// Where its log is.
+    /// Returns the path of the server log.
     #[must_use]
     pub fn log_path(&self) -> PathBuf {
         self.directory.path().join("broker.log")
     }
 
-    /// All it has logged.
+    /// Returns the whole server log.
     #[must_use]
     pub fn log(&self) -> String {
         let bytes = std::fs::read(self.log_path()).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// The last lines of its log.
+    /// Returns the last lines of the server log.
     #[must_use]
     pub fn log_tail(&self) -> String {
         let log = self.log();
@@ -331,7 +332,7 @@ impl Drop for Broker {
             let bad = log.lines().find(|line| FORBIDDEN_IN_LOG.iter().any(|text| line.contains(text)));
             assert!(
                 bad.is_none(),
-                "the broker's log holds: {}\n{}",
+                "the server log contains: {}\n{}",
                 bad.unwrap_or_default(),
                 self.log_tail()
             );
@@ -339,8 +340,8 @@ impl Drop for Broker {
     }
 }
 
-/// The server's binary, built in the profile of this test if it is not up to date; `CHRONIK_SERVER` names
-/// another.
+/// Returns the path of the server binary, building it in this test's profile if it is out of date.
+/// `CHRONIK_SERVER` overrides the path.
 #[must_use]
 pub fn server_binary() -> PathBuf {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
@@ -348,7 +349,7 @@ pub fn server_binary() -> PathBuf {
     BINARY.get_or_init(|| given().unwrap_or_else(|| build("chronik-core", "chronik-server"))).clone()
 }
 
-/// The load generator's binary, likewise.
+/// Returns the path of the chronik-bench binary, building it if it is out of date.
 #[must_use]
 pub fn bench_binary() -> PathBuf {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
@@ -360,7 +361,8 @@ fn build(package: &str, binary: &str) -> PathBuf {
     let directory = paths::profile_directory();
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(paths::repository());
-    // What cargo tells a test of its own package. ring's build script watches these, and all would be built again.
+    // Remove the variables that cargo sets to describe the test's own package. ring's build script watches
+    // them, so leaving them set would rebuild everything.
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);

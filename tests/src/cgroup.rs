@@ -14,7 +14,7 @@ pub struct MemoryLimit {
 }
 
 impl MemoryLimit {
-    /// Creates the cgroup; none without the permission, or where the memory controller is not delegated.
+    /// Creates the cgroup. Returns `None` if permission is denied or the memory controller is not delegated.
     #[must_use]
     pub fn create(bytes: u64) -> Option<Self> {
         let own = fs::read_to_string("/proc/self/cgroup").ok()?;

@@ -1,9 +1,9 @@
-//! Faults for a cluster under load, one after another: kill, pause, cut, in turn, each on a random node or on
-//! the leader.
+//! Injects faults into a cluster under load, one at a time. Kills, pauses and network faults alternate, and
+//! each hits a random node or the leader.
 //!
-//! The order of kinds is fixed, everything else drawn from one seed, which is printed; so the faults of a run
-//! can be repeated, their exact moments not. After each fault the cluster heals, and records must be
-//! acknowledged again.
+//! The order of fault kinds is fixed. Everything else is drawn from one seed, which is printed, so a run's
+//! faults can be reproduced, although their exact timing cannot. After each fault the cluster is healed and
+//! must acknowledge records again.
 
 use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::workload::Load;
@@ -12,33 +12,34 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use std::time::{Duration, Instant};
 
-/// From one fault to the next.
+/// Time between the starts of two faults.
 pub const FAULT_INTERVAL: Duration = Duration::from_secs(10);
-/// With one node of three at fault records are acknowledged again within this.
+/// Time within which records must be acknowledged again while one of three nodes is faulty.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// Records that are progress: more than those that were on their way.
+/// Number of acknowledged records that counts as progress. It exceeds the number that can be in flight.
 const PROGRESS_RECORDS: u64 = 20;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// kill -9, and a start some seconds later.
+    /// SIGKILL, followed by a restart a few seconds later.
     Kill,
-    /// SIGSTOP, and SIGCONT some seconds later.
+    /// SIGSTOP, followed by SIGCONT a few seconds later.
     Pause,
-    /// A node neither hears the others nor is heard by them.
+    /// All traffic between a node and its peers is blocked.
     Isolate,
-    /// A node hears all others but is not heard.
+    /// A node's outgoing peer traffic is blocked.
     Mute,
-    /// A node is heard by all others but does not hear them.
+    /// A node's incoming peer traffic is blocked.
     Deafen,
-    /// Two nodes do not hear each other; the third hears both.
+    /// Traffic between two nodes is blocked, but both can reach the third.
     Split,
-    /// Everything between two nodes takes longer.
+    /// Traffic between two nodes is delayed.
     Slow,
 }
 
-/// The order in which they come. Kill, pause and cut take turns; the kinds of cut change from round to round.
+/// The order of faults. Each round has a kill, a pause and a network fault, whose kind changes from round to
+/// round.
 const ORDER: [Fault; 15] = [
     Fault::Kill,
     Fault::Pause,
@@ -57,38 +58,38 @@ const ORDER: [Fault; 15] = [
     Fault::Slow,
 ];
 
-/// One fault as it happened.
+/// The record of one injected fault.
 #[derive(Debug, Clone)]
 pub struct Injected {
-    /// What was done.
+    /// The kind of fault.
     pub fault: Fault,
-    /// To which node.
+    /// The affected node.
     pub node: i32,
-    /// Whether it led the watched partition.
+    /// Whether the node led the watched partition.
     pub leader: bool,
-    /// When, in the time of the load's history.
+    /// Time of injection, on the clock of the load's history.
     pub at: Duration,
-    /// Until records were acknowledged again.
+    /// Time until records were acknowledged again.
     pub progress_after: Duration,
 }
 
-/// Makes faults.
+/// A fault injector.
 #[derive(Debug)]
 pub struct Faults {
     random: SmallRng,
     count: usize,
-    /// The partition whose leader is now and then the victim.
+    /// The partition whose leader is the target of some faults.
     watched: (String, i32),
 }
 
 impl Faults {
-    /// Faults of this seed.
+    /// Creates a fault injector from `seed`.
     #[must_use]
     pub fn new(seed: u64, topic: &str, partition: i32) -> Self {
         Self { random: SmallRng::seed_from_u64(seed), count: 0, watched: (topic.to_string(), partition) }
     }
 
-    /// Makes faults under `load` until `duration` is over and each round is whole.
+    /// Injects faults under `load` until `duration` has elapsed. The last fault is always completed.
     pub fn run(&mut self, cluster: &mut Cluster, load: &Load, duration: Duration) -> Vec<Injected> {
         let (started, mut injected) = (Instant::now(), Vec::new());
         while started.elapsed() < duration {
@@ -99,7 +100,7 @@ impl Faults {
         injected
     }
 
-    /// Makes one fault, heals it, and waits until all nodes are well again.
+    /// Injects one fault, heals it, and waits until all nodes are healthy again.
     fn inject(&mut self, cluster: &mut Cluster, load: &Load) -> Injected {
         let fault = ORDER[self.count % ORDER.len()];
         self.count += 1;

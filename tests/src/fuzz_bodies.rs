@@ -1,8 +1,10 @@
-//! What the fuzz targets feed: each decoder of ours, and what reads a disk back. A body takes any bytes; it
-//! must not panic, hang or take more memory than its input warrants, and what it accepts must hold together.
+//! Bodies of the fuzz targets, covering each of our decoders and the code that reads files back from disk.
 //!
-//! `tests/fuzz` runs these under libFuzzer; `tests/tests/decoders.rs` runs all of them over mutated good
-//! inputs in every run of the suite.
+//! A body accepts arbitrary bytes. It must not panic, hang or use more memory than its input warrants, and
+//! any value that it decodes must be consistent.
+//!
+//! `tests/fuzz` runs the bodies under libFuzzer. `tests/tests/decoders.rs` runs all of them on mutations of
+//! valid inputs in every run of the suite.
 
 use std::path::Path;
 
@@ -28,7 +30,7 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, ShardId, T
 
 use crate::fuzz_security;
 
-/// What decompression may give here: a fuzzer's machine is small.
+/// Decompression limits, kept low because fuzzers run on small machines.
 const CAPS: DecompressCaps = DecompressCaps { bytes_max: 1 << 20, ratio_max: 1 << 10 };
 
 /// A target: its name and its body.
@@ -58,10 +60,10 @@ pub const TARGETS: [Target; 20] = [
     ("client_properties", fuzz_security::client_properties),
 ];
 
-/// Runs the body of this name.
+/// Runs the body of the target `name`.
 ///
 /// # Panics
-/// When there is no such target, or the body finds something.
+/// If there is no such target, or the body finds a bug.
 pub fn run(name: &str, data: &[u8]) {
     let target = TARGETS.iter().find(|target| target.0 == name).expect("a known target");
     (target.1)(data);
@@ -74,7 +76,7 @@ pub fn request(data: &[u8]) {
     }
 }
 
-/// The guard before the general codec: API key, version, body.
+/// The shape check that runs before the general codec. Input: API key, version, body.
 pub fn shape(data: &[u8]) {
     let Some((head, body)) = data.split_at_checked(2) else { return };
     let Some(api) = ApiKey::from_key(i16::from(head[0])) else { return };
@@ -86,7 +88,7 @@ pub fn shape(data: &[u8]) {
     }
 }
 
-/// A Produce response, as our own clients read it: version, body.
+/// A Produce response, as our own clients decode it. Input: version, body.
 pub fn produce_response(data: &[u8]) {
     if let Some((version, body)) = versioned(data, ApiKey::Produce) {
         let _ = ProduceResponse::decode_slice(body, version);
@@ -113,7 +115,8 @@ fn versioned(data: &[u8], api: ApiKey) -> Option<(i16, &[u8])> {
     api.serves(version).then_some((version, body))
 }
 
-/// A batch from a producer. The CRC is set right first, or no fuzzer would ever get past it.
+/// A batch from a producer. The CRC is corrected first, because no fuzzer input would pass the check
+/// otherwise.
 pub fn produced_batch(data: &[u8]) {
     let mut bytes = data.to_vec();
     if bytes.len() > 21 {
@@ -136,14 +139,14 @@ pub fn produced_batch(data: &[u8]) {
 }
 
 fn crc32c_of(bytes: &[u8]) -> u32 {
-    // CRC-32C by its definition: this crate needs it nowhere else.
+    // A bitwise CRC-32C, since this crate needs the checksum nowhere else.
     let step = |crc: u32, byte: &u8| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
     };
     !bytes.iter().fold(!0, step)
 }
 
-/// A codec and what it compressed.
+/// Decompression. Input: codec id, compressed bytes.
 pub fn decompression(data: &[u8]) {
     let Some((codec, input)) = data.split_first() else { return };
     let Some(codec) = Compression::from_code(codec % 5) else { return };
@@ -177,13 +180,13 @@ pub fn epoch_checkpoint(data: &[u8]) {
 /// Keys and values of `__consumer_offsets`.
 pub fn group_records(data: &[u8]) {
     if let Ok(key) = RecordKey::decode(data) {
-        let _ = RecordKey::decode(&key.encode()).expect("what was read is written so that it can be read");
+        let _ = RecordKey::decode(&key.encode()).expect("a decoded value survives a round trip");
     }
     if let Ok(value) = OffsetAndMetadata::decode(data) {
-        OffsetAndMetadata::decode(&value.encode()).expect("what was read is written so that it can be read");
+        OffsetAndMetadata::decode(&value.encode()).expect("a decoded value survives a round trip");
     }
     if let Ok(value) = GroupValue::decode(data) {
-        GroupValue::decode(&value.encode()).expect("what was read is written so that it can be read");
+        GroupValue::decode(&value.encode()).expect("a decoded value survives a round trip");
     }
 }
 
@@ -197,14 +200,14 @@ pub fn metadata_command(data: &[u8]) {
     }
 }
 
-/// The image of the metadata.
+/// The metadata image.
 pub fn metadata_image(data: &[u8]) {
     if let Ok(state) = image::decode(data) {
         assert!(image::decode(&image::encode(&state)).is_ok());
     }
 }
 
-/// Whose WAL [`wal_image`] reads.
+/// Returns the identity of the WAL that [`wal_image`] reads.
 #[must_use]
 pub fn wal_identity() -> WalIdentity {
     WalIdentity { node: NodeId(1), directory: [7; 16], shard: ShardId(0) }
@@ -220,14 +223,14 @@ pub fn wal_image(data: &[u8]) {
     }
 }
 
-/// Whose files [`partition_files`] reads.
+/// Returns the identity of the partition that [`partition_files`] reads.
 #[must_use]
 pub fn partition_identity() -> PartitionIdentity {
     PartitionIdentity { topic: "t".to_owned(), partition: 0, topic_id: [9; 16], group: RaftGroupId(7) }
 }
 
-/// The three files of a segment, one after the other, each after its length (u16, little-endian); then read
-/// as a start does.
+/// A partition segment, opened as at startup. Input: the segment's three files, each preceded by its length
+/// (u16, little-endian).
 pub fn partition_files(data: &[u8]) {
     let disk = SimDisk::new(1);
     let dir = Path::new("/data/t-0");
@@ -284,8 +287,8 @@ pub fn node_identity(data: &[u8]) {
     }
 }
 
-/// A frame of a peer link that claims to be Raft's: 24 fixed bytes, then parts, each after its length (two
-/// bytes).
+/// A Raft frame from a peer connection. Input: 24 fixed bytes, then the parts, each preceded by its length
+/// (two bytes).
 pub fn raft_frame(data: &[u8]) {
     let Some((small, mut rest)) = data.split_first_chunk::<24>() else { return };
     let mut parts = Vec::new();

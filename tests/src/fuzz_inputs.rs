@@ -1,4 +1,5 @@
-//! Good inputs for the fuzz bodies, to be mutated: a decoder's depths are reached from what it accepts.
+//! Valid seed inputs for the fuzz bodies. Mutating input that a decoder accepts reaches its deeper code
+//! paths.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +26,7 @@ use crate::fuzz_security;
 /// The wire formats, byte for byte as Kafka 4.3.1 writes them.
 const GOLDEN: &str = include_str!("../../net/src/codec/tests/golden.txt");
 
-/// Good inputs for the body of this name; at least one.
+/// Returns at least one valid input for the fuzz body `target`.
 #[must_use]
 pub fn inputs(target: &str) -> Vec<Vec<u8>> {
     match target {
@@ -81,7 +82,7 @@ fn response(wanted: ApiKey) -> Vec<Vec<u8>> {
     made.into_iter().filter(|bytes| !bytes.is_empty()).collect()
 }
 
-/// Requests of the general codec: empty ones, which every mutation makes longer.
+/// Returns empty requests for the general codec, for mutation to extend.
 fn cold_bodies() -> Vec<Vec<u8>> {
     let apis = (0..80).filter_map(ApiKey::from_key);
     apis.flat_map(|api| {
@@ -137,7 +138,7 @@ fn epochs() -> Vec<u8> {
 }
 
 fn group_records() -> Vec<Vec<u8>> {
-    // Keys of an offset commit and of a group; values of both, as Kafka lays them out.
+    // The keys and values of an offset commit record and a group record, in Kafka's layout.
     let string = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
     let commit = [&[0, 1][..], &string("group"), &string("topic"), &[0, 0, 0, 3]].concat();
     let group = [&[0, 2][..], &string("group")].concat();
@@ -244,7 +245,7 @@ fn identity() -> Vec<u8> {
     disk.contents(&identity_path(data)).expect("it was just written")
 }
 
-/// An append, a snapshot, an answer and heartbeats.
+/// Returns frames with an append, a snapshot, a response and heartbeats.
 fn raft_frames() -> Vec<Vec<u8>> {
     let mut append = Message::default();
     append.set_msg_type(MessageType::MsgAppend);

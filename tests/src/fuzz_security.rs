@@ -1,4 +1,4 @@
-//! The fuzz bodies of what a peer may send before anybody knows who it is, and good inputs for them.
+//! Fuzz bodies and valid inputs for the data that a peer can send before it has authenticated.
 
 use std::sync::LazyLock;
 
@@ -12,7 +12,7 @@ use chronik_security::tls::{
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-/// Tokens of one exchange are cut at this byte.
+/// The byte that separates the tokens of one SASL exchange.
 const CUT: u8 = 0xff;
 /// The only user that the bodies know.
 const USER: &str = "alice";
@@ -45,7 +45,8 @@ impl Verifiers for OneUser {
     }
 }
 
-/// The tokens of a login: the mechanism, then tokens with a cut between them. Nobody gets in by chance.
+/// A SASL exchange, which must never succeed on fuzzed input. Input: the mechanism, then tokens separated by
+/// `CUT`.
 pub fn login(data: &[u8]) {
     let Some((first, rest)) = data.split_first() else { return };
     let mechanism = Mechanism::ALL[usize::from(*first) % Mechanism::ALL.len()];
@@ -53,13 +54,14 @@ pub fn login(data: &[u8]) {
     for token in rest.split(|byte| *byte == CUT) {
         match exchange.step(token, &OneUser, 0) {
             Step::Continue(_) => {}
-            Step::Done { .. } => panic!("{mechanism} let somebody in who never saw the server's nonce"),
+            Step::Done { .. } => panic!("{mechanism} authenticated a client that never saw the server's nonce"),
             Step::CheckPassword(_) | Step::Refused(_) => return,
         }
     }
 }
 
-/// A client, and a listener that asks it for a certificate: with TLS 1.2 or 1.3.
+/// Returns a TLS client and a server that requests a client certificate. They use TLS 1.3 if `is_newer`,
+/// otherwise TLS 1.2.
 fn tls_ends(is_newer: bool) -> (Tls, Tls) {
     type Make = Box<dyn Fn(bool) -> (Tls, Tls) + Send + Sync>;
     static MAKE: LazyLock<Make> = LazyLock::new(|| {
@@ -96,7 +98,8 @@ fn tls_ends(is_newer: bool) -> (Tls, Tls) {
     MAKE(is_newer)
 }
 
-/// Gives one end bytes as its socket would, in pieces. No payload comes of them: nobody has sent any.
+/// Feeds bytes to one TLS endpoint in chunks, as a socket would. Asserts that no plaintext results, since
+/// none was sent.
 fn tls_receive(end: &mut Tls, bytes: &[u8], piece_bytes: usize) {
     for piece in bytes.chunks(piece_bytes) {
         if end.is_ended {
@@ -111,7 +114,8 @@ fn tls_receive(end: &mut Tls, bytes: &[u8], piece_bytes: usize) {
     }
 }
 
-/// Both ends after so many honest round trips: the lowest bit is the version, the rest their number.
+/// Returns both endpoints after some valid handshake round trips. The lowest bit of `stage` selects the TLS
+/// version, and the other bits the number of round trips.
 fn tls_after(stage: u8) -> (Tls, Tls) {
     let (mut client, mut server) = tls_ends(stage % 2 == 1);
     for _ in 0..stage / 2 % 3 {
@@ -124,7 +128,7 @@ fn tls_after(stage: u8) -> (Tls, Tls) {
     (client, server)
 }
 
-/// TLS records before, within and after a handshake, for both ends: the stage, the size of the pieces, the bytes.
+/// TLS records fed to both endpoints before, during or after a handshake. Input: stage, chunk size, bytes.
 pub fn tls(data: &[u8]) {
     let [stage, size, bytes @ ..] = data else { return };
     for mut end in <[Tls; 2]>::from(tls_after(*stage)) {
@@ -142,14 +146,14 @@ pub fn certificate(data: &[u8]) {
     }
 }
 
-/// The file by which a tool gets into a cluster.
+/// The client properties file with which a tool connects to a cluster.
 pub fn client_properties(data: &[u8]) {
     if let Ok(text) = std::str::from_utf8(data) {
         let _ = ClientSecurity::from_properties(text);
     }
 }
 
-/// Good inputs for the body of this name.
+/// Returns valid inputs for the fuzz body `target`.
 pub fn inputs(target: &str) -> Option<Vec<Vec<u8>>> {
     Some(match target {
         "login" => (0u8..).zip(Mechanism::ALL).map(|(number, mechanism)| {
@@ -160,7 +164,7 @@ pub fn inputs(target: &str) -> Option<Vec<Vec<u8>>> {
             let last: &[u8] = b"c=biws,r=abcdefghijklmnopqrstuvwxyz,p=AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
             [&[number], &first[..], &[CUT], last].concat()
         }).collect(),
-        // What the client would send next, and an alert.
+        // The client's next handshake message, followed by an alert.
         "tls" => (0..6).map(|stage| [&[stage, 20], tls_after(stage).0.unsent(), &[21, 3, 3, 0, 2, 1, 0]].concat()).collect(),
         "certificate" => {
             let authority = Authority::new("CA, of \"tests\"", 30).expect("an authority");

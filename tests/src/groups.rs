@@ -1,4 +1,5 @@
-//! Members of consumer and share groups over a bare connection: they say exactly what a test or a benchmark wants.
+//! Consumer group and share group members over a raw connection. They send exactly the requests that a test
+//! or benchmark specifies.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::process::eventually;
 use crate::transactions::find_coordinator;
 use crate::wire::Connection;
 
-/// Broker configs under which groups change within a second, and locks may be short.
+/// Broker configs that let groups rebalance within a second and allow short record locks.
 pub const QUICK: [(&str, &str); 14] = [
     ("group.consumer.min.heartbeat.interval.ms", "300"),
     ("group.consumer.heartbeat.interval.ms", "300"),
@@ -30,12 +31,12 @@ pub const QUICK: [(&str, &str); 14] = [
     ("share.coordinator.state.topic.num.partitions", "1"),
 ];
 
-/// The group config by which a share group reads what is there already.
+/// The group config that makes a share group start from the earliest offset.
 pub const FROM_START: (&str, &str) = ("share.auto.offset.reset", "earliest");
 
-/// A record is done.
+/// Acknowledgement type: the record was processed.
 pub const ACCEPT: i8 = 1;
-/// It is for another try.
+/// Acknowledgement type: the record is released for another delivery.
 pub const RELEASE: i8 = 2;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,7 +54,8 @@ pub fn joining(group: &str, member: &str, topic: &str) -> ConsumerHeartbeat {
     }
 }
 
-/// Its heartbeat after an answer: it has at once what it is given, and says only what has changed.
+/// Returns the consumer's next heartbeat after `answer`. It acknowledges the new assignment immediately and
+/// carries only the fields that changed.
 #[must_use]
 pub fn following(last: &ConsumerHeartbeat, answer: &HeartbeatAnswer) -> ConsumerHeartbeat {
     let owned = answer.assignment.as_ref().map(|assignment| assignment.topics.clone());
@@ -66,7 +68,7 @@ pub fn following(last: &ConsumerHeartbeat, answer: &HeartbeatAnswer) -> Consumer
     }
 }
 
-/// What asks for one group.
+/// Returns a request that describes one group.
 #[must_use]
 pub fn about(group: &str) -> DescribeGroups {
     DescribeGroups { group_ids: vec![group.into()], include_authorized_operations: false }
@@ -77,8 +79,8 @@ pub fn topic_id(connection: &mut Connection, topic: &str) -> Uuid {
     connection.metadata(topic, false).expect("an answer").topics[0].topic_id
 }
 
-/// Joins a share group at whichever of these nodes coordinates it, until it is given so many partitions; then leaves.
-/// The group has states there from then on.
+/// Joins a share group on whichever of these nodes is its coordinator, waits until `partitions` partitions
+/// are assigned, and leaves. Afterwards the group has share state for those partitions.
 pub fn begin_sharing(addresses: &[String], group: &str, topic: &str, partitions: usize) {
     let mut nodes: Vec<Connection> = addresses.iter().map(|address| Connection::open(address)).collect();
     find_coordinator(&mut nodes[0], 0, group);
@@ -95,7 +97,7 @@ pub fn begin_sharing(addresses: &[String], group: &str, topic: &str, partitions:
         nodes.iter_mut().any(|node| matches!(node.ask_modern(&request), ModernResponse::ShareGroupHeartbeat(answer) if is_well(answer.clone())))
     };
     let is_all = |row: &Partitions<Uuid>| (row.of, row.partitions.len()) == (id, partitions);
-    eventually("a share group is given its partitions", TIMEOUT, || {
+    eventually("the share group member is assigned its partitions", TIMEOUT, || {
         beat(0, &|answer| answer.assignment.is_some_and(|given| given.topics.iter().any(is_all)))
     });
     eventually("its member leaves", TIMEOUT, || beat(-1, &|answer| answer.fault.is_none()));
@@ -105,12 +107,12 @@ pub fn begin_sharing(addresses: &[String], group: &str, topic: &str, partitions:
 #[derive(Debug)]
 pub struct Sharer {
     connection: Connection,
-    /// What it sends next.
+    /// The template for the next request.
     pub request: ShareFetch,
 }
 
 impl Sharer {
-    /// Of partition 0, in the group of the topic's name.
+    /// Creates a session for partition 0 of `topic`, in a share group named after the topic.
     #[must_use]
     pub fn new(address: &str, topic: &str, member: &str) -> Self {
         let mut connection = Connection::open(address);
@@ -132,7 +134,8 @@ impl Sharer {
         Self { connection, request }
     }
 
-    /// Says something of ranges of offsets, and asks for so many records. An error of the whole request is in both faults.
+    /// Acknowledges the offset ranges in `said` and fetches up to `max_records` records. A request-level
+    /// error is returned in both `fault` and `acknowledge_fault`.
     pub fn exchange(&mut self, said: &[(i64, i64, i8)], max_records: i32) -> Delivery {
         let mut request = ShareFetch { max_records, ..self.request.clone() };
         let batches = said.iter().map(|&(first_offset, last_offset, kind)| Acknowledgement {
@@ -147,7 +150,7 @@ impl Sharer {
         let ModernResponse::ShareFetch(ShareFetchAnswer { fault, mut topics, .. }) =
             self.connection.ask_modern(&ModernRequest::ShareFetch(request))
         else {
-            unreachable!("it is read as one")
+            unreachable!("the response is decoded as a ShareFetch")
         };
         self.request.session_epoch += i32::from(fault.is_none());
         topics.pop().and_then(|mut topic| topic.partitions.pop()).unwrap_or(Delivery {
@@ -157,18 +160,18 @@ impl Sharer {
         })
     }
 
-    /// The error of what it says.
+    /// Acknowledges offset ranges and returns the error code.
     pub fn say(&mut self, said: &[(i64, i64, i8)]) -> i16 {
         self.exchange(said, 0).acknowledge_fault.code
     }
 
-    /// Asks once for records: first offset, last offset and count of deliveries.
+    /// Sends one fetch. Returns the first offset, last offset and delivery count of each acquired range.
     pub fn take_once(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
         let acquired = self.exchange(&[], max_records).acquired;
         acquired.iter().map(|range| (range.first_offset, range.last_offset, range.delivery_count)).collect()
     }
 
-    /// The same, until it gets some.
+    /// Repeats `take_once` until it acquires records.
     pub fn take(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
         let mut acquired = Vec::new();
         eventually("records are acquired", TIMEOUT, || {
@@ -178,7 +181,7 @@ impl Sharer {
         acquired
     }
 
-    /// Asks once, and gets neither records nor an error.
+    /// Sends one fetch and asserts that it returns neither records nor an error.
     #[track_caller]
     pub fn gets_nothing(&mut self) {
         let delivery = self.exchange(&[], 100);

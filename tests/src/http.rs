@@ -1,31 +1,34 @@
-//! A small HTTP client for what answers with short texts: nodes, Kafka Connect, a schema registry.
+//! A minimal HTTP client for services with short text responses: admin endpoints, Kafka Connect and a schema
+//! registry.
 
 use anyhow::{Context, Result, ensure};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// A node that is asked for its own memory answers at once, or is paused.
+/// Timeout of a GET. A node serves these requests from memory, so it responds immediately unless it is
+/// paused.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Status and body of a GET.
+/// Sends a GET and returns the status and body.
 ///
 /// # Errors
-/// No answer in time, or not one of HTTP.
+/// If the request times out or the response is not HTTP.
 pub fn get(address: &str, path: &str) -> Result<(u16, String)> {
     ask(address, "GET", path, "", ANSWER_TIMEOUT)
 }
 
-/// Status and body of the answer to a request with a JSON body, or with none.
+/// Sends a request with a JSON body, or with none if `body` is empty. Returns the status and body of the
+/// response.
 ///
 /// # Errors
-/// As [`get`].
+/// See [`get`].
 pub fn ask(address: &str, method: &str, path: &str, body: &str, patience: Duration) -> Result<(u16, String)> {
     let address: SocketAddr = address.parse().context("an address and a port")?;
     let mut stream = TcpStream::connect_timeout(&address, patience)?;
     stream.set_read_timeout(Some(patience))?;
     stream.set_write_timeout(Some(patience))?;
-    // An answer to version 1.0 comes in one piece and ends with the connection.
+    // An HTTP/1.0 response is not chunked, and ends when the connection closes.
     let mut request = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\nConnection: close\r\n");
     if !body.is_empty() {
         request += &format!("Content-Type: application/json\r\nContent-Length: {}\r\n", body.len());

@@ -1,15 +1,26 @@
-//! chronik's end-to-end tests: what the suites under `tests/` share.
+//! Shared code of chronik's end-to-end test suites under `tests/`.
 //!
-//! Reading order: [`paths`] and [`lock`] (where things are, which test may use them), [`process`] (children
-//! that never outlive their test), [`broker`] (a real `chronik-server`), [`reference`] (Apache Kafka, the
-//! yardstick), [`subject`] (either of them), [`secured`] (clusters with TLS, logins and ACLs), [`toolchain`] and [`program`] (third-party clients), [`wire`],
-//! [`records`] and [`topics`] (a small client of our own, for what no client library would send),
-//! [`loopdisk`] (a small file system to fill), [`stalls`] (whether the machine stood still), [`sim`] (a whole
-//! node in one thread, on one seed).
+//! Suggested reading order:
 //!
-//! Invariants: everything listens on loopback, on ports found free; all files are under the target directory
-//! or `.clients/`; a test that ends, well or not, leaves no process behind; a broker whose log holds a panic
-//! fails its test.
+//! - [`paths`] and [`lock`]: file locations, and locks between tests
+//! - [`process`]: child processes that never outlive their test
+//! - [`broker`]: a real `chronik-server`
+//! - [`reference`]: Apache Kafka, the reference implementation
+//! - [`subject`]: the broker under test, which is chronik or Apache Kafka
+//! - [`secured`]: clusters with TLS, authentication and ACLs
+//! - [`toolchain`] and [`program`]: third-party clients
+//! - [`wire`], [`records`] and [`topics`]: a minimal test client, for requests that no client library would
+//!   send
+//! - [`loopdisk`]: a small file system that tests can fill
+//! - [`stalls`]: detection of machine stalls
+//! - [`sim`]: a whole node simulated in one thread from one seed
+//!
+//! Invariants:
+//!
+//! - Every listener binds to a free loopback port.
+//! - All files are under the target directory or `.clients/`.
+//! - A test leaves no process behind, whether it passes or fails.
+//! - A panic in a broker's server log fails the test.
 #![allow(
     clippy::missing_panics_doc,
     clippy::print_stderr,
@@ -49,19 +60,19 @@ pub mod transactions;
 pub mod wire;
 pub mod workload;
 
-/// Prints a figure or a note of a test; `cargo test` shows it with `--nocapture` and when the test fails.
+/// Prints a measurement or a note. `cargo test` shows it with `--nocapture` or when the test fails.
 pub fn report(text: &str) {
     eprintln!("{text}");
 }
 
-/// The number that a variable of the tests holds, if it is set.
+/// Parses an environment variable as a number. Returns `None` if the variable is not set.
 #[must_use]
 pub fn number<T: std::str::FromStr>(variable: &str) -> Option<T> {
     let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is to be a number, not '{text}'")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not '{text}'")))
 }
 
-/// What a panic says.
+/// Returns the message of a panic payload.
 #[must_use]
 pub fn panic_text(payload: &dyn std::any::Any) -> &str {
     let text = payload.downcast_ref::<String>().map(String::as_str);

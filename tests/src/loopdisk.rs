@@ -1,5 +1,5 @@
-//! A small file system in a file, ext4 as a rule, mounted by root for one test: a disk that can be full or
-//! read-only without harm.
+//! A small loop-mounted file system (usually ext4) that one test can safely fill or make read-only. Mounting
+//! requires root.
 
 use crate::paths;
 use std::os::fd::AsRawFd;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
 
-/// Less than this cannot be allocated.
+/// The smallest unit of allocation, in KiB.
 const FILE_SYSTEM_BLOCK_KIB: u64 = 4;
 
 /// A mounted file system; unmounted when dropped.
@@ -17,14 +17,14 @@ pub struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// Makes and mounts a file system of `mebibytes`; none, with a line that says so, without the rights to.
+    /// Creates and mounts an ext4 file system of `mebibytes`. Prints a note and returns `None` if the process
+    /// is not root.
     #[must_use]
     pub fn mount(mebibytes: u64) -> Option<Self> {
         Self::mount_with(mebibytes, Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]))
     }
 
-    /// The same with btrfs, which is not everywhere to be had: none, with a line that says so, where it is
-    /// not.
+    /// Like `mount`, but with btrfs. Prints a note and returns `None` if btrfs is not available.
     #[must_use]
     pub fn mount_btrfs(mebibytes: u64) -> Option<Self> {
         let has_tools = Command::new("mkfs.btrfs").arg("--version").output().is_ok();
@@ -53,22 +53,23 @@ impl LoopDisk {
         Some(disk)
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         self.directory.path().join("mount")
     }
 
-    /// Makes it read-only, or writable again.
+    /// Remounts the file system read-only or writable.
     pub fn set_read_only(&self, read_only: bool) {
         let mode = if read_only { "remount,ro" } else { "remount,rw" };
         run(Command::new("mount").args(["-o", mode]).arg(self.path()));
     }
 
-    /// Fills it up, but for `keep_kib`, with a file of that name; deleting the file gives the space back.
+    /// Fills the file system with one file, leaving `keep_kib` free. Returns the file's path; deleting the
+    /// file frees the space.
     ///
-    /// A broker may take space in the meantime: what is free is asked for again before each piece, and pieces
-    /// that no longer fit shrink.
+    /// A broker may allocate space concurrently, so the free space is read again before each allocation, and
+    /// an allocation that does not fit is retried with a smaller size.
     #[must_use]
     pub fn fill(&self, keep_kib: u64) -> PathBuf {
         let path = self.path().join("filler");
@@ -95,7 +96,8 @@ impl Drop for LoopDisk {
     }
 }
 
-/// Gives the file `bytes` of the disk from `offset` on; what was allocated before a failure stays the file's.
+/// Allocates `bytes` for the file starting at `offset`. On failure, the blocks already allocated stay with
+/// the file.
 fn allocate(file: &std::fs::File, offset: u64, bytes: u64) -> std::io::Result<()> {
     let off_t = |value: u64| libc::off_t::try_from(value).expect("an offset within a small disk");
     // SAFETY: the descriptor is open for the length of the call, which touches no memory of this process.
@@ -109,7 +111,7 @@ fn free_kib(path: &Path) -> u64 {
     text.lines()
         .nth(1)
         .and_then(|line| line.trim().parse().ok())
-        .unwrap_or_else(|| panic!("odd answer of df: {text}"))
+        .unwrap_or_else(|| panic!("unexpected output from df: {text}"))
 }
 
 fn run(command: &mut Command) {

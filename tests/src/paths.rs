@@ -1,9 +1,9 @@
-//! Where the tests find and put things. Nothing here changes after it was made.
+//! Locations of the files that tests read and write. A location never changes once it is set.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// Where the scratch directories of this process are, if it keeps them apart from those of others.
+/// The parent of this process's scratch directories, if it keeps them separate from those of other processes.
 static OWN_SCRATCH: OnceLock<PathBuf> = OnceLock::new();
 
 /// Root of the repository.
@@ -13,7 +13,7 @@ pub fn repository() -> PathBuf {
     tests.parent().expect("tests/ is in the repository").to_path_buf()
 }
 
-/// Where toolchains and libraries of the clients are kept between runs; ignored by git.
+/// Returns the directory that caches client toolchains and libraries between runs. Git ignores it.
 #[must_use]
 pub fn clients() -> PathBuf {
     let directory =
@@ -27,12 +27,12 @@ pub fn client_source(language: &str) -> PathBuf {
     repository().join("tests/clients").join(language)
 }
 
-/// The directory of the profile that this test or program was built in, `target/debug` for one.
+/// Returns the build directory of this binary's profile, such as `target/debug`.
 #[must_use]
 pub fn profile_directory() -> PathBuf {
     let own = std::env::current_exe().expect("the test knows its own path");
     let directory = own.parent().expect("a binary is in a directory");
-    // Cargo puts the binaries of tests one deeper than those of programs.
+    // Cargo puts test binaries one directory deeper than program binaries.
     let of_tests = directory.file_name().is_some_and(|name| name == "deps");
     if of_tests { directory.parent().expect("deps is in a profile's directory") } else { directory }
         .to_path_buf()
@@ -49,8 +49,8 @@ pub fn scratch(name: &str) -> tempfile::TempDir {
         .expect("a scratch directory can be made")
 }
 
-/// From now on the scratch directories of this process are in one of this name, which is given: a program that does
-/// not unwind can remove them all at once.
+/// Puts all later scratch directories of this process under a directory called `name`, and returns its path.
+/// A program that does not unwind can then remove them all at once.
 #[must_use]
 pub fn own_scratch(name: &str) -> &'static Path {
     OWN_SCRATCH.get_or_init(|| shared_scratch().join(name))
@@ -62,6 +62,6 @@ fn shared_scratch() -> PathBuf {
 
 fn make(directory: PathBuf) -> PathBuf {
     std::fs::create_dir_all(&directory)
-        .unwrap_or_else(|error| panic!("cannot make {}: {error}", directory.display()));
+        .unwrap_or_else(|error| panic!("cannot create {}: {error}", directory.display()));
     directory
 }

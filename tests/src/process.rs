@@ -1,4 +1,4 @@
-//! Children of a test. They are killed when dropped, and by the kernel if the test dies first.
+//! Child processes of a test. A child is killed when dropped, or by the kernel if the test dies first.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -9,12 +9,12 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-/// Ports are taken from below the range that Linux gives to outgoing connections, so that no client takes one
-/// in between.
+/// The default port range. It is below Linux's ephemeral range, so that no outgoing connection takes a port
+/// before the server binds it.
 const PORTS: (u16, u16) = (15_000, 29_999);
-/// First and last port, for a machine that is shared with others: `CHRONIK_TEST_PORTS=23000-24999`.
+/// Environment variable that overrides the port range on a shared machine: `CHRONIK_TEST_PORTS=23000-24999`.
 const PORTS_VARIABLE: &str = "CHRONIK_TEST_PORTS";
-/// How often a child is asked whether it has left.
+/// Interval between checks for a child's exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
@@ -24,7 +24,7 @@ static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 pub fn free_port() -> u16 {
     let (first, last) = port_range();
     let count = last - first + 1;
-    // Processes begin at different places; threads of one process take turns.
+    // Each process starts at a different port, and its threads share one counter.
     let start =
         u16::try_from(u64::from(std::process::id()) * 97 % u64::from(count)).expect("below the count");
     for _ in 0..count {
@@ -47,12 +47,12 @@ fn port_range() -> (u16, u16) {
     }
 }
 
-/// Waits until `probe` is true, which must be within `timeout`.
+/// Waits until `probe` returns true. Panics after `timeout`.
 pub fn eventually(what: &str, timeout: Duration, probe: impl FnMut() -> bool) {
     assert!(soon(timeout, probe), "not within {timeout:?}: {what}");
 }
 
-/// Waits until `probe` is true; false if it is not within `timeout`.
+/// Waits until `probe` returns true. Returns false after `timeout`.
 pub fn soon(timeout: Duration, mut probe: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while !probe() {
@@ -64,7 +64,7 @@ pub fn soon(timeout: Duration, mut probe: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// The command's process may have so many files open, and no more if it asks.
+/// Sets the soft and hard limits on open files for the command's process, so that it cannot raise them.
 pub fn limit_open_files(command: &mut Command, limit: u64) {
     // SAFETY: between fork and exec only prlimit is called, which is safe there and reads a copy of its own.
     unsafe {
@@ -72,10 +72,10 @@ pub fn limit_open_files(command: &mut Command, limit: u64) {
     }
 }
 
-/// Sets the soft and the hard limit of a process that runs (0: this one).
+/// Sets the soft and hard limits on open files of a running process. A `process_id` of 0 means this process.
 ///
 /// # Errors
-/// When the system refuses it.
+/// If the kernel rejects the limits.
 pub fn set_open_files(process_id: i32, soft: u64, hard: u64) -> io::Result<()> {
     let limits = libc::rlimit { rlim_cur: soft, rlim_max: hard };
     // SAFETY: the kernel reads `limits`, which lives on this stack frame, and is given nothing to write to.
@@ -92,7 +92,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `command` with both outputs appended to `log`.
+    /// Starts `command` with standard output and standard error appended to `log`.
     pub fn start(name: &str, command: &mut Command, log: &Path) -> io::Result<Self> {
         let output = OpenOptions::new().create(true).append(true).open(log)?;
         let errors: File = output.try_clone()?;
@@ -100,38 +100,37 @@ impl Process {
         Self::spawn(name, command)
     }
 
-    /// Starts `command` as it is.
+    /// Starts `command` without redirecting its output.
     pub fn spawn(name: &str, command: &mut Command) -> io::Result<Self> {
         die_with_parent(command);
         Ok(Self { child: command.spawn()?, name: name.to_string() })
     }
 
-    /// Its process id.
+    /// Returns the process id.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// The child itself, for its pipes.
+    /// Returns the underlying `Child`, for access to its pipes.
     pub fn child(&mut self) -> &mut Child {
         &mut self.child
     }
 
-    /// Sends `signal` to this very process.
+    /// Sends `signal` to this process only.
     pub fn signal(&self, signal: i32) {
         let id = i32::try_from(self.child.id()).expect("process ids are positive");
-        // SAFETY: kill takes plain numbers. The child has not been waited for, so that the id is still its
-        // own.
+        // SAFETY: kill takes only integers. The child has not been reaped, so its id cannot have been reused.
         let result = unsafe { libc::kill(id, signal) };
         assert_eq!(result, 0, "cannot signal {}: {}", self.name, io::Error::last_os_error());
     }
 
-    /// Its exit status, if it has left.
+    /// Returns the exit status if the process has exited.
     pub fn exited(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("a child can be waited for")
     }
 
-    /// Waits until it leaves by itself; none at the timeout.
+    /// Waits for the process to exit by itself. Returns `None` after `timeout`.
     pub fn wait(&mut self, timeout: Duration) -> Option<ExitStatus> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -145,7 +144,7 @@ impl Process {
         }
     }
 
-    /// kill -9, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         if self.exited().is_none() {
             self.signal(libc::SIGKILL);
@@ -166,7 +165,7 @@ impl Process {
     }
 }
 
-/// A figure of `/proc/PID/status`, which the kernel gives in KiB.
+/// Returns a field of `/proc/PID/status`, in KiB.
 #[must_use]
 pub fn status_kib(process_id: u32, field: &str) -> u64 {
     let path = format!("/proc/{process_id}/status");

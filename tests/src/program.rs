@@ -1,4 +1,4 @@
-//! Runs a scenario of a client program and holds its verdict against the test.
+//! Runs a scenario of a client program and fails the test if the scenario fails.
 
 use crate::process::Process;
 use crate::toolchain;
@@ -7,7 +7,7 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A scenario that takes longer hangs.
+/// Time after which a scenario is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A Python program: `file` under `tests/clients/python`.
@@ -27,17 +27,17 @@ pub fn java() -> Command {
     command
 }
 
-/// A class of ours or of Kafka's tools.
+/// Returns a command that runs one of our Java classes or one of Kafka's tools.
 #[must_use]
 pub fn java_class(class: &str) -> Command {
     let mut command = Command::new("java");
-    // Short programs: the first compiler and the simplest collector are the quickest on few cores.
+    // For short programs on few cores, the C1 compiler and the serial collector are fastest.
     command.args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dlog4j2.level=ERROR"]);
     command.args(["-cp", &toolchain::java_classes(), class]);
     command
 }
 
-/// A program of Kafka's that stays, such as a worker of Connect.
+/// Returns a command that runs a long-lived Kafka service, such as a Connect worker.
 #[must_use]
 pub fn java_service(class: &str) -> Command {
     let mut command = Command::new("java");
@@ -52,11 +52,11 @@ pub fn go() -> Command {
     Command::new(toolchain::go_program())
 }
 
-/// All records of a topic that no open or aborted transaction holds, a line each.
+/// Reads a topic with `read_committed` isolation and returns one line per record.
 #[must_use]
 pub fn committed_lines(broker: &str, topic: &str) -> Vec<String> {
     let mut kcat = Command::new("kcat");
-    // In an order that holds for one partition only.
+    // The order is defined only within a partition.
     kcat.args(["-b", broker, "-X", "isolation.level=read_committed", "-C", "-e", "-q", "-o", "beginning"]);
     run("kcat -C", kcat.args(["-t", topic])).lines().map(str::to_owned).collect()
 }
@@ -70,8 +70,8 @@ pub fn node() -> Command {
     command
 }
 
-/// Runs `command` to its end, which must be a success in time. Gives what it printed; fails the test with all
-/// of it otherwise.
+/// Runs `command` to completion and returns its standard output. If the command fails or times out, fails the
+/// test and prints all of its output.
 pub fn run(name: &str, command: &mut Command) -> String {
     let started = Instant::now();
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -79,7 +79,7 @@ pub fn run(name: &str, command: &mut Command) -> String {
         Process::spawn(name, command).unwrap_or_else(|error| panic!("{name} cannot be started: {error}"));
     let mut output = process.child().stdout.take().expect("standard output is a pipe");
     let mut errors = process.child().stderr.take().expect("standard error is a pipe");
-    // Both pipes are read while it runs: a full pipe would stop it.
+    // Read both pipes while the command runs, because a full pipe would block it.
     let errors = std::thread::spawn(move || read_text(&mut errors));
     let output = std::thread::spawn(move || read_text(&mut output));
     let status = process.wait(TIMEOUT);
@@ -90,7 +90,8 @@ pub fn run(name: &str, command: &mut Command) -> String {
     match status {
         Some(status) if status.success() => eprintln!("{name}: passed in {seconds:.1} s\n{output}"),
         Some(status) => {
-            // Programs end with their reason, but for the indented lines of a trace. It goes first: logs get cut.
+            // The last line that is not part of an indented stack trace gives the reason for the failure.
+            // Print it first, because logs get truncated.
             let reason =
                 errors.lines().rfind(|line| line.starts_with(char::is_alphanumeric)).unwrap_or_default();
             panic!("{name} failed with {status} after {seconds:.1} s: {reason}\n{output}\n{errors}")

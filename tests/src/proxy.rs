@@ -1,13 +1,14 @@
-//! A proxy before a node's raft port, so that traffic between nodes can be held up, delayed and let go again.
+//! A proxy in front of a node's Raft port that can block, delay and release traffic between nodes.
 //!
-//! Every node advertises its proxy's address. A link carries frames one way, from the node that dials; the
-//! first frame of a connection says which node that is. So each direction between two nodes is cut apart from
-//! the other. A cut is silent, as a lost cable is: no byte passes either way, connections stay open, new ones
-//! are accepted and hear nothing. What was held up arrives late when the cut ends, as TCP delivers it.
+//! Every node advertises its proxy's address. A peer connection carries frames in one direction, from the
+//! node that opened it, and its first frame identifies that node. Each direction between two nodes can
+//! therefore be cut independently. A cut is silent, like an unplugged cable: no bytes pass in either
+//! direction of a connection, existing connections stay open, and new ones are accepted but receive nothing.
+//! When the cut is healed, the blocked bytes arrive late, as they would with TCP.
 //!
-//! A dead node refuses connections, and others act on that (core/docs/safety.md, rule 17): while the node
-//! behind the proxy does not listen, the proxy does not either, and it stops listening before it closes the
-//! dead node's connections.
+//! A dead node refuses connections, and its peers rely on that (core/docs/safety.md, rule 17). The proxy
+//! therefore listens only while its node does, and it stops listening before it closes a dead node's
+//! connections.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -19,36 +20,36 @@ use std::time::{Duration, Instant};
 
 /// First bytes of every frame between nodes.
 const MAGIC: &[u8] = b"CHRK";
-/// Where the dialling node's id is in its first frame: a header of 64 bytes, one length, versions and shards,
-/// then the id.
+/// Offset of the connecting node's id in its first frame. The id follows a 64-byte header, one length, the
+/// versions and the shard count.
 const NODE_AT: usize = 64 + 4 + 8;
 const HELLO_BYTES: usize = NODE_AT + 4;
-/// How soon a cut, its end, and the end of the proxy are noticed.
+/// Polling interval for noticing that a cut has started or ended, or that the proxy is stopping.
 const STEP: Duration = Duration::from_millis(2);
-/// How often a dead node's port is tried.
+/// Interval between attempts to connect to a dead node's port.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
-/// Bytes that are moved at once.
+/// Maximum number of bytes forwarded at once.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Chunks under way in one direction while they are delayed.
+/// Maximum number of delayed chunks queued in one direction.
 const DELAYED_CHUNKS_MAX: usize = 256;
 
-/// What is done to the traffic from one node to another.
+/// The fault applied to traffic from one node to another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Treatment {
-    /// Nothing passes.
+    /// Whether all traffic is blocked.
     pub cut: bool,
-    /// Everything arrives later by this.
+    /// The delay added to all traffic.
     pub delay: Duration,
 }
 
-/// The traffic between all nodes: direction by direction, (from, to).
+/// The network faults between all nodes, keyed by direction: (from, to).
 #[derive(Debug, Default)]
 pub struct Cuts {
     table: Mutex<BTreeMap<(i32, i32), Treatment>>,
 }
 
 impl Cuts {
-    /// What is done to frames from one node to another.
+    /// Returns the fault applied to frames from one node to another.
     #[must_use]
     pub fn treatment(&self, from: i32, to: i32) -> Treatment {
         let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
@@ -59,42 +60,42 @@ impl Cuts {
         self.table.lock().unwrap_or_else(PoisonError::into_inner).insert((from, to), treatment);
     }
 
-    /// No frames from `from` to `to`; the other direction stays.
+    /// Blocks frames from `from` to `to`. The opposite direction is unaffected.
     pub fn cut_one_way(&self, from: i32, to: i32) {
         self.set(from, to, Treatment { cut: true, ..Treatment::default() });
     }
 
-    /// No frames between these two.
+    /// Blocks frames between two nodes in both directions.
     pub fn cut_between(&self, one: i32, other: i32) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
-    /// No frames between `node` and any of `others`.
+    /// Blocks frames between `node` and each of `others`.
     pub fn isolate(&self, node: i32, others: &[i32]) {
         others.iter().filter(|other| **other != node).for_each(|other| self.cut_between(node, *other));
     }
 
-    /// Frames between these two take longer.
+    /// Delays frames between two nodes in both directions.
     pub fn delay_between(&self, one: i32, other: i32, delay: Duration) {
         self.set(one, other, Treatment { cut: false, delay });
         self.set(other, one, Treatment { cut: false, delay });
     }
 
-    /// Everything passes at once again.
+    /// Removes all cuts and delays.
     pub fn heal(&self) {
         self.table.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 }
 
-/// The proxy before one node.
+/// The proxy in front of one node.
 #[derive(Debug)]
 pub struct Proxy {
     stopping: Arc<AtomicBool>,
     acceptor: Option<JoinHandle<()>>,
 }
 
-/// What the threads of a proxy share.
+/// State shared by the threads of a proxy.
 #[derive(Debug)]
 struct Shared {
     node: i32,
@@ -153,13 +154,14 @@ impl Shared {
             let bound = TcpListener::bind(self.front).map(|listener| self.accept(&listener));
             self.listening.store(false, Ordering::SeqCst);
             if bound.is_err() {
-                // Connections of before may hold the port for a moment.
+                // Earlier connections may still hold the port briefly.
                 std::thread::sleep(PROBE_INTERVAL);
             }
         }
     }
 
-    /// Until the node is dead or the proxy stops. The socket closes with the end of this.
+    /// Accepts connections until the node dies or the proxy stops. The listening socket is closed after this
+    /// returns.
     fn accept(self: &Arc<Self>, listener: &TcpListener) {
         listener.set_nonblocking(true).expect("a listener can be set not to block");
         while !self.stops() && !self.dead.load(Ordering::SeqCst) {
@@ -173,8 +175,8 @@ impl Shared {
         }
     }
 
-    /// The node was found dead: returns when the proxy refuses connections, or already stands for the node's
-    /// next life.
+    /// Marks the node as dead. Returns once the proxy refuses connections, or is already listening for the
+    /// restarted node.
     fn refuse(&self) {
         self.dead.store(true, Ordering::SeqCst);
         while self.dead.load(Ordering::SeqCst) && self.listening.load(Ordering::SeqCst) && !self.stops() {
@@ -182,7 +184,7 @@ impl Shared {
         }
     }
 
-    /// One connection. Whatever fails ends both of its sides.
+    /// Serves one connection. Any failure closes both sides.
     fn serve(self: &Arc<Self>, mut front: TcpStream) {
         let Some((from, hello)) = self.read_hello(&mut front) else { return };
         self.wait_while_cut(from);
@@ -200,7 +202,7 @@ impl Shared {
         let _ = answers.join();
     }
 
-    /// Which node dials, and what it has sent so far.
+    /// Reads the handshake. Returns the connecting node's id and the bytes read.
     fn read_hello(&self, front: &mut TcpStream) -> Option<(i32, Vec<u8>)> {
         front.set_nonblocking(false).ok()?;
         front.set_read_timeout(Some(STEP)).ok()?;
@@ -214,7 +216,7 @@ impl Shared {
                 Err(_) => return None,
             }
         }
-        // Bytes that are no frame are passed on unchanged: the node has to deal with them.
+        // Bytes that are not a frame are forwarded unchanged, for the node to handle.
         let from = if hello.starts_with(MAGIC) {
             i32::from_le_bytes(hello[NODE_AT..].try_into().expect("four bytes"))
         } else {
@@ -229,7 +231,8 @@ impl Shared {
         }
     }
 
-    /// Moves bytes until one side ends. `backward` is what the node answers on a link of others.
+    /// Forwards bytes until one side closes. `backward` selects the direction from the proxied node to the
+    /// node that connected.
     fn pass(self: &Arc<Self>, from: i32, input: &TcpStream, output: &TcpStream, backward: bool) {
         let (sender, receiver) = mpsc::sync_channel::<(Instant, Vec<u8>)>(DELAYED_CHUNKS_MAX);
         std::thread::scope(|scope| {
@@ -289,7 +292,7 @@ mod tests {
     use super::*;
     use crate::process::free_port;
 
-    /// A node's first frame as far as the proxy reads it, then text.
+    /// Returns the part of a handshake frame that the proxy reads, followed by `text`.
     fn hello(node: i32, text: &str) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.resize(NODE_AT, 0);
@@ -298,7 +301,7 @@ mod tests {
         bytes
     }
 
-    /// Answers each connection with what it sent.
+    /// Starts a server that echoes what it receives.
     fn echo(port: u16) {
         let listener = TcpListener::bind(("127.0.0.1", port)).expect("a free port");
         std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! Record batches for the small client, and reading a partition back.
+//! Builds record batches for the test client and reads partitions back.
 
 use crate::wire::Connection;
 use anyhow::{Context, Result, ensure};
@@ -8,10 +8,10 @@ use chronik_wal::compress::DecompressCaps;
 use chronik_wal::records::{BatchBuilder, Records};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// How long a partition may have no leader after a start.
+/// Maximum time a partition may be without a leader after startup.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Wall time in milliseconds, the timestamp of records.
+/// Returns the wall-clock time in milliseconds, used as the record timestamp.
 #[must_use]
 pub fn now_ms() -> i64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970");
@@ -35,7 +35,7 @@ pub fn idempotent_batch<V: AsRef<[u8]>>(
     build(BatchBuilder::new().producer(producer_id, epoch, sequence), values)
 }
 
-/// The same, as part of a transaction.
+/// A batch of a transactional producer.
 #[must_use]
 pub fn transactional_batch<V: AsRef<[u8]>>(
     producer_id: i64,
@@ -57,14 +57,14 @@ fn build<V: AsRef<[u8]>>(mut builder: BatchBuilder, values: &[V]) -> BytesMut {
 /// One record as read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadRecord {
-    /// Its offset.
+    /// The record's offset.
     pub offset: i64,
-    /// Its value; empty for null.
+    /// The record's value, or empty if it is null.
     pub value: Vec<u8>,
 }
 
-/// All records of a partition from `offset` to its high watermark. Offsets must be dense. Retriable errors
-/// are waited out, as any client does, but for damage, which does not pass.
+/// Reads a partition from `offset` to its high watermark, and checks that the offsets have no gaps. Retries
+/// retriable errors as any client does, except for storage errors, which indicate permanent corruption.
 pub fn read_from(
     connection: &mut Connection,
     topic: &str,
@@ -83,7 +83,7 @@ pub fn read_from(
         ensure!(answer.error == ErrorCode::None, "fetch at {offset}: {:?}", answer.error);
         let bytes: Vec<u8> = answer.records.concat();
         for batch in chronik_wal::batch::batches(&bytes) {
-            // The last batch of an answer may be cut short.
+            // The last batch of a response may be truncated.
             let Ok((_, batch)) = batch else { break };
             collect(batch, &mut offset, &mut records)?;
         }
@@ -106,7 +106,7 @@ fn collect(batch: &[u8], offset: &mut i64, records: &mut Vec<ReadRecord>) -> Res
     for record in opened.iter() {
         let record = record.context("a record that was read")?;
         let at = base + i64::from(record.offset_delta);
-        // A batch may begin before the offset that was asked for.
+        // A batch may start before the requested offset.
         if at < *offset {
             continue;
         }

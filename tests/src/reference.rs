@@ -1,5 +1,6 @@
-//! Apache Kafka itself, from its Maven artifacts: the broker that the client programs were written against,
-//! and that benchmarks compare with. One at a time, with a small heap unless it is to be fast.
+//! Runs Apache Kafka from its Maven artifacts. The client programs were written against it, and the
+//! benchmarks compare chronik with it. Only one cluster runs at a time, with a small heap except in
+//! benchmarks.
 
 use crate::process::{Process, free_port};
 use crate::wire::Connection;
@@ -9,9 +10,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// A JVM on two busy cores takes its time.
+/// Time limit for startup. A JVM starts slowly on two busy cores.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
-/// Logging to standard output, warnings and worse.
+/// Log4j configuration that writes warnings and errors to standard output.
 const LOG_CONFIG: &str = "status=error\n\
     rootLogger.level=warn\n\
     rootLogger.appenderRef.out.ref=out\n\
@@ -20,15 +21,15 @@ const LOG_CONFIG: &str = "status=error\n\
     appender.out.layout.type=PatternLayout\n\
     appender.out.layout.pattern=%d %p %m (%c)%n\n";
 
-/// Any 16 bytes in URL-safe base64 will do as the id of a cluster that lives for one test.
+/// The cluster id. Any 16 bytes in URL-safe base64 will do for a cluster that exists for one test.
 const CLUSTER_ID: &str = "Y2hyb25pay10ZXN0cy0wMQ";
-/// The directories of the controllers that a cluster begins with, likewise.
+/// Arbitrary directory ids for the cluster's initial controllers.
 const DIRECTORY_IDS: [&str; 3] =
     ["Y2hyb25pay1kaXItMDAwMQ", "Y2hyb25pay1kaXItMDAwMg", "Y2hyb25pay1kaXItMDAwMw"];
 
 const REPLICATED: [(&str, &str); 2] = [("default.replication.factor", "3"), ("min.insync.replicas", "2")];
 
-/// What its own `kafka-server-start.sh` and `kafka-run-class.sh` give the JVM.
+/// The JVM options that Kafka's `kafka-server-start.sh` and `kafka-run-class.sh` use.
 const RELEASED: [&str; 9] = [
     "-Xms1G",
     "-Xmx1G",
@@ -40,10 +41,10 @@ const RELEASED: [&str; 9] = [
     "-XX:MaxInlineLevel=15",
     "-Djava.awt.headless=true",
 ];
-/// Enough for tests, and started soon.
+/// JVM options that are sufficient for tests and start quickly.
 const SMALL: [&str; 3] = ["-Xms256m", "-Xmx512m", "-XX:+UseSerialGC"];
 
-/// A running Apache Kafka of one node or three, each broker and controller in one.
+/// A running Apache Kafka cluster of one or three nodes, each a combined broker and controller.
 #[derive(Debug)]
 pub struct ReferenceKafka {
     nodes: Vec<Node>,
@@ -53,7 +54,7 @@ pub struct ReferenceKafka {
     _only_one: lock::Guard,
 }
 
-/// One of its nodes.
+/// One Kafka node.
 #[derive(Debug)]
 struct Node {
     process: Option<Process>,
@@ -61,20 +62,21 @@ struct Node {
 }
 
 impl ReferenceKafka {
-    /// Formats a directory, starts Kafka with the further broker configs `configs`, and waits until it
-    /// answers.
+    /// Formats a data directory, starts one node with the additional broker configs `configs`, and waits
+    /// until it responds.
     #[must_use]
     pub fn start(configs: &[(&str, &str)]) -> Self {
         Self::start_nodes(1, &SMALL, configs)
     }
 
-    /// The same with three nodes, and topics of three replicas of which two must be in sync.
+    /// Starts three nodes. Topics default to three replicas and `min.insync.replicas=2`.
     #[must_use]
     pub fn start_three(configs: &[(&str, &str)]) -> Self {
         Self::start_nodes(3, &SMALL, &[&REPLICATED, configs].concat())
     }
 
-    /// One node or three, with the JVM as Kafka's own scripts start it: heap, collector and both compilers.
+    /// Starts one or three nodes with the JVM settings of Kafka's own scripts: heap size, garbage collector
+    /// and both JIT compilers.
     #[must_use]
     pub fn start_as_released(count: usize, configs: &[(&str, &str)]) -> Self {
         let replicated: &[_] = if count == 3 { &REPLICATED } else { &[] };
@@ -103,7 +105,7 @@ impl ReferenceKafka {
         self.directory.path().join(format!("node{number}"))
     }
 
-    /// Starts a node that does not run. Nodes count from 1.
+    /// Starts a stopped node. Nodes are numbered from 1.
     pub fn spawn(&mut self, number: usize) {
         let home = self.home(number);
         let mut command = java(&self.libraries, &home);
@@ -112,19 +114,19 @@ impl ReferenceKafka {
         self.nodes[number - 1].process = Some(process);
     }
 
-    /// kill -9.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, number: usize) {
         self.nodes[number - 1].process = None;
     }
 
-    /// SIGTERM, and waits until it has left.
+    /// Sends SIGTERM to a node and waits for it to exit.
     pub fn stop(&mut self, number: usize) {
         let mut process = self.nodes[number - 1].process.take().expect("the node runs");
         process.signal(libc::SIGTERM);
         assert!(process.wait(READY_TIMEOUT).is_some(), "Apache Kafka does not stop");
     }
 
-    /// Waits until a node answers and knows all nodes.
+    /// Waits until a node responds and lists all brokers in its metadata.
     pub fn wait_until_ready(&mut self, number: usize) {
         let (deadline, count) = (Instant::now() + READY_TIMEOUT, self.nodes.len());
         let (address, log) = (self.address_of(number), self.home(number).join("kafka.log"));
@@ -136,8 +138,8 @@ impl ReferenceKafka {
         while !ready() {
             let said = || std::fs::read_to_string(&log).unwrap_or_default();
             let process = self.nodes[number - 1].process.as_mut().expect("the node runs");
-            assert!(process.exited().is_none(), "Apache Kafka left at start:\n{}", said());
-            assert!(Instant::now() < deadline, "no answer from Apache Kafka:\n{}", said());
+            assert!(process.exited().is_none(), "Apache Kafka exited during startup:\n{}", said());
+            assert!(Instant::now() < deadline, "no response from Apache Kafka:\n{}", said());
             std::thread::sleep(Duration::from_millis(100));
         }
     }
@@ -146,7 +148,7 @@ impl ReferenceKafka {
         format!("127.0.0.1:{}", self.nodes[number - 1].port)
     }
 
-    /// The address of its first node.
+    /// Returns the address of the first node.
     #[must_use]
     pub fn address(&self) -> String {
         self.address_of(1)
@@ -158,25 +160,25 @@ impl ReferenceKafka {
         (1..=self.nodes.len()).map(|number| self.address_of(number)).collect()
     }
 
-    /// The process of its first node.
+    /// Returns the process of the first node.
     pub fn process(&mut self) -> &mut Process {
         self.nodes[0].process.as_mut().expect("the node runs")
     }
 
-    /// The process ids of its nodes.
+    /// Returns the process ids of the running nodes.
     #[must_use]
     pub fn process_ids(&self) -> Vec<u32> {
         self.nodes.iter().filter_map(|node| Some(node.process.as_ref()?.id())).collect()
     }
 
-    /// Where the log segments of its first node are.
+    /// Returns the log directory of the first node.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.home(1).join("data")
     }
 }
 
-/// `ports` are those of the brokers and of the controllers.
+/// Writes a node's configuration files. `ports` holds the broker port and controller port of each node.
 fn write_configs(directory: &Path, node: usize, ports: &[(u16, u16)], further: &[(&str, &str)]) -> PathBuf {
     let (port, controller) = ports[node - 1];
     let controllers: Vec<String> = ports.iter().map(|(_, port)| format!("127.0.0.1:{port}")).collect();
@@ -195,7 +197,8 @@ fn write_configs(directory: &Path, node: usize, ports: &[(u16, u16)], further: &
         directory.join("data").display()
     );
     for (name, value) in further {
-        // Listeners are a list, and the last line of a name counts: whoever adds one repeats these.
+        // The last line for a config name wins, so a caller that adds a listener must repeat the default
+        // listeners, using these placeholders.
         let value =
             value.replace("{port}", &port.to_string()).replace("{controller}", &controller.to_string());
         text.push_str(&format!("{name}={value}\n"));

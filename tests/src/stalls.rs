@@ -1,18 +1,17 @@
-//! Whether the machine itself stood still: on virtual machines whole cores are taken away for half a second
-//! now and then.
+//! Detects machine stalls. A virtual machine occasionally loses a whole core for half a second.
 //!
-//! A test that demands calm of a cluster (no election, say) must not blame the broker for that. One thread a
-//! core sleeps a few milliseconds again and again, and notes how late it is woken. A broker that keeps a core
-//! busy does not make it late: the kernel lets others have their share.
+//! A test that requires a stable cluster (no elections, for example) must not blame the broker for such a
+//! stall. One thread per core repeatedly sleeps for a few milliseconds and records how late it wakes up. A
+//! broker that keeps a core busy does not delay the thread, because the kernel schedules threads fairly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Between two looks at the clock.
+/// Interval between two clock readings.
 const LOOK: Duration = Duration::from_millis(5);
-/// Cores that are watched; more are not what our tests run on.
+/// Maximum number of cores to watch. Our tests do not run on larger machines.
 const CORES_MAX: usize = 64;
 
 /// Watches the machine until it is dropped.
@@ -29,7 +28,7 @@ struct Shared {
 }
 
 impl Stalls {
-    /// Begins to watch all cores that this process may use.
+    /// Starts watching all cores that this process may use.
     #[must_use]
     pub fn watch() -> Self {
         let shared = Arc::new(Shared::default());
@@ -45,7 +44,7 @@ impl Stalls {
         Self { shared, threads }
     }
 
-    /// The longest time that a core stood still since the last call.
+    /// Returns the longest stall of any core since the last call.
     #[must_use]
     pub fn take_worst(&self) -> Duration {
         Duration::from_micros(self.shared.worst_us.swap(0, Ordering::Relaxed))
@@ -73,7 +72,8 @@ impl Shared {
     }
 }
 
-/// Keeps this thread on one core. Where that is not allowed it watches whichever core it is given.
+/// Pins this thread to `core`. If pinning is not allowed, the thread watches whichever core it is scheduled
+/// on.
 fn stay_on(core: usize) {
     // SAFETY: a set of cores is plain bits, of which all zeros is the empty set; the call only reads it.
     unsafe {
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_taken_is_gone() {
+    fn take_worst_resets_the_maximum() {
         let shared = Arc::new(Shared::default());
         let stalls = Stalls { shared: shared.clone(), threads: Vec::new() };
         shared.worst_us.store(7, Ordering::Relaxed);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_looks_and_ends() {
+    fn watcher_measures_wakeup_delay_and_stops() {
         let stalls = Stalls::watch();
         crate::process::eventually("a thread is never woken to the microsecond", LOOK * 2_000, || {
             stalls.take_worst() > Duration::ZERO

@@ -1,5 +1,5 @@
-//! Data directories that earlier versions left behind, in `tests/fixtures/`, each named after the commit that
-//! brought its formats.
+//! Data directories written by earlier versions, archived in `tests/fixtures/`. Each is named after the
+//! commit that introduced its formats.
 
 use crate::broker::{Broker, Options};
 use crate::program::run;
@@ -13,27 +13,27 @@ fn archive(commit: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/{commit}.tar.gz"))
 }
 
-/// Settings under which nothing stored is too old, whenever the test runs.
+/// Returns options under which no stored data expires, regardless of when the test runs.
 #[must_use]
 pub fn options() -> Options {
     let options = Options::default().shards(1).kafka("log.retention.ms", "-1");
     options.kafka("offsets.retention.minutes", &i32::MAX.to_string())
 }
 
-/// What the version of `commit` has stored, in a copy below `directory`.
+/// Unpacks the data directory written by `commit` under `directory`, and returns its path.
 #[must_use]
 pub fn unpack(commit: &str, directory: &Path) -> PathBuf {
     run("tar", Command::new("tar").arg("-xzf").arg(archive(commit)).arg("-C").arg(directory));
     directory.join(NAME)
 }
 
-/// A broker that goes on with such a copy.
+/// Starts a broker on an unpacked copy of the data directory written by `commit`.
 #[must_use]
 pub fn open(commit: &str, directory: &Path) -> Broker {
     Broker::start_with(commit, options().data_dir(&unpack(commit, directory)))
 }
 
-/// Kills the broker and keeps what it has stored.
+/// Kills the broker and archives its data directory as the fixture for `commit`.
 pub fn keep(commit: &str, mut broker: Broker) {
     broker.kill();
     let data = broker.data_dir();

@@ -1,5 +1,5 @@
-//! The broker under test: chronik, or Apache Kafka when `CHRONIK_TEST_SUBJECT=kafka`, so that every client
-//! suite can be held against the original. What fails against Kafka is wrong in the suite.
+//! The broker under test: chronik, or Apache Kafka when `CHRONIK_TEST_SUBJECT=kafka`. Running a client suite
+//! against Kafka validates the suite, since any failure there is a bug in the suite.
 
 use crate::broker::{Broker, Options};
 use crate::reference::ReferenceKafka;
@@ -14,7 +14,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// Starts the broker to test, with defaults but for the pace of groups.
+    /// Starts the broker under test, with default settings except for short group intervals.
     #[must_use]
     pub fn start(name: &str) -> Self {
         let options = Options::default().quick_groups();
@@ -26,7 +26,7 @@ impl Subject {
         Subject::Chronik(Box::new(Broker::start_with(name, options)))
     }
 
-    /// Its address.
+    /// Returns the broker's address.
     #[must_use]
     pub fn address(&self) -> String {
         match self {
@@ -35,7 +35,7 @@ impl Subject {
         }
     }
 
-    /// Its process.
+    /// Returns the broker's process.
     pub fn process(&mut self) -> &mut crate::process::Process {
         match self {
             Subject::Chronik(broker) => broker.process(),

@@ -1,8 +1,8 @@
-//! Third-party clients: found, installed into `.clients/` in pinned versions, and kept between runs.
+//! Installs pinned versions of third-party clients into `.clients/` and caches them between runs.
 //!
-//! A toolchain is set up by the first test that wants it, under a file lock. A stamp with the text of its
-//! lock file tells whether it is up to date. What the machine lacks (`java`, `go`, …) fails the test with one
-//! line that names it, unless the toolchain is listed in `CHRONIK_SKIP_CLIENTS`.
+//! The first test that needs a toolchain sets it up, under a file lock. A stamp file holding the text of the
+//! toolchain's lock file shows whether it is up to date. A missing program (`java`, `go`, …) fails the test
+//! with a one-line message that names it, unless the toolchain is listed in `CHRONIK_SKIP_CLIENTS`.
 
 use crate::{lock, paths};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ const COPY_DEPENDENCIES: &str = "org.apache.maven.plugins:maven-dependency-plugi
 /// The plugin's goal for a single file.
 const COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy";
 
-/// The schema registry, which wants a newer Java than Kafka does.
+/// Maven coordinates of the schema registry, which requires a newer Java than Kafka does.
 const REGISTRY: &str = "io.apicurio:apicurio-registry-app:3.3.3:tar.gz:all";
 const REGISTRY_JAVA: u32 = 21;
 
@@ -26,20 +26,20 @@ pub enum Toolchain {
     Python,
     /// Kafka's own clients and console tools.
     Java,
-    /// The schema registry of Apicurio.
+    /// The Apicurio schema registry.
     Registry,
     /// franz-go, sarama and kafka-go.
     Go,
     /// kafkajs.
     Node,
-    /// kcat, a package of the operating system.
+    /// kcat, installed as an operating system package.
     Kcat,
-    /// Chromium, likewise: the browser that shows what `chronik-bench --report` wrote.
+    /// Chromium, installed as an operating system package. It renders the output of `chronik-bench --report`.
     Chromium,
 }
 
 impl Toolchain {
-    /// Its name in `CHRONIK_SKIP_CLIENTS`.
+    /// Returns the toolchain's name in `CHRONIK_SKIP_CLIENTS`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -53,8 +53,8 @@ impl Toolchain {
         }
     }
 
-    /// Whether tests may use it: false when the caller asked to skip it. Panics with one line when it cannot
-    /// be set up.
+    /// Sets up the toolchain and returns true, or returns false if it is listed in `CHRONIK_SKIP_CLIENTS`.
+    /// Panics with a one-line message if the setup fails.
     #[must_use]
     pub fn ready(self) -> bool {
         static DONE: [OnceLock<()>; 7] = [const { OnceLock::new() }; 7];
@@ -77,13 +77,14 @@ impl Toolchain {
             Toolchain::Node => set_up_node(),
             Toolchain::Kcat => self.set_up_packages("kcat", "-V", &["kcat"]),
             Toolchain::Chromium => {
-                // Without any font a browser cannot lay a page out; the package only recommends some.
+                // A browser cannot lay out a page without a font, and the chromium package only recommends
+                // fonts.
                 self.set_up_packages("chromium", "--version", &["chromium", "fonts-dejavu-core"]);
             }
         }
     }
 
-    /// Installs packages of the operating system unless their program is there: then it answers to `probe`.
+    /// Installs operating system packages, unless `program` can already be run with the argument `probe`.
     fn set_up_packages(self, program: &str, probe: &str, packages: &[&str]) {
         if Command::new(program).arg(probe).output().is_ok() {
             return;
@@ -104,7 +105,7 @@ impl Toolchain {
 
     fn missing(self, what: &str, remedy: &str) -> ! {
         panic!(
-            "toolchain {}: {what}; {remedy}, or list it in CHRONIK_SKIP_CLIENTS to go without its tests",
+            "toolchain {}: {what}; {remedy}, or list it in CHRONIK_SKIP_CLIENTS to skip its tests",
             self.name()
         );
     }
@@ -130,7 +131,7 @@ pub fn python() -> PathBuf {
     paths::clients().join("python/bin/python")
 }
 
-/// Class path of Kafka's jars. The Java toolchain is set up if it is not there.
+/// Returns the class path of Kafka's jars, setting up the Java toolchain if needed.
 #[must_use]
 pub fn java_libraries() -> String {
     assert!(Toolchain::Java.ready(), "this test needs the Java toolchain");
@@ -143,7 +144,7 @@ pub fn java_classes() -> String {
     format!("{}:{}", paths::clients().join("java/classes").display(), java_libraries())
 }
 
-/// What starts the schema registry, in its directory.
+/// Returns the `java` command for the schema registry, run in the registry's directory.
 #[must_use]
 pub fn registry() -> Command {
     let directory = paths::clients().join("registry");
@@ -159,13 +160,13 @@ pub fn go_program() -> PathBuf {
     paths::clients().join("go/clients")
 }
 
-/// Where npm's packages are.
+/// Returns the directory of the npm packages.
 #[must_use]
 pub fn node_modules() -> PathBuf {
     paths::clients().join("node/node_modules")
 }
 
-/// Whether the directory of a toolchain was made from exactly these sources.
+/// Returns whether a toolchain's directory was built from exactly these sources.
 fn up_to_date(directory: &Path, sources: &[u8]) -> bool {
     std::fs::read(directory.join("stamp")).is_ok_and(|stamp| stamp == sources)
 }
@@ -174,7 +175,7 @@ fn stamp(directory: &Path, sources: &[u8]) {
     std::fs::write(directory.join("stamp"), sources).expect("the stamp can be written");
 }
 
-/// All files of `directory` with one of these endings, sorted.
+/// Returns the files in `directory` that have one of these suffixes, sorted.
 fn sources(directory: &Path, endings: &[&str]) -> Vec<PathBuf> {
     let entries =
         std::fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
@@ -203,7 +204,7 @@ fn set_up_python() {
     let mut pip = Command::new(python());
     pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps", "-r"])
         .arg(&requirements);
-    tool.run(&mut pip, "let pip reach a package index");
+    tool.run(&mut pip, "make sure that pip can reach a package index");
     stamp(&directory, &wanted);
 }
 
@@ -215,7 +216,7 @@ fn set_up_java() {
     let pom = source.join("pom.xml");
     let wanted = contents(std::slice::from_ref(&pom));
     if !up_to_date(&directory, &wanted) {
-        // The old jars go first: two versions on one class path would be a lottery.
+        // Remove the old jars first. With two versions on the class path, either one might be loaded.
         let _ = std::fs::remove_dir_all(&directory);
         let mut maven = Command::new("mvn");
         maven.args(["-q", "-B", "-f"]).arg(&pom).arg(COPY_DEPENDENCIES).arg("-DincludeScope=runtime");
@@ -241,7 +242,7 @@ fn set_up_java() {
     stamp(&classes, &wanted);
 }
 
-/// The number that `java -version` begins with, as in `openjdk version "21.0.10"`.
+/// Returns the major version that `java -version` prints, as in `openjdk version "21.0.10"`.
 fn java_version() -> Option<u32> {
     let output = Command::new("java").arg("-version").output().ok()?;
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -285,7 +286,7 @@ fn set_up_go() {
         .args(["build", "-mod=readonly", "-buildvcs=false", "-o"])
         .arg(go_program())
         .arg(".");
-    Toolchain::Go.run(&mut build, "install Go 1.26 or newer, with a module proxy in reach");
+    Toolchain::Go.run(&mut build, "install Go 1.26 or newer and make sure that it can reach a module proxy");
     stamp(&directory, &wanted);
 }
 

@@ -1,4 +1,4 @@
-//! Making, changing and deleting topics with the small client.
+//! Creates, alters and deletes topics with the test client.
 
 use crate::wire::Connection;
 use chronik_net::codec::{ApiKey, ErrorCode};
@@ -15,18 +15,18 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::time::{Duration, Instant};
 
-/// How long a broker may look for its controller after a start.
+/// Maximum time a broker may take to find the active controller after startup.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Kafka's number for the configs of a topic.
+/// Kafka's config resource type for topics.
 const TOPIC_RESOURCE: i8 = 2;
 pub(crate) const GROUP_RESOURCE: i8 = 32;
 
-/// How long a broker may take for a topic.
+/// Request timeout for creating or deleting a topic.
 const CREATE_TIMEOUT_MS: i32 = 60_000;
 
-/// Asks for a topic and gives the error code of the answer, 0 for success. NOT_CONTROLLER is waited out, as
-/// every client does.
+/// Sends CreateTopics and returns the error code, 0 on success. Retries on NOT_CONTROLLER, as every client
+/// does.
 pub fn create_code(
     connection: &mut Connection,
     name: &str,
@@ -36,7 +36,7 @@ pub fn create_code(
     create_code_within(connection, name, partitions, 1, configs, CREATE_TIMEOUT_MS)
 }
 
-/// The same for a topic of `replicas`; −1 for the broker's default.
+/// Like `create_code`, with replication factor `replicas` (−1 for the broker's default).
 pub fn create_replicated_code(
     connection: &mut Connection,
     name: &str,
@@ -47,7 +47,7 @@ pub fn create_replicated_code(
     create_code_within(connection, name, partitions, replicas, configs, CREATE_TIMEOUT_MS)
 }
 
-/// The same, where the broker may take at most `timeout_ms`.
+/// Like `create_replicated_code`, with a request timeout of `timeout_ms`.
 pub fn create_code_within(
     connection: &mut Connection,
     name: &str,
@@ -77,16 +77,16 @@ pub fn create_code_within(
     }
 }
 
-/// Makes a topic and waits until its partitions have leaders.
+/// Creates a topic and waits until its partitions have leaders.
 pub fn create(connection: &mut Connection, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-    assert_eq!(create_code(connection, name, partitions, configs), 0, "topic {name} can be made");
+    assert_eq!(create_code(connection, name, partitions, configs), 0, "topic {name} can be created");
     connection.ensure_topic(name);
 }
 
-/// Makes a topic with the broker's default number of replicas and waits until its partitions have leaders.
+/// Creates a topic with the broker's default replication factor and waits until its partitions have leaders.
 pub fn create_replicated(connection: &mut Connection, name: &str, partitions: i32, configs: &[(&str, &str)]) {
     let code = create_replicated_code(connection, name, partitions, -1, configs);
-    assert_eq!(code, 0, "topic {name} can be made");
+    assert_eq!(code, 0, "topic {name} can be created");
     connection.ensure_topic(name);
 }
 
@@ -99,7 +99,7 @@ pub fn delete(connection: &mut Connection, name: &str) {
     assert_eq!(answer.responses[0].error_code, 0, "topic {name} can be deleted");
 }
 
-/// A string of the protocol.
+/// Converts `value` to a Kafka protocol string.
 #[must_use]
 pub fn text(value: &str) -> StrBytes {
     StrBytes::from(value.to_string())

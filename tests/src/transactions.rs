@@ -1,5 +1,5 @@
-//! A transactional producer and a reader of committed records over the small client: each request when a test
-//! wants it, in orders that no client library sends.
+//! A transactional producer and a `read_committed` reader built on the test client. The test controls every
+//! request, so it can use request orders that no client library sends.
 
 use crate::broker::Broker;
 use crate::process::eventually;
@@ -23,18 +23,19 @@ use kafka_protocol::messages::{
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long what is waited for may take on a busy machine.
+/// Time limit for waits, long enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
-/// Kafka's number for the coordinators of groups.
+/// FindCoordinator key type for groups.
 pub const GROUP: i8 = 0;
-/// Kafka's number for the coordinators of transactional ids.
+/// FindCoordinator key type for transactional ids.
 pub const TRANSACTION: i8 = 1;
-/// The isolation level that is shown everything.
+/// The `read_uncommitted` isolation level, which sees all records.
 pub const UNCOMMITTED: i8 = 0;
-/// The isolation level that waits at the oldest open transaction.
+/// The `read_committed` isolation level, which stops at the oldest open transaction.
 pub const COMMITTED: i8 = 1;
 
-/// Waits until a group or a transactional id has a coordinator. The first such question makes the coordinators' topic.
+/// Waits until a group or transactional id has a coordinator. The first such request creates the
+/// coordinator's internal topic.
 pub fn find_coordinator(connection: &mut Connection, kind: i8, name: &str) {
     let request =
         FindCoordinatorRequest::default().with_key_type(kind).with_coordinator_keys(vec![text(name)]);
@@ -45,24 +46,25 @@ pub fn find_coordinator(connection: &mut Connection, kind: i8, name: &str) {
     });
 }
 
-/// A producer whose epoch goes up with each transaction.
+/// A transactional producer whose epoch is bumped by each transaction.
 pub struct Writer {
-    /// To any broker: a test has one.
+    /// Connection to the test's only broker.
     pub connection: Connection,
-    /// Its transactional id.
+    /// The transactional id.
     pub id: String,
-    /// Its producer id.
+    /// The producer id.
     pub producer: i64,
-    /// Its epoch, of the next transaction or of the open one.
+    /// The producer epoch of the open transaction, or of the next one.
     pub epoch: i16,
-    /// The transaction version: 2, or 1, in which the test adds partitions itself and the epoch stays.
+    /// The transaction version, 2 or 1. With version 1 the test adds partitions itself and the epoch is not
+    /// bumped.
     pub version: i16,
-    /// The next sequence by topic, each of one partition.
+    /// The next sequence number for each topic. Each topic has one partition.
     pub sequences: HashMap<String, i32>,
 }
 
 impl Writer {
-    /// Takes the transactional id over from the producer before.
+    /// Initializes the transactional id, fencing its previous producer.
     #[must_use]
     pub fn start(broker: &Broker, id: &str) -> Self {
         let mut connection = broker.connect();
@@ -88,7 +90,7 @@ impl Writer {
         }
     }
 
-    /// Sends one record and gives the error.
+    /// Sends one record and returns the error code.
     pub fn write(&mut self, topic: &str, value: &str) -> i16 {
         let sequence = self.sequences.entry(topic.to_owned()).or_default();
         let records = transactional_batch(self.producer, self.epoch, *sequence, &[value]);
@@ -106,7 +108,7 @@ impl Writer {
         error
     }
 
-    /// Ends the transaction and gives the error.
+    /// Ends the transaction and returns the error code.
     pub fn end(&mut self, commits: bool) -> i16 {
         let request = EndTxnRequest::default()
             .with_transactional_id(text(&self.id).into())
@@ -122,7 +124,7 @@ impl Writer {
         answer.error_code
     }
 
-    /// Adds a position of `group` to the transaction.
+    /// Adds an offset commit for `group` to the transaction.
     pub fn commit_offset(&mut self, group: &str, topic: &str, offset: i64) -> i16 {
         let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
         let topic = TxnOffsetCommitRequestTopic::default().with_name(text(topic).into());
@@ -139,8 +141,8 @@ impl Writer {
     }
 }
 
-/// What one fetch gives: last stable offset, whether there are records, and the first offsets of the aborted
-/// transactions among them.
+/// Sends one `read_committed` fetch. Returns the last stable offset, whether there are records, and the first
+/// offsets of the aborted transactions among them.
 pub fn fetch(connection: &mut Connection, topic: &str, offset: i64, wait_ms: i32) -> (i64, bool, Vec<i64>) {
     let partition = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(text(topic).into()).with_partitions(vec![partition]);
@@ -158,7 +160,7 @@ pub fn fetch(connection: &mut Connection, topic: &str, offset: i64, wait_ms: i32
     (partition.last_stable_offset, records, aborted)
 }
 
-/// The end of a topic's partition 0 at an isolation level.
+/// Returns the end offset of a topic's partition 0 at the given isolation level.
 pub fn end_offset(connection: &mut Connection, topic: &str, isolation: i8) -> i64 {
     let partition = ListOffsetsPartition::default().with_timestamp(-1);
     let topic = ListOffsetsTopic::default().with_name(text(topic).into()).with_partitions(vec![partition]);
@@ -170,7 +172,8 @@ pub fn end_offset(connection: &mut Connection, topic: &str, isolation: i8) -> i6
     answer.topics[0].partitions[0].offset
 }
 
-/// Error and offset of a group's position, where positions of open transactions count or do not.
+/// Returns the error code and committed offset of a group for a topic's partition 0. `stable` sets the
+/// request's `require_stable`, so that offsets pending in open transactions are taken into account.
 pub fn position(connection: &mut Connection, group: &str, topic: &str, stable: bool) -> (i16, i64) {
     let topic = OffsetFetchRequestTopics::default().with_name(text(topic).into());
     let group = OffsetFetchRequestGroup::default()

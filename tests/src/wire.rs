@@ -1,5 +1,6 @@
-//! A small blocking client of our own over `chronik_net::codec`: for chaos, where a second counts, and for
-//! bytes that no client library would send. One connection, one request at a time, no retries.
+//! A minimal blocking test client built on `chronik_net::codec`. It serves chaos tests, where every second
+//! counts, and tests that send bytes that no client library would send. It uses one connection, sends one
+//! request at a time and never retries.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
@@ -16,13 +17,13 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// No answer takes longer, even on a machine busy with other tests.
+/// Maximum time to wait for a response, long enough for a machine busy with other tests.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a broker may take for a batch.
+/// Timeout of a Produce request.
 const PRODUCE_TIMEOUT_MS: i32 = 10_000;
-/// Answers above this are refused; no test asks for more.
+/// Maximum accepted response size. No test requests more.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
-/// The last versions that name topics rather than give their ids.
+/// The last API versions that identify topics by name rather than by id.
 const PRODUCE_VERSION: i16 = 9;
 const FETCH_VERSION: i16 = 12;
 const METADATA_VERSION: i16 = 12;
@@ -33,12 +34,12 @@ pub struct Connection {
     stream: TcpStream,
     next_correlation_id: i32,
     client_id: &'static str,
-    /// Where the client says that it is; empty where it does not.
+    /// The client's rack, or empty if it reports none.
     rack: StrBytes,
 }
 
 impl Connection {
-    /// Connects to `address` (host:port), which must succeed.
+    /// Connects to `address` (host:port). Panics on failure.
     #[must_use]
     pub fn open(address: &str) -> Self {
         Self::try_open(address).unwrap_or_else(|error| panic!("cannot connect to {address}: {error}"))
@@ -49,7 +50,8 @@ impl Connection {
         Self::try_open_within(address, ANSWER_TIMEOUT)
     }
 
-    /// Connects to `address` (host:port); neither this nor an answer may take longer than `timeout`.
+    /// Connects to `address` (host:port). `timeout` limits both the connection attempt and the wait for each
+    /// response.
     pub fn try_open_within(address: &str, timeout: Duration) -> Result<Self> {
         let address: SocketAddr = address.parse().context("an address and a port")?;
         let stream = TcpStream::connect_timeout(&address, timeout)?;
@@ -59,7 +61,7 @@ impl Connection {
         Ok(Self { client_id: "chronik-tests", stream, next_correlation_id: 1, rack: StrBytes::default() })
     }
 
-    /// With fetches that say where the client is, which replicas that follow serve as well.
+    /// Sets the rack that fetches report, which allows followers to serve them.
     #[must_use]
     pub fn in_rack(self, rack: &'static str) -> Self {
         Self { rack: StrBytes::from_static_str(rack), ..self }
@@ -70,13 +72,13 @@ impl Connection {
         &mut self.stream
     }
 
-    /// With another `client.id`.
+    /// Sets the `client.id`.
     #[must_use]
     pub fn named(self, client_id: &'static str) -> Self {
         Self { client_id, ..self }
     }
 
-    /// The header of a request yet to be sent.
+    /// Returns the header for the next request.
     pub fn header(&mut self, api: ApiKey, api_version: i16) -> RequestHeader {
         self.next_correlation_id += 1;
         let client_id = Some(StrBytes::from_static_str(self.client_id));
@@ -96,19 +98,19 @@ impl Connection {
         self.send_raw(&frame)
     }
 
-    /// The next frame, without its length.
+    /// Receives the next frame and returns it without its length prefix.
     pub fn receive(&mut self) -> Result<BytesMut> {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length)?;
         let length = usize::try_from(i32::from_be_bytes(length)).context("a length is not negative")?;
-        ensure!(length <= ANSWER_BYTES_MAX, "an answer of {length} bytes");
+        ensure!(length <= ANSWER_BYTES_MAX, "a response of {length} bytes is too large");
         let mut frame = BytesMut::zeroed(length);
         self.stream.read_exact(&mut frame)?;
         Ok(frame)
     }
 
-    /// True when the other side has closed the connection, or does so within `timeout` without having
-    /// answered anything.
+    /// Returns whether the broker has closed the connection, or closes it within `timeout` without sending
+    /// anything.
     pub fn closes_within(&mut self, timeout: Duration) -> bool {
         self.stream.set_read_timeout(Some(timeout)).expect("a timeout can be set");
         let closed = match self.stream.read(&mut [0; 1]) {
@@ -119,7 +121,7 @@ impl Connection {
         closed
     }
 
-    /// Sends a hand-written request and gives the body of its answer.
+    /// Sends a request encoded by a hand-written codec and returns the response body.
     fn call(&mut self, header: &RequestHeader, frame: &ResponseFrame) -> Result<FrameReader> {
         self.send_raw(&frame.to_contiguous())?;
         self.answer(header)
@@ -132,7 +134,7 @@ impl Connection {
         Ok(reader)
     }
 
-    /// Sends a request of the general codec and gives its answer.
+    /// Sends a request encoded by the general codec and returns the response.
     pub fn ask<A: Encodable, B: Decodable>(&mut self, api: ApiKey, version: i16, request: &A) -> Result<B> {
         let header = self.header(api, version);
         self.send_frame(&encode(&header, request)?)?;
@@ -140,7 +142,7 @@ impl Connection {
         B::decode(&mut body, version)
     }
 
-    /// Sends a request of consumer, share or streams groups in its newest version.
+    /// Sends a consumer, share or streams group request in its newest version.
     pub fn send_modern(&mut self, request: &ModernRequest) -> RequestHeader {
         let (api, version) = (request.api(), newest_version(request.api()));
         let (header, mut writer) = (self.header(api, version), chronik_net::codec::Writer::new(false, 256));
@@ -150,7 +152,7 @@ impl Connection {
         header
     }
 
-    /// The same, and gives its answer.
+    /// Like `send_modern`, but waits for the response and returns it.
     pub fn ask_modern(&mut self, request: &ModernRequest) -> ModernResponse {
         let header = self.send_modern(request);
         let mut body = self.answer(&header).expect("an answer");
@@ -158,7 +160,7 @@ impl Connection {
             .expect("it can be read")
     }
 
-    /// All topics and brokers.
+    /// Requests the metadata of all topics and brokers.
     pub fn metadata_all(&mut self) -> Result<MetadataResponse> {
         self.metadata_request(&MetadataRequest {
             allow_auto_topic_creation: false,
@@ -166,7 +168,7 @@ impl Connection {
         })
     }
 
-    /// One topic, made if it is not there and `create` says so.
+    /// Requests the metadata of one topic. If `create` is true, a missing topic is created.
     pub fn metadata(&mut self, topic: &str, create: bool) -> Result<MetadataResponse> {
         let name = Some(StrBytes::from(topic.to_string()));
         let topics = Some(vec![MetadataRequestTopic { topic_id: Uuid::nil(), name }]);
@@ -193,7 +195,7 @@ impl Connection {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        panic!("topic {topic} was not made");
+        panic!("topic {topic} was not created");
     }
 
     /// Produces one batch with acks=all.
@@ -206,7 +208,7 @@ impl Connection {
         self.produce_within(topic, partition, batch, PRODUCE_TIMEOUT_MS)
     }
 
-    /// The same, where the broker may take at most `timeout_ms`.
+    /// Like `produce`, with a request timeout of `timeout_ms`.
     pub fn produce_within(
         &mut self,
         topic: &str,
@@ -222,12 +224,12 @@ impl Connection {
         let Some(answer) =
             response.topics.into_iter().next().and_then(|topic| topic.partitions.into_iter().next())
         else {
-            bail!("an answer without a partition");
+            bail!("the response has no partition");
         };
         Ok(answer)
     }
 
-    /// Sends one batch and does not wait. [`Connection::produce_answer`] takes the answers in order.
+    /// Sends one batch without waiting. [`Connection::produce_answer`] reads the responses in order.
     pub fn produce_send(&mut self, topic: &str, partition: i32, batch: BytesMut) -> Result<RequestHeader> {
         let header = self.header(ApiKey::Produce, PRODUCE_VERSION);
         let frame = produce_request(topic, partition, batch, -1).encode(&header)?;
@@ -235,13 +237,13 @@ impl Connection {
         Ok(header)
     }
 
-    /// The answer to the oldest batch sent with [`Connection::produce_send`].
+    /// Reads the response to the oldest batch sent with [`Connection::produce_send`].
     pub fn produce_answer(&mut self, header: &RequestHeader) -> Result<ProducePartitionResponse> {
         let mut reader = self.answer(header)?;
         let mut response = ProduceResponse::decode(&mut reader, header.api_version)?;
         ensure!(
             response.topics.len() == 1 && response.topics[0].partitions.len() == 1,
-            "one partition was asked"
+            "the response must have exactly one partition"
         );
         Ok(response.topics.remove(0).partitions.remove(0))
     }
@@ -268,7 +270,7 @@ impl Connection {
         self.fetch_answer(&header)
     }
 
-    /// Sends such a fetch; [`Self::fetch_answer`] reads its response.
+    /// Sends the request of `fetch` without waiting. [`Self::fetch_answer`] reads its response.
     pub fn fetch_send(
         &mut self,
         topic: &str,
@@ -305,7 +307,7 @@ impl Connection {
         ensure!(response.error == ErrorCode::None, "fetch refused: {:?}", response.error);
         ensure!(
             response.topics.len() == 1 && response.topics[0].partitions.len() == 1,
-            "one partition was asked"
+            "the response must have exactly one partition"
         );
         Ok(response.topics.remove(0).partitions.remove(0))
     }
@@ -325,7 +327,7 @@ pub fn produce_request(topic: &str, partition: i32, batch: BytesMut, acks: i16) 
     }
 }
 
-/// Header and body of a request of the general codec, without the length.
+/// Encodes the header and body of a request with the general codec, without the length prefix.
 pub fn encode<A: Encodable>(header: &RequestHeader, request: &A) -> Result<Bytes> {
     let mut writer = chronik_net::codec::Writer::new(false, 64);
     header.encode(&mut writer);

@@ -1,6 +1,6 @@
-//! Disks, files and kernels that are not as they should be. A broker that cannot serve says so in one clear
-//! line and leaves with a failure; one that runs out of space refuses produce and goes on; nothing
-//! acknowledged is lost.
+//! Tests with faulty disks, corrupt files and restricted kernels. A broker that cannot serve reports why in
+//! one clear line and exits with a failure. A broker that runs out of space rejects produce requests and
+//! keeps running. No acknowledged record is lost.
 
 use chronik_net::codec::ErrorCode;
 use chronik_net::rt::executor::Runtime;
@@ -39,7 +39,8 @@ fn expected(count: usize) -> Vec<String> {
     (0..count).map(|n| format!("value {n}")).collect()
 }
 
-/// The broker refuses to start, with a failure and in few words that name `hint`.
+/// Asserts that the broker refuses to start, exits with a failure, and prints a line that contains one of
+/// `hints`.
 fn refuses(broker: &mut Broker, hints: &[&str]) {
     let said_before = broker.log().len();
     broker.spawn();
@@ -68,7 +69,7 @@ fn a_data_directory_that_is_a_file_is_refused() {
     refuses(&mut broker, &["data"]);
 }
 
-/// Too little space for the write-ahead log at the start.
+/// The disk has too little space for the WAL at startup.
 #[test]
 fn a_disk_too_small_is_refused() {
     let Some(disk) = LoopDisk::mount(40) else { return };
@@ -76,10 +77,10 @@ fn a_disk_too_small_is_refused() {
     refuses(&mut broker, &["space", "No space", "full"]);
 }
 
-/// Rule 5: with the disk full produce is refused with a retriable error, reads and deletes go on, and it
-/// recovers alone when space returns. Nothing acknowledged is lost, over a restart too.
+/// Rule 5: on a full disk, produce requests fail with a retriable error while reads and deletes continue, and
+/// the broker recovers by itself when space is freed. No acknowledged record is lost, even across a restart.
 #[test]
-fn a_full_disk_refuses_produce_and_recovers_alone() {
+fn full_disk_rejects_produce_and_recovers_automatically() {
     let _machine = lock::alone();
     let Some(disk) = LoopDisk::mount(1024) else { return };
     let mut broker =
@@ -90,39 +91,39 @@ fn a_full_disk_refuses_produce_and_recovers_alone() {
     let mut count = 10;
     let deadline = Instant::now() + Duration::from_secs(180);
     let refusal = loop {
-        // 64 KiB a batch: the write-ahead log goes on for a while in the segments that it has.
+        // Use 64 KiB batches, because the WAL keeps accepting writes until its existing segments are full.
         let value = format!("value {count}{}", " ".repeat(64 << 10));
         let answer = connection.produce("full", 0, batch(&[value])).expect("an answer");
         if answer.error != ErrorCode::None {
             break answer.error;
         }
         count += 1;
-        assert!(Instant::now() < deadline, "{count} batches were taken by a full disk");
+        assert!(Instant::now() < deadline, "a full disk accepted {count} batches");
     };
-    assert!(refusal.retriable(), "{refusal:?} makes a client try again");
+    assert!(refusal.retriable(), "{refusal:?} must be retriable");
     let trimmed =
         |values: Vec<String>| -> Vec<String> { values.iter().map(|v| v.trim_end().to_string()).collect() };
-    assert_eq!(trimmed(values(&broker, "full")), expected(count), "reads go on");
+    assert_eq!(trimmed(values(&broker, "full")), expected(count), "reads continue");
     std::fs::remove_file(filler).expect("the filler can be deleted");
     let deadline = Instant::now() + Duration::from_secs(30);
     while connection.produce("full", 0, batch(&[format!("value {count}")])).expect("an answer").error
         != ErrorCode::None
     {
-        assert!(Instant::now() < deadline, "produce recovers alone");
+        assert!(Instant::now() < deadline, "produce recovers automatically");
         std::thread::sleep(Duration::from_millis(100));
     }
     count += 1;
-    assert_eq!(trimmed(values(&broker, "full")), expected(count), "all of it");
+    assert_eq!(trimmed(values(&broker, "full")), expected(count), "all records are readable");
     broker.kill();
     broker.restart();
-    assert_eq!(trimmed(values(&broker, "full")), expected(count), "all of it after a kill");
+    assert_eq!(trimmed(values(&broker, "full")), expected(count), "all records are readable after a kill");
 }
 
-/// btrfs writes the log in place, as it is asked to, until its files share blocks with a copy: then a full
-/// disk shows when a record is written. Nothing is acknowledged that is not on it, nothing ends, and it goes
-/// on alone when space returns.
+/// btrfs honours the request to overwrite the WAL in place, until the WAL's files share blocks with a copy.
+/// After that, a full disk is noticed only when a record is written. The broker must acknowledge only what is
+/// on disk, keep running, and recover by itself when space is freed.
 #[test]
-fn a_full_disk_that_copies_on_write_refuses_produce_and_recovers_alone() {
+fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
     let _machine = lock::alone();
     let Some(disk) = LoopDisk::mount_btrfs(512) else { return };
     let mut broker =
@@ -131,7 +132,7 @@ fn a_full_disk_that_copies_on_write_refuses_produce_and_recovers_alone() {
     let log = broker.data_dir().join("wal/0");
     let flags = Command::new("lsattr").arg("-d").arg(&log).output().expect("lsattr starts");
     assert!(String::from_utf8_lossy(&flags.stdout).contains('C'), "the log is written in place: {flags:?}");
-    // Only files that are written in place may share blocks with such.
+    // A no-copy-on-write file can share blocks only with other such files.
     let copy = disk.path().join("copy");
     std::fs::create_dir(&copy).expect("a directory for the copy");
     run("chattr", Command::new("chattr").arg("+C").arg(&copy));
@@ -147,22 +148,22 @@ fn a_full_disk_that_copies_on_write_refuses_produce_and_recovers_alone() {
         == ErrorCode::None
     {
         count += 1;
-        assert!(Instant::now() < deadline, "{count} batches were taken by a full disk");
+        assert!(Instant::now() < deadline, "a full disk accepted {count} batches");
     }
     assert!(broker.process().exited().is_none(), "the node lives:\n{}", broker.log_tail());
-    assert_eq!(values(&broker, "full")[..count], expected(count), "reads go on");
+    assert_eq!(values(&broker, "full")[..count], expected(count), "reads continue");
     std::fs::remove_file(filler).expect("the filler can be deleted");
     std::fs::remove_dir_all(&copy).expect("the copy can be deleted");
     let deadline = Instant::now() + Duration::from_secs(30);
     while connection.produce("full", 0, batch(&["at last"])).expect("an answer").error != ErrorCode::None {
-        assert!(Instant::now() < deadline, "produce recovers alone");
+        assert!(Instant::now() < deadline, "produce recovers automatically");
         std::thread::sleep(Duration::from_millis(100));
     }
     broker.kill();
     broker.restart();
     let read = values(&broker, "full");
     assert_eq!(read[..count], expected(count), "all that was acknowledged");
-    // A record whose answer was a time-out may be there as well.
+    // A record whose request timed out may also have been stored.
     assert_eq!(read.last().map(String::as_str), Some("at last"));
 }
 
@@ -178,28 +179,28 @@ fn the_directory_of_another_node_is_refused() {
     assert_eq!(values(&broker, "kept"), expected(3), "its owner starts");
 }
 
-/// A damaged tail of the write-ahead log is a torn write: what was acknowledged before is there.
+/// A corrupt WAL tail is treated as a torn write, and all earlier acknowledged records survive.
 #[test]
-fn a_torn_tail_of_the_log_is_cut() {
+fn torn_wal_tail_is_truncated() {
     let mut broker = Broker::start_with("torn-tail", Options::default().shards(1));
     produce(&broker, "torn", 0..50);
     broker.kill();
     let segment = written_segment(&broker.data_dir());
     let end = end_of_writing(&segment);
     let file = OpenOptions::new().write(true).open(&segment).expect("the segment can be opened");
-    // Half a turn that was being written when the power failed.
+    // Simulate a WAL write that a power failure interrupted halfway.
     file.write_all_at(&[0xa5; 700], end).expect("the segment can be written");
     drop(file);
     broker.restart();
     assert_eq!(values(&broker, "torn"), expected(50), "all that was acknowledged");
     produce(&broker, "torn", 50..60);
-    assert_eq!(values(&broker, "torn"), expected(60), "and on it goes");
+    assert_eq!(values(&broker, "torn"), expected(60), "later records are appended");
 }
 
-/// A flipped bit below what is known to be durable is corruption: never served, never cut off in silence.
-/// With one replica the partition goes offline, or the node says what to do and does not start.
+/// A flipped bit in data known to be durable is corruption, which must never be served or silently truncated.
+/// With one replica, either the partition goes offline, or the node refuses to start and says what to do.
 #[test]
-fn a_flipped_bit_in_the_log_is_never_served() {
+fn flipped_bit_in_the_wal_is_never_served() {
     let mut broker = Broker::start_with("flipped-wal", Options::default().shards(1));
     produce(&broker, "flipped", 0..200);
     broker.kill();
@@ -219,9 +220,10 @@ fn a_flipped_bit_in_the_log_is_never_served() {
         }
         if let Ok(mut connection) = Connection::try_open(&broker.address()) {
             let read = read_all(&mut connection, "flipped", 0);
-            // Either all of it, because the files hold what the WAL lost, or an error; never less in silence.
+            // The read must return either every record (the partition files hold what the WAL lost) or an
+            // error, never silently fewer records.
             match read {
-                Ok(records) => assert_eq!(records.len(), 200, "no record may be missing in silence"),
+                Ok(records) => assert_eq!(records.len(), 200, "no record may be silently missing"),
                 Err(error) => report(&format!("fetch: {error:#}")),
             }
             return;
@@ -231,7 +233,7 @@ fn a_flipped_bit_in_the_log_is_never_served() {
     }
 }
 
-/// The same in a partition's own file, after a clean stop.
+/// A flipped bit in a partition file after a clean stop must never be served either.
 #[test]
 fn a_flipped_bit_in_a_partition_file_is_never_served() {
     let mut broker = Broker::start_with("flipped-file", Options::default().shards(1));
@@ -258,10 +260,10 @@ fn a_flipped_bit_in_a_partition_file_is_never_served() {
                         .iter()
                         .map(|record| String::from_utf8_lossy(&record.value).into_owned())
                         .collect();
-                    assert_eq!(read, expected(200), "the WAL has it still");
+                    assert_eq!(read, expected(200), "the WAL still has the records");
                 }
-                // Kafka serves the batch as it is and the client finds the CRC wrong; both are an error to
-                // the reader.
+                // Kafka would serve the batch unchanged and the client would detect the bad CRC. Either way
+                // the reader gets an error.
                 Err(error) => report(&format!("fetch: {error:#}")),
             }
             return;
@@ -271,10 +273,10 @@ fn a_flipped_bit_in_a_partition_file_is_never_served() {
     }
 }
 
-/// Containers and hardened machines forbid io_uring. Where it is asked for, one line says so and how to mend
-/// it; else the node serves without it.
+/// Containers and hardened machines may forbid io_uring. If io_uring is requested explicitly, the node exits
+/// with one line that explains the problem and the fix. Otherwise it runs without io_uring.
 #[test]
-fn io_uring_forbidden_is_told_or_done_without() {
+fn forbidden_io_uring_fails_if_requested_and_otherwise_falls_back_to_epoll() {
     let start = |broker: &Broker| {
         let mut command = broker.command();
         // SAFETY: between fork and exec only prctl is called, with a filter that lives until then.
@@ -303,7 +305,7 @@ fn io_uring_forbidden_is_told_or_done_without() {
     assert!(broker.log().contains("using the epoll runtime"), "{}", broker.log());
 }
 
-/// A seccomp filter that answers EPERM to io_uring_setup, as container runtimes do.
+/// Installs a seccomp filter that makes io_uring_setup fail with EPERM, as container runtimes do.
 fn forbid_io_uring() -> io::Result<()> {
     const LOAD_SYSCALL: u16 = 0x20; // BPF_LD | BPF_W | BPF_ABS; the number is the first field
     const JUMP_IF_EQUAL: u16 = 0x15; // BPF_JMP | BPF_JEQ | BPF_K
@@ -349,7 +351,7 @@ fn find(path: &Path, wanted: &[u8]) -> u64 {
     contains(&bytes, wanted).unwrap_or_else(|| panic!("{} holds the value", path.display()))
 }
 
-/// The block after the last one that is not all zeros.
+/// Returns the file position after the last block that is not all zeros.
 fn end_of_writing(path: &Path) -> u64 {
     let bytes = std::fs::read(path).expect("the segment can be read");
     let last =

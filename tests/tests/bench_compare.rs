@@ -1,5 +1,5 @@
-//! `bench/compare` in small: one group of scenarios on both sides, and the table of it. What it measures in a
-//! debug build means nothing and is not looked at.
+//! A smoke test of `bench/compare`: runs one scenario group on both sides and renders the table. The measured
+//! values are meaningless in a debug build and are not checked.
 
 use chronik_tests::compare::{Plan, carry_out, groups};
 use chronik_tests::toolchain::Toolchain;
@@ -7,7 +7,7 @@ use chronik_tests::{lock, report};
 use std::time::Duration;
 
 #[test]
-fn both_sides_are_started_measured_and_set_side_by_side() {
+fn compare_measures_both_sides_and_renders_ratios() {
     if !Toolchain::Java.ready() {
         return;
     }

@@ -1,5 +1,5 @@
-//! kill -9 in the midst of producers with acks=all, twenty times over: after each restart every acknowledged
-//! record is read back, in order, none twice.
+//! Kills a broker with kill -9 twenty times while producers write with acks=all. After each restart, every
+//! acknowledged record must be read back in order and without duplicates.
 
 use chronik_net::codec::ErrorCode;
 use chronik_net::rt::executor::Runtime;
@@ -21,18 +21,17 @@ const KILLS: u64 = 20;
 /// Offset and value of each acknowledged record.
 type Acknowledged = Vec<(i64, u64)>;
 
-/// Requests that our own producer has in flight.
+/// Number of requests that the test producer keeps in flight.
 const PIPELINE: usize = 8;
 
-/// Values produced by a plain client: not idempotent, many requests in flight, none repeated. A record whose
-/// answer never came may or may not be there; one that was acknowledged must be at its offset, and order must
-/// hold.
+/// Uses a non-idempotent producer with many requests in flight and no retries. A record that got no response
+/// may or may not be stored. An acknowledged record must be at its offset, and order must be preserved.
 #[test]
 fn acknowledged_records_survive_twenty_kills() {
     acknowledged_survive("chaos-wire", &["chaos-a", "chaos-b", "chaos-c"], 8, KILLS, 1);
 }
 
-/// The same for batches that go straight to their partition's file, as they do after some hundred.
+/// Uses large batches, which are written directly to the partition file after the first few hundred.
 #[test]
 fn large_acknowledged_records_survive_kills() {
     acknowledged_survive("chaos-large", &["large-a", "large-b"], 150_000, 6, 500);
@@ -68,20 +67,20 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
         for producer in producers {
             producer.join().expect("a producer ends with its connection");
         }
-        // What one runtime has written the next one recovers.
+        // Rotate the runtimes, so that each recovers what the previous one wrote.
         restart_longest = restart_longest.max(broker.restart_on(runtime));
         for (topic, log) in topics.iter().zip(&acknowledged) {
             let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
             check_acknowledged(topic, &read, &log.lock().expect("no poison"));
         }
     }
-    assert!(!is_large || placed > 1, "large batches went straight to their files");
+    assert!(!is_large || placed > 1, "large batches were written directly to their partition files");
     let total: usize = acknowledged.iter().map(|log| log.lock().expect("no poison").len()).sum();
     assert!(total > 1000, "only {total} records were acknowledged: this tested nothing");
     report(&format!("{total} acknowledged records over {kills} kills; longest start {restart_longest:?}"));
 }
 
-/// Whether a log names the places of batches that it does not hold.
+/// Returns whether a WAL contains references to directly written batches.
 fn has_placed(broker: &Broker) -> bool {
     let dump = |shard: u16| {
         let mut command = Command::new(server_binary());
@@ -150,9 +149,9 @@ fn librdkafka_idempotent_producer_through_twenty_kills() {
     }
 }
 
-/// One idempotent producer lives through all kills and repeats what it has no answer for. It prints
-/// `acked VALUE OFFSET` for each acknowledged record and `sent COUNT` at its end; then exactly 0, 1, 2… must
-/// be in the partition.
+/// Runs one idempotent producer through all kills; it retries every unacknowledged record. It prints
+/// `acked VALUE OFFSET` for each acknowledged record and `sent COUNT` when it finishes. The partition must
+/// then contain exactly 0, 1, 2….
 fn idempotent_producer_through_kills(name: &str, mut command: Command) {
     let _machine = lock::alone();
     let mut broker = Broker::start(name);
@@ -185,7 +184,7 @@ fn idempotent_producer_through_kills(name: &str, mut command: Command) {
     let status = producer.wait(Duration::from_secs(60)).expect("the producer stops when told to");
     reader.join().expect("the reader ends");
     let lines = lines.lock().expect("no poison");
-    assert!(status.success(), "{name} left with {status}: {:?}", lines.last());
+    assert!(status.success(), "{name} exited with {status}: {:?}", lines.last());
     let sent =
         lines.iter().find_map(|line| line.strip_prefix("sent ")).expect("the producer says how many it sent");
     let sent: usize = sent.parse().expect("a number");

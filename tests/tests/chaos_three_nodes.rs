@@ -1,9 +1,12 @@
-//! Three nodes under load with a fault every ten seconds: kill -9, pause, cut, in turn, of a random node or
-//! the leader. No acknowledged record is lost, none reordered, no idempotent duplicate, no commit lost;
-//! records are acknowledged again after each fault; no panic and no "Cannot propose" in any log.
+//! Runs three nodes under load and injects a fault every ten seconds. The faults alternate between kill -9, a
+//! pause and a network cut, and hit a random node or the leader.
 //!
-//! CI gives it a minute; `CHRONIK_CHAOS_SECONDS=1800` the half hour. `CHRONIK_CHAOS_SEED` repeats the faults
-//! of a run.
+//! No acknowledged record may be lost or reordered, no idempotent record duplicated, and no offset commit
+//! lost. Records must be acknowledged again after each fault, and no server log may contain a panic or
+//! "Cannot propose".
+//!
+//! CI runs the test for a minute; `CHRONIK_CHAOS_SECONDS=1800` runs it for half an hour. `CHRONIK_CHAOS_SEED`
+//! reproduces the faults of a run.
 
 use chronik_tests::chaos::Faults;
 use chronik_tests::cluster::{Cluster, Options};
@@ -16,11 +19,10 @@ const TOPIC: &str = "chaos";
 const PARTITIONS: i32 = 6;
 const LED_TIMEOUT: Duration = Duration::from_secs(20);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time in which a kill's cost is looked for.
+/// Time after a fault in which the longest acknowledgement gap is searched for.
 const GAP_WINDOW: Duration = Duration::from_secs(8);
 
-/// One history of everything: the faults, then the kills of leaders, the rolling restart, and the end of all
-/// three.
+/// Records one history across all injected faults and checks it at the end.
 #[test]
 fn nothing_is_lost_through_kills_pauses_and_cuts() {
     let _machine = lock::alone();

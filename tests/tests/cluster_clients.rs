@@ -1,6 +1,6 @@
-//! The client suites of one node against three, all at once, each knowing only one of the nodes, with three
-//! replicas of everything, while the leaders move: the other two nodes are restarted by SIGTERM all the time.
-//! And a consumer group that outlives its coordinator.
+//! Runs the single-node client suites concurrently against a three-node cluster with replication factor 3.
+//! The clients bootstrap from one node, while the other two are continuously restarted with SIGTERM so that
+//! leaders keep moving. Also tests that a consumer group survives the loss of its coordinator.
 
 use chronik_net::codec::ApiKey;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
@@ -16,16 +16,18 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
-/// A restarted node stays for so long before the next one goes: three times in a row hardly long enough to
-/// join a group, then longer than the return of leaderships (6 s) and the clients' sessions (6 s) together.
-/// A coordinator that takes over gives each member a new session, as Kafka's does: a member whose LeaveGroup
-/// was lost would otherwise never be missed.
+/// How long a restarted node stays up before the next one is stopped. The first three intervals are barely
+/// long enough to join a group. The last is longer than the return of leaderships (6 s) plus the clients'
+/// session timeout (6 s).
+///
+/// The long interval is needed because a new coordinator restarts every member's session, as Kafka's does.
+/// Without it, a member whose LeaveGroup was lost would never expire.
 const STAYS: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(15)];
-/// Within a stay it is looked this often whether the client is done.
+/// Interval between checks of whether the clients have finished.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Clients of one language, with the scenarios that they go through.
+/// A client program and the scenarios that it runs.
 struct Clients {
     toolchain: Toolchain,
     program: fn() -> Command,
@@ -55,10 +57,10 @@ const CLIENTS: [Clients; 4] = [
     },
 ];
 
-/// All clients use one cluster at once, a scenario each, through the next node each time; the two others are
-/// restarted meanwhile.
+/// In each round, all clients run one scenario each at the same time, bootstrapping from the next node. The
+/// other two nodes are restarted meanwhile.
 #[test]
-fn clients_go_on_while_nodes_restart() {
+fn clients_keep_working_while_nodes_restart() {
     let clients: Vec<&Clients> = CLIENTS.iter().filter(|clients| clients.toolchain.ready()).collect();
     let _machine = lock::alone();
     let mut cluster = Cluster::start("clients");
@@ -81,7 +83,8 @@ fn clients_go_on_while_nodes_restart() {
     }
 }
 
-/// Restarts the nodes but `spared`, in turn, as long as clients are busy. Gives how often.
+/// Restarts the nodes other than `spared` alternately while `is_busy` returns true. Returns the number of
+/// restarts.
 fn restart_while(cluster: &mut Cluster, spared: i32, is_busy: impl Fn() -> bool) -> usize {
     let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != spared).collect();
     let mut restarts = 0;
@@ -99,8 +102,8 @@ fn restart_while(cluster: &mut Cluster, spared: i32, is_busy: impl Fn() -> bool)
     restarts
 }
 
-/// The node that coordinates a group is killed while the group works: no member is lost, so nothing is
-/// rebalanced; no commit is lost; the group goes on with another coordinator.
+/// Kills the coordinator of an active consumer group. The group must continue with another coordinator,
+/// without losing a member, rebalancing or losing an offset commit.
 #[test]
 fn a_group_outlives_its_coordinator() {
     let _machine = lock::alone();
@@ -119,13 +122,13 @@ fn a_group_outlives_its_coordinator() {
         let left = cluster.running()[0];
         let next = coordinator_other_than(&mut cluster, left, load.group_id(), coordinator);
         let read = load.read();
-        cluster.wait("the group reads on", PROGRESS_TIMEOUT, |_| load.read() > read + 500);
+        cluster.wait("the group keeps consuming", PROGRESS_TIMEOUT, |_| load.read() > read + 500);
         report(&format!("coordinator {coordinator} was killed, {next} took over"));
         cluster.restart(coordinator);
         cluster.wait_formed(FORM_TIMEOUT);
         cluster.wait_in_sync("__consumer_offsets", FORM_TIMEOUT);
     }
-    // Longer than it takes a member to notice that it was lost.
+    // Wait longer than a member takes to notice that it was removed from the group.
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(load.rebalances(), before, "no member was lost, nothing rebalanced");
     let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
@@ -153,11 +156,11 @@ fn coordinator(connection: &mut Connection, group: &str) -> i32 {
     if coordinator.error_code == 0 { coordinator.node_id.0 } else { -1 }
 }
 
-/// A consumer without heartbeats learns that its coordinator is another one by asking the former for offsets.
-/// librdkafka would stand still then for good, were it told of a request-level NOT_COORDINATOR alone (its
-/// issue 5586).
+/// A consumer that sends no heartbeats learns that its coordinator has moved only by requesting offsets from
+/// the former coordinator. If the response carried only a request-level NOT_COORDINATOR, librdkafka would
+/// hang forever (librdkafka issue 5586).
 #[test]
-fn a_consumer_asks_its_former_coordinator() {
+fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
     if !Toolchain::Python.ready() {
         return;
     }
@@ -179,9 +182,9 @@ fn a_consumer_asks_its_former_coordinator() {
     run("former_coordinator", &mut command);
 }
 
-/// A producer is connected to one node only, which leads all that it writes to. When that node is cut off
-/// from the others, or hears them no more, it still answers Metadata, with what it knew: the producer must
-/// get to know the others all the same.
+/// A producer is connected to only one node, which leads all partitions that it writes to. When that node is
+/// isolated, or stops receiving from its peers, it still responds to Metadata with stale data. The producer
+/// must discover the other nodes anyway.
 #[test]
 fn a_producer_leaves_a_leader_that_is_cut_off() {
     let _machine = lock::alone();
@@ -195,7 +198,7 @@ fn a_producer_leaves_a_leader_that_is_cut_off() {
         load.wait_progress("before the cut", 100, PROGRESS_TIMEOUT);
         let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
         for id in others.clone() {
-            // Which ends the connections that its clients may have had to it.
+            // The restart closes any connections that the clients had to this node.
             cluster.kill(id);
             cluster.restart(id);
             cluster.wait_in_sync(topic, FORM_TIMEOUT);

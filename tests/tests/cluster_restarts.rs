@@ -1,8 +1,8 @@
-//! Restarts and disasters of a cluster under load, all in one history: rolling restart by SIGTERM, kills of
-//! the leader, kill -9 of all three, a disk replaced, a disk full, a flipped byte. Nothing acknowledged is
-//! lost, nothing is mended by hand.
+//! Restarts and failures of a cluster under load, each checked against the load's history: a rolling restart
+//! by SIGTERM, leader kills, kill -9 of all three nodes, a replaced disk, a full disk and a flipped byte. No
+//! acknowledged record may be lost, and no manual repair may be needed.
 //!
-//! `CHRONIK_LEADER_KILLS=20` measures the time without a success over that many kills of a leader.
+//! `CHRONIK_LEADER_KILLS=20` measures the acknowledgement gap over that many leader kills.
 
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::history::Outcome;
@@ -15,13 +15,13 @@ use std::time::Duration;
 
 const TOPIC: &str = "restarts";
 const PARTITIONS: i32 = 6;
-/// Records are acknowledged again within this whatever was done to one node.
+/// Time within which records must be acknowledged again after any fault of one node.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
-/// The same after all three were killed at once.
+/// Time within which records must be acknowledged again after all three nodes were killed at once.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
-/// The time in which a kill's cost is looked for.
+/// Time after a kill in which the longest acknowledgement gap is searched for.
 const GAP_WINDOW: Duration = Duration::from_secs(8);
-/// Records that are progress: more than those that were on their way.
+/// Number of acknowledged records that counts as progress. It exceeds the number that can be in flight.
 const PROGRESS_RECORDS: u64 = 50;
 
 fn start(name: &str, options: Options) -> (Cluster, Load) {
@@ -50,8 +50,8 @@ fn milliseconds(times: &mut [Duration]) -> String {
     format!("median {} ms of {}", median.as_millis(), listed.join(", "))
 }
 
-/// Each node in turn by SIGTERM, and started again, with producers, readers and a group at work: no client is
-/// given an error.
+/// Stops each node with SIGTERM and restarts it while producers, readers and a consumer group are running. No
+/// client may get an error.
 #[test]
 fn a_rolling_restart_gives_no_client_an_error() {
     let _machine = lock::alone();
@@ -70,14 +70,14 @@ fn a_rolling_restart_gives_no_client_an_error() {
     finished.assert_clean(500);
 }
 
-/// Latencies of the records that were sent in a time.
+/// Formats the latencies of the records sent between `from` and `until`.
 fn latencies(finished: &Report, from: Duration, until: Duration) -> String {
     let sends = finished.history.sends.iter().filter(|send| (from..until).contains(&send.invoked));
     let acknowledged = sends.filter(|send| matches!(send.outcome, Outcome::Acknowledged(_)));
     let mut times: Vec<Duration> = acknowledged.map(|send| send.completed - send.invoked).collect();
     times.sort_unstable();
     let at = |share: f64| {
-        // Truncation finds the index below.
+        // Truncation rounds the index down.
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
         let index = (times.len() as f64 * share) as usize;
         times.get(index).copied().unwrap_or_default()
@@ -92,8 +92,8 @@ fn latencies(finished: &Report, from: Duration, until: Duration) -> String {
     )
 }
 
-/// kill -9 of the leader again and again: what each costs is printed, and that it goes on is checked. The
-/// group, whose coordinator is among the killed, loses no commit.
+/// Repeatedly kills the leader with kill -9, checks that producing resumes, and prints each outage. The
+/// consumer group, whose coordinator is among the killed nodes, must lose no offset commit.
 #[test]
 fn produce_goes_on_when_the_leader_is_killed() {
     let _machine = lock::alone();
@@ -115,11 +115,12 @@ fn produce_goes_on_when_the_leader_is_killed() {
         .iter()
         .map(|at| longest_gap(&finished.history, &place, *at, *at + GAP_WINDOW).length)
         .collect();
-    report(&format!("without a success after a kill of the leader: {}", milliseconds(&mut gaps)));
+    report(&format!("acknowledgement gap after a leader kill: {}", milliseconds(&mut gaps)));
     finished.assert_clean(500);
 }
 
-/// kill -9 of all three at once, twice: they come back by themselves with all that was acknowledged.
+/// Kills all three nodes at once with kill -9, twice. They must recover by themselves with every acknowledged
+/// record.
 #[test]
 fn all_three_killed_at_once_come_back_with_everything() {
     let _machine = lock::alone();
@@ -138,8 +139,8 @@ fn all_three_killed_at_once_come_back_with_everything() {
     finish(&cluster, load).assert_clean(300);
 }
 
-/// A node whose disk was replaced rejoins under the same id and is filled; the cluster is healthy only then.
-/// With the other two killed one after the other, it serves what it was filled with.
+/// A node whose disk was replaced rejoins under the same id and receives all data again, and only then is the
+/// cluster healthy. When the other two nodes are then killed one after the other, it serves that data.
 #[test]
 fn a_wiped_node_rejoins_and_is_filled() {
     let _machine = lock::alone();
@@ -159,17 +160,17 @@ fn a_wiped_node_rejoins_and_is_filled() {
     finish(&cluster, load).assert_clean(500);
 }
 
-/// A node whose disk is full neither stops the others nor loses anything, and catches up alone when there is
-/// space.
+/// A node with a full disk does not block the other nodes, loses nothing, and catches up by itself when space
+/// is freed.
 #[test]
-fn a_full_disk_of_one_node_stops_no_other() {
+fn full_disk_of_one_node_does_not_stop_the_others() {
     let _machine = lock::alone();
     let Some(disk) = LoopDisk::mount(1024) else { return };
     let options = Options::default().shards(&[1, 1, 1]).data_dir(3, &disk.path().join("data"));
     let cluster = Cluster::start_with("full-disk-of-one", options);
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);
     let mut options = workload::Options::usual(&cluster.bootstrap(), TOPIC, PARTITIONS);
-    // Large records, so that what the full node has made ahead is used up soon.
+    // Use large records, so that the full node soon exhausts its preallocated space.
     (options.value_bytes, options.records_per_second) = (20_000, 150);
     let mut cluster = cluster;
     let load = Load::start(&options);
@@ -183,8 +184,8 @@ fn a_full_disk_of_one_node_stops_no_other() {
     finish(&cluster, load).assert_clean(1000);
 }
 
-/// A flipped byte in the log of a stopped node: the node says so, serves nothing of it, and has itself
-/// repaired by its peers.
+/// Flips a byte in the WAL of a stopped node. The node must report the corruption, serve none of the corrupt
+/// data, and be repaired from its peers.
 #[test]
 fn a_flipped_byte_is_repaired_from_the_peers() {
     let _machine = lock::alone();
@@ -207,7 +208,7 @@ fn a_flipped_byte_is_repaired_from_the_peers() {
     finish(&cluster, load).assert_clean(500);
 }
 
-/// Flips one byte in the midst of what was written of each write-ahead log of a node.
+/// Flips one byte in the middle of the written data in each of a node's WALs.
 fn damage_newest(data: &Path) -> Vec<PathBuf> {
     let mut damaged = Vec::new();
     for shard in std::fs::read_dir(data.join("wal")).expect("the write-ahead logs") {
@@ -218,7 +219,7 @@ fn damage_newest(data: &Path) -> Vec<PathBuf> {
         for segment in std::fs::read_dir(shard).expect("segments") {
             let path = segment.expect("a readable entry").path();
             let mut bytes = std::fs::read(&path).expect("a segment can be read");
-            // Records of the load end in dots: such a run is in the midst of a batch.
+            // The load's records end in dots, so a run of dots is inside a batch.
             let Some(at) = bytes.windows(64).position(|window| window == [b'.'; 64]) else { continue };
             bytes[at + 8] ^= 1;
             std::fs::write(&path, bytes).expect("a segment can be written");

@@ -1,7 +1,8 @@
-//! Every decoder over mutated good inputs, for a bounded time in each run of the suite. The same bodies as
-//! under libFuzzer (`tests/fuzz`): `cargo +nightly fuzz run <target>` there, if you have more time.
+//! Runs every decoder on mutations of valid inputs, for a bounded time in each run of the suite. The bodies
+//! are the ones that libFuzzer runs. For longer fuzzing, run `cargo +nightly fuzz run <target>` in
+//! `tests/fuzz`.
 //!
-//! `CHRONIK_FUZZ_MS` sets the milliseconds for each target, `CHRONIK_SEED` the seed.
+//! `CHRONIK_FUZZ_MS` sets the milliseconds per target, and `CHRONIK_SEED` sets the seed.
 
 use std::panic::catch_unwind;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use chronik_tests::number;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
-/// Longer inputs are not made: the decoders see what they need in far less.
+/// Maximum input length. Much shorter inputs already exercise the decoders.
 const INPUT_BYTES_MAX: usize = 128 << 10;
 
 /// A few random changes of the kinds that break decoders.

@@ -1,5 +1,5 @@
-//! The manual is true: its tables are those of the code, its links lead somewhere, its commands are ones that
-//! the programs take, and what comments cite of it is there. `UPDATE_DOCS=1` writes the tables.
+//! Checks the manual: its generated tables match the code, its links resolve, the programs accept its
+//! commands, and the sections that comments cite exist. `UPDATE_DOCS=1` rewrites the tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +15,7 @@ use chronik_net::codec::SUPPORTED;
 use chronik_tests::documents::{Page, files_below, pages, tables, words};
 use chronik_tests::paths;
 
-/// Rules of `core/docs/safety.md`.
+/// Number of rules in `core/docs/safety.md`.
 const RULES: usize = 34;
 
 fn sources() -> Vec<(PathBuf, String)> {
@@ -25,7 +25,7 @@ fn sources() -> Vec<(PathBuf, String)> {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn every_link_resolves() {
     let mut dead = Vec::new();
     for page in pages() {
         let directory =
@@ -52,7 +52,7 @@ fn every_link_leads_somewhere() {
             }
         }
     }
-    assert!(dead.is_empty(), "links that lead nowhere:\n{}", dead.join("\n"));
+    assert!(dead.is_empty(), "broken links:\n{}", dead.join("\n"));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn every_safety_rule_names_tests_that_exist() {
     let sources: String = sources().into_iter().map(|(_, text)| text).collect();
     for number in 1..=RULES {
         let rule = rules.next().unwrap_or_else(|| panic!("there is a rule {number}"));
-        assert!(rule.starts_with(&format!("{number}: ")), "rule {number} comes in its place");
+        assert!(rule.starts_with(&format!("{number}: ")), "rule {number} is in sequence");
         let (_, tests) =
             rule.split_once("\nTests: ").unwrap_or_else(|| panic!("rule {number} names its tests"));
         for name in tests.split('`').skip(1).step_by(2) {
@@ -94,13 +94,13 @@ fn every_toml_block_is_a_node_file() {
     }
 }
 
-/// The cells of a row that are code, without their ticks.
+/// Returns the code spans of a table cell, without their backticks.
 fn codes(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
 #[test]
-fn the_settings_are_those_of_the_code() {
+fn documented_settings_match_the_code() {
     let page = Page::at("core/docs/configuration.md");
     let mut shown: BTreeSet<[String; 3]> = BTreeSet::new();
     for row in page.rows_after("## Settings of a node") {
@@ -117,11 +117,11 @@ fn the_settings_are_those_of_the_code() {
     assert_eq!(shown, known, "the table of settings and the lists in config/cli.rs");
 }
 
-/// Variables that one program of the tests hands to another.
+/// Environment variables that test programs only pass to each other.
 const HANDED_ON: [&str; 3] = ["CHRONIK_NODE_MODULES", "CHRONIK_STRESS", "CHRONIK_TEST_REPLICAS"];
 
 #[test]
-fn the_variables_of_the_tests_are_those_of_the_code() {
+fn documented_test_variables_match_the_code() {
     let shown: BTreeSet<String> = Page::at("tests/README.md")
         .rows_after("| variable |")
         .iter()
@@ -148,7 +148,7 @@ fn the_variables_of_the_tests_are_those_of_the_code() {
 }
 
 #[test]
-fn the_tables_are_those_of_the_code() {
+fn generated_tables_match_the_code() {
     let mut configuration = Page::at("core/docs/configuration.md");
     configuration.holds("topics", &tables::topics());
     configuration.holds("groups", &tables::groups());
@@ -162,10 +162,10 @@ fn the_tables_are_those_of_the_code() {
     let named = |name: &str| missing.iter().any(|row| row[1].split(", ").any(|api| api == name));
     let built: Vec<&str> =
         SUPPORTED.iter().map(|range| range.api.name()).filter(|name| named(name)).collect();
-    assert!(built.is_empty(), "the page calls them missing: {built:?}");
+    assert!(built.is_empty(), "the page lists supported APIs as missing: {built:?}");
 }
 
-/// Programs that the manual may show without a test that parses their arguments: those of others.
+/// Third-party programs, which the manual may show without a test that parses their arguments.
 const OF_OTHERS: [&str; 15] = [
     "apt",
     "chromium",
@@ -184,14 +184,14 @@ const OF_OTHERS: [&str; 15] = [
     "git",
 ];
 
-/// Kafka's own scripts that are tried, as `works-with.md` lists them.
+/// Returns the Kafka scripts that `works-with.md` lists as tested.
 fn kafka_scripts() -> Vec<String> {
     let page = Page::at("core/docs/works-with.md");
     codes(&page.text.replace('\n', " ")).into_iter().filter(|code| code.ends_with(".sh")).collect()
 }
 
 #[test]
-fn every_shell_command_is_one_that_its_program_takes() {
+fn every_shell_command_is_accepted_by_its_program() {
     let scripts = kafka_scripts();
     for page in pages() {
         for block in page.blocks("sh") {
@@ -212,14 +212,14 @@ fn every_shell_command_is_one_that_its_program_takes() {
     }
 }
 
-/// What is wrong with a command.
+/// Returns the problem with a command, if there is one.
 fn problem(words: &[String], scripts: &[String]) -> Option<String> {
     let is_setting = |word: &&String| {
         word.split_once('=')
             .is_some_and(|(name, _)| name.bytes().all(|b| b.is_ascii_alphabetic() || b == b'_'))
     };
     let words: Vec<&str> = words.iter().skip_while(is_setting).map(String::as_str).collect();
-    // What stands behind these is for the shell.
+    // Words after a redirection are for the shell.
     let end = words.iter().position(|word| matches!(*word, ">" | "<" | ">>" | "2>"));
     let words = &words[..end.unwrap_or(words.len())];
     let (program, arguments) = words.split_first()?;
@@ -227,7 +227,7 @@ fn problem(words: &[String], scripts: &[String]) -> Option<String> {
         "chronik-server" | "target/release/chronik-server" => {
             Cli::read(words.iter().map(Into::into)).err().map(|error| error.to_string())
         }
-        // Its own tests parse what the manual shows of it.
+        // chronik-bench's own tests parse its commands in the manual.
         "chronik-bench" => None,
         "cargo" => cargo_problem(arguments),
         program if program.contains('/') => {
@@ -238,7 +238,7 @@ fn problem(words: &[String], scripts: &[String]) -> Option<String> {
     }
 }
 
-/// Names of packages, programs and suites that do not exist.
+/// Reports a package, binary or test suite that a cargo command names but that does not exist.
 fn cargo_problem(arguments: &[&str]) -> Option<String> {
     let own = arguments.split(|argument| *argument == "--").next()?;
     let (repository, mut manifests) = (paths::repository(), Vec::new());
@@ -263,14 +263,14 @@ fn cargo_problem(arguments: &[&str]) -> Option<String> {
     })
 }
 
-/// The comments of a source file as running text: a citation may go on in the next line.
+/// Joins the comments of a source file into one text, because a citation may continue on the next line.
 fn comments(source: &str) -> String {
     let texts = source.lines().filter_map(|line| line.trim_start().strip_prefix("//"));
     texts.map(|text| text.trim_start_matches(['/', '!']).trim()).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn what_comments_cite_of_the_manual_is_there() {
+fn manual_sections_cited_in_comments_exist() {
     let anchors = Page::at("core/docs/design.md").anchors();
     for (path, source) in sources().iter().filter(|(path, _)| !path.ends_with("tests/tests/documents.rs")) {
         let (path, text) = (path.display(), comments(source));
@@ -286,7 +286,7 @@ fn what_comments_cite_of_the_manual_is_there() {
         }
         for cited in text.split("core/docs/design.md, ").skip(1) {
             let name = cited.split([')', ';', ':', '.', ',']).next().unwrap_or_default().to_lowercase();
-            // "decisions 1 and 2" begins with the first of them.
+            // For "decisions 1 and 2", check the first one.
             let wanted = name
                 .replace("decisions", "decision")
                 .split(" and ")

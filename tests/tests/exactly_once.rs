@@ -1,6 +1,6 @@
-//! Kafka Streams with `exactly_once_v2` counts numbers while the brokers and the application's instances are killed in
-//! turn: each number is counted once, by either group protocol.
-//! What is checked is in `tests/clients/java/ExactlyOnce.java`.
+//! Kafka Streams with `exactly_once_v2` counts numbers while the brokers and the application's instances are
+//! killed one after another. Each number must be counted exactly once, with either group protocol. The checks
+//! are in `tests/clients/java/ExactlyOnce.java`.
 
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::process::Process;
@@ -13,11 +13,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const PROTOCOLS: [&str; 2] = ["classic", "streams"];
-/// Rounds in which each broker is killed, and then one of the two instances.
+/// Number of rounds. Each round kills every broker and then one of the two instances.
 const ROUNDS: usize = 2;
-/// Between two kills: long enough for some commits.
+/// Time between two kills, long enough for a few commits.
 const STAY: Duration = Duration::from_secs(3);
-/// A JVM starts and a group forms on two busy cores.
+/// Time for a JVM to start and a group to form on two busy cores.
 const FIRST_STAY: Duration = Duration::from_secs(8);
 
 fn program(cluster: &Cluster, scenario: &str) -> Command {
@@ -46,7 +46,7 @@ fn streams_count_each_record_once_while_all_are_killed() {
         create_replicated(&mut cluster.connect(1), topic, 4, &[]);
         cluster.wait_in_sync(topic, FORM_TIMEOUT);
     }
-    // An idempotent producer feeds it all the time, no faster than both applications count.
+    // An idempotent producer supplies input continuously, no faster than both applications can count.
     let mut command = program(&cluster, "chaos");
     command.args(["numbers", "15"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut feeder = Process::spawn("feeder", &mut command).expect("the producer starts");
@@ -73,7 +73,7 @@ fn streams_count_each_record_once_while_all_are_killed() {
     let input = feeder.child().stdin.as_mut().expect("standard input is a pipe");
     input.write_all(b"stop\n").expect("the producer can be told to stop");
     let status = feeder.wait(Duration::from_secs(60)).expect("the producer stops when told to");
-    assert!(status.success(), "the producer left with {status}");
+    assert!(status.success(), "the producer exited with {status}");
     let sent = sent.join().expect("the reader ends").expect("the producer says how many it sent");
     assert!(sent > 10_000, "only {sent} numbers were sent: this tested nothing");
     for protocol in PROTOCOLS {

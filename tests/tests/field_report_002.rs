@@ -1,9 +1,9 @@
-//! Field report 002: after a restart the Raft metadata of existing topics was never set up again; proposals
-//! were made before an election and failed.
+//! Field report 002: after a restart, the Raft metadata of existing topics was never set up again, and
+//! proposals were made before an election and failed.
 //!
-//! A restart with topics in place works with nothing done by hand. Three nodes: 50 records to node 1, read
-//! back; SIGKILL node 1; 50 more to node 2 with acks=all succeed; all 100 are read; node 1 returns and
-//! catches up. Nothing is lost.
+//! A restart with existing topics must work without manual steps. On three nodes, the test produces 50
+//! records through node 1 and reads them back, kills node 1 with SIGKILL, produces 50 more through node 2
+//! with acks=all, and reads all 100. Node 1 then returns and catches up. No record may be lost.
 
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::program::{java, python, run};
@@ -20,7 +20,7 @@ fn restart_with_topics_and_a_killed_leader() {
     restart_with_topics(&mut cluster);
 }
 
-/// By kafka-python, as the report has it: each client knows only the node that the report names.
+/// Uses kafka-python, as in the report. Each client bootstraps only from the node that the report names.
 fn killed_leader(cluster: &mut Cluster) {
     if !Toolchain::Python.ready() {
         return;
@@ -38,14 +38,15 @@ fn killed_leader(cluster: &mut Cluster) {
     cluster.restart(1);
     cluster.wait_formed(FORM_TIMEOUT);
     cluster.wait_in_sync(topic, FORM_TIMEOUT);
-    // What node 1 caught up with is whole: with another node gone it is one of the two that must agree.
+    // Check that node 1 caught up completely: with another node down, it is one of the two that form the
+    // majority.
     cluster.kill(3);
     client(cluster, 1, 100, 100);
     cluster.restart(3);
     cluster.wait_formed(FORM_TIMEOUT);
 }
 
-/// All nodes stopped, all nodes started: every topic is served again by itself, and takes records.
+/// Stops and restarts all nodes. Every topic must be served again and accept records without manual steps.
 fn restart_with_topics(cluster: &mut Cluster) {
     for n in 0..5 {
         let topic = format!("kept-{n}");
@@ -67,7 +68,7 @@ fn restart_with_topics(cluster: &mut Cluster) {
             for partition in 0..3 {
                 let (mut connection, _) = cluster.produce(&topic, partition, &["after"]);
                 let read = read_all(&mut connection, &topic, partition).expect("readable").len();
-                assert_eq!(read, if clean { 2 } else { 3 }, "{topic}-{partition} has all of it");
+                assert_eq!(read, if clean { 2 } else { 3 }, "{topic}-{partition} has all records");
             }
         }
     }

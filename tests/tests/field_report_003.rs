@@ -1,10 +1,10 @@
-//! Field report 003: a call that meant "a leader exists" was used as "I am the leader": all three nodes ran
-//! elections and proposed; the log filled with "Cannot propose".
+//! Field report 003: a call that meant "a leader exists" was used as "I am the leader". All three nodes ran
+//! elections and made proposals, and the server log filled with "Cannot propose".
 //!
-//! Only the leader proposes. The first leader of a new partition is its preferred
-//! replica. For 15 seconds (`CHRONIK_SOAK_SECONDS`) three nodes have topics made and records produced all the
-//! time: no failed proposal in any log, and no election either, for nothing happens that calls for one. Where
-//! the machine itself stands still for a while something does: seconds with that do not count.
+//! Only the leader may propose, and the first leader of a new partition is its preferred replica. For 15
+//! seconds (`CHRONIK_SOAK_SECONDS`), the test continuously creates topics and produces records on three
+//! nodes. No server log may show a failed proposal, and no election may happen, since nothing calls for one.
+//! A machine stall can cause an election, so seconds with a stall do not count.
 
 use chronik_tests::cluster::Cluster;
 use chronik_tests::stalls::Stalls;
@@ -17,12 +17,11 @@ use std::time::Duration;
 const TOPIC: &str = "soak";
 const PARTITIONS: i32 = 6;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Between two topics that are made.
+/// Interval between topic creations.
 const TOPIC_INTERVAL: Duration = Duration::from_secs(1);
-/// A core that stands still for so long may cost an election: half of the shortest time after which one is
-/// held (300 ms).
+/// Length of a core stall that may cause an election: half of the minimum election timeout (300 ms).
 const STALL: Duration = Duration::from_millis(150);
-/// The soak goes on for so many times its length in search of calm seconds.
+/// Maximum duration of the soak, as a multiple of its nominal length, while it waits for stall-free seconds.
 const LENGTHS_MAX: u64 = 4;
 
 #[test]
@@ -41,37 +40,37 @@ fn only_the_leader_proposes() {
     for id in cluster.ids() {
         let log = cluster.log(id).to_lowercase();
         for text in ["cannot propose", "proposal dropped", "failed proposal", "not the leader"] {
-            assert!(!log.contains(text), "node {id} proposes what is not its own to propose: {text}\n{log}");
+            assert!(!log.contains(text), "node {id} proposed without being the leader: {text}\n{log}");
         }
     }
     report(&format!("{made} topics and {findings:?} in {seconds} s"));
 }
 
-/// Makes topics until `seconds` calm intervals have passed, in none of which an election may be held. How
-/// many were made.
+/// Creates topics until `seconds` stall-free intervals have passed, and asserts that none of them had an
+/// election. Returns the number of topics created.
 fn soak(cluster: &Cluster, seconds: u64) -> u64 {
     let stalls = Stalls::watch();
     let (mut made, mut calm) = (0, 0);
     let mut before = epochs(cluster);
-    // An election may also come right after the machine went on.
+    // An election may also happen just after a stall has ended.
     let mut stood_still = false;
     while calm < seconds {
-        assert!(made < seconds * LENGTHS_MAX, "the machine stands still all the time: {calm} calm seconds");
+        assert!(made < seconds * LENGTHS_MAX, "the machine stalls too often: only {calm} stall-free seconds");
         let id = 1 + i32::try_from(made % 3).expect("a small number");
         create_replicated(&mut cluster.connect(id), &format!("made-{made}"), 3, &[]);
         made += 1;
         std::thread::sleep(TOPIC_INTERVAL);
         let after = epochs(cluster);
         if before != after {
-            // A core that still stands still is known when it goes on.
+            // A stall is recorded only when it ends, so wait for any current one.
             std::thread::sleep(TOPIC_INTERVAL);
         }
         let worst = stalls.take_worst();
         if worst < STALL && !stood_still {
-            assert_eq!(before, after, "nobody had a reason to hold an election");
+            assert_eq!(before, after, "an election happened without a stall");
             calm += 1;
         } else {
-            report(&format!("the machine stood still for {worst:?}"));
+            report(&format!("the machine stalled for {worst:?}"));
         }
         stood_still = worst >= STALL;
         before = after;

@@ -1,11 +1,15 @@
 //! Field report 004: in cluster mode kafka-python saw 0 brokers, Metadata requests never reached their
-//! handler, AdminClient's CreateTopics (v0 to v7) failed, and the benchmark's creation of topics timed out
-//! after 60 s.
+//! handler, AdminClient's CreateTopics (v0 to v7) failed, and the benchmark's topic creation timed out after
+//! 60 s.
 //!
-//! kafka-python and the Java AdminClient see all brokers and create topics against any node; CreateTopics v0
-//! to v7; 10 topics, 3,000 from 100 threads, throttled to 10 threads, and one batched request: all succeed,
-//! all are listed. With debug logging each accepted connection and the API key, version and client id of each
-//! request are shown; without it none.
+//! The tests check that:
+//!
+//! - kafka-python and the Java AdminClient see all brokers and can create topics through any node.
+//! - CreateTopics v0 to v7 works.
+//! - Topic creation succeeds and all topics are listed, for 10 topics, for 3,000 from 100 threads, when
+//!   throttled to 10 threads, and in one batched request.
+//! - Debug logging shows each accepted connection and the API key, version and client id of each request.
+//!   None of this is logged by default.
 
 use chronik_net::codec::ApiKey;
 use chronik_tests::cluster::{Cluster, Options};
@@ -42,8 +46,8 @@ fn standard_clients_see_all_brokers_and_create_topics() {
     }
 }
 
-/// The 3,000 topics from 100 threads, over the three nodes, by the small client: what Python costs is not in
-/// the figure.
+/// Creates the 3,000 topics from 100 threads across the three nodes. It uses the test client, so that the
+/// timing excludes Python's overhead.
 fn stress_on_one_connection_a_thread(cluster: &mut Cluster) {
     let topics: usize = number("CHRONIK_STRESS_TOPICS").unwrap_or(3000);
     for (threads, topics) in [(100, topics), (10, topics / 10)] {
@@ -77,7 +81,8 @@ fn stress_on_one_connection_a_thread(cluster: &mut Cluster) {
     }
 }
 
-/// CreateTopics as its first versions are on the wire, by hand: the codec of the tests begins with version 2.
+/// Sends every CreateTopics version. The oldest are encoded by hand, because the tests' codec starts at
+/// version 2.
 fn create_topics_of_all_versions(cluster: &Cluster) {
     for version in 0..=7_i16 {
         for id in cluster.ids() {
@@ -104,8 +109,9 @@ fn create_topics_new(connection: &mut Connection, version: i16, name: &str) -> i
     answer.topics[0].error_code
 }
 
-/// Header v1, then: topics [name, partitions, replicas, assignments [], configs []], timeout, from v1 on
-/// validate-only. The answer: correlation id, topics [name, code, from v1 on a message].
+/// Sends CreateTopics v0 or v1. The request is header v1, topics (name, partitions, replicas, empty
+/// assignments, empty configs), the timeout and, from v1, validate-only. The response is the correlation id
+/// and topics (name, error code and, from v1, a message).
 fn create_topics_old(connection: &mut Connection, version: i16, name: &str) -> i16 {
     let text = |text: &str| {
         let length = i16::try_from(text.len()).expect("a short name");

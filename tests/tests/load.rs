@@ -1,4 +1,5 @@
-//! Many connections, many topics: all are served, and what they cost is reported and bounded.
+//! Tests with many connections and many topics. All must be served, and their memory use is reported and
+//! bounded.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
@@ -11,9 +12,10 @@ use std::time::{Duration, Instant};
 
 const IDLE: usize = 1000;
 const BUSY: usize = 200;
-/// Memory that an idle connection may cost, in bytes.
+/// Maximum memory per idle connection, in bytes.
 const IDLE_BYTES_MAX: u64 = 64 << 10;
-/// Memory of a broker with all of them, in bytes. (Of a debug build; a release build needs less.)
+/// Maximum memory of a broker with all connections open, in bytes. This is for a debug build; a release build
+/// needs less.
 const TOTAL_BYTES_MAX: u64 = 512 << 20;
 
 #[test]
@@ -64,7 +66,8 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
     }
 }
 
-/// 3,000 topics from 100 connections, one request each; then listed, none failed, and kept over a kill.
+/// Creates 3,000 topics from 100 connections, with one request per topic. All must succeed, be listed, and
+/// survive a kill.
 #[test]
 fn three_thousand_topics_from_a_hundred_connections() {
     let _machine = lock::alone();

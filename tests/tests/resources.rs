@@ -1,4 +1,5 @@
-//! A node stays within its memory and its disk: idle, under load, and when all disks of a cluster are full.
+//! A node stays within its memory and disk limits when idle, under load, and when all disks of a cluster are
+//! full.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -47,7 +48,7 @@ fn thirty_two_idle_shards_are_small_also_after_restarts() {
         let (disk, memory) = (used_mib(&broker.data_dir()), broker.process().resident_bytes() >> 20);
         let own_memory = status_kib(broker.process().id(), "RssAnon") >> 10;
         report(&format!("{disk} MiB of disk, {memory} MiB resident, {own_memory} MiB without the program"));
-        // The program of a debug build is several times as large as the release.
+        // Exclude the binary, which is several times larger in a debug build than in a release build.
         assert!(own_memory <= 80, "{own_memory} MiB");
         broker.stop_cleanly();
         broker.restart();
@@ -105,7 +106,7 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     eventually("there are records", TIMEOUT, || end_of("high_watermark") > 600);
     let (mut stalled, mut peak) = (Vec::new(), 0);
     for number in 0..200 {
-        // Every other one reads from memory, the rest from partition files.
+        // Every second consumer reads from memory, and the rest from partition files.
         let offset = if number % 2 == 0 { end_of("high_watermark") - 300 } else { 0 };
         stalled.push(stalled_consumer(&address, offset));
         peak = peak.max(own_mib(&server));
@@ -142,7 +143,8 @@ fn a_start_after_a_crash_keeps_within_the_memory_budget() {
         Options::default().shards(2).argument("--memory").argument("128MiB"),
     );
     command(&broker, "topic create wide --partitions 100");
-    // Too small for direct writes, so the WAL has all 160 MiB, and no partition has much of it.
+    // These batches are too small for direct writes, so all 160 MiB are in the WAL, spread thinly over the
+    // partitions.
     let (mut connection, value) = (broker.connect(), batch(&[vec![7; 32 << 10]]));
     for _ in 0..50 {
         let sent: Vec<_> = (0..100)
@@ -166,7 +168,7 @@ fn hard_open_files_limit() -> u64 {
 }
 
 #[test]
-fn preallocation_leaves_the_disk_to_records() {
+fn preallocation_does_not_waste_disk_space() {
     let _machine = lock::alone();
     let Some(disk) = LoopDisk::mount(1_024) else { return };
     let broker =
@@ -181,7 +183,7 @@ fn preallocation_leaves_the_disk_to_records() {
     assert!(used <= 2 * 160, "160 MiB of records take {used} MiB");
 }
 
-/// Node 1 has the smallest disk and falls behind, node 3 has space to the end.
+/// Node 1 has the smallest disk and falls behind. Node 3 never runs out of space.
 #[test]
 fn deleting_part_of_the_records_frees_every_full_disk() {
     let _machine = lock::alone();
@@ -214,7 +216,7 @@ fn deleting_part_of_the_records_frees_every_full_disk() {
     assert!(of_node(&cluster, 3, "chronik_limit_hits_total{limit=\"disk_space\"") > 0.0);
     assert!(cluster.log(1).contains("free disk space has reached disk_reserve"), "{}", cluster.log(1));
 
-    // Below the end of node 1, which therefore gets no snapshot.
+    // Delete up to an offset below node 1's log end, so that node 1 gets no snapshot.
     let partition = DeleteRecordsPartition::default().with_offset(ends[0] - 10);
     let topic =
         DeleteRecordsTopic::default().with_name(TopicName("full".into())).with_partitions(vec![partition]);
@@ -225,7 +227,7 @@ fn deleting_part_of_the_records_frees_every_full_disk() {
     cluster.wait("node 1 catches up", FORM_TIMEOUT, |cluster| {
         of_node(cluster, 1, "chronik_partition_log_end_offset{topic=\"full\"") as i64 > ends[0] + 200
     });
-    eventually("produce goes on", FORM_TIMEOUT, || {
+    eventually("produce resumes", FORM_TIMEOUT, || {
         connection.produce("full", 0, value.clone()).expect("a response").error == ErrorCode::None
     });
 }

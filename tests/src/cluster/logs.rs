@@ -1,13 +1,13 @@
-//! What must never be in a node's log, whatever is done to the cluster.
+//! Checks for lines that must never appear in a server log, whatever faults the cluster suffers.
 //!
-//! A panic and "Cannot propose" (field report 003) are never expected. A line of level ERROR is a defect too:
-//! losing peers, leaderships and clients is everyday business and is logged at WARN at most. A test that
-//! provokes a real error (a damaged file) says so with [`super::Cluster::expect_in_log`].
+//! A panic and "Cannot propose" (field report 003) are never expected. An ERROR line is also a defect,
+//! because losing peers, leaderships and clients is routine and is logged at WARN or below. A test that
+//! provokes a real error, such as a corrupt file, declares it with [`super::Cluster::expect_in_log`].
 
-/// Never, and no test may expect them.
+/// Text that is always forbidden. No test can declare it as expected.
 const FORBIDDEN: [&str; 4] = ["panicked at", "Cannot propose", "cannot propose", "stack backtrace"];
 
-/// The first line that must not be there. `expected` are parts of lines that the test has provoked.
+/// Returns the first forbidden line. `expected` holds substrings of the errors that the test provoked.
 #[must_use]
 pub fn first_bad_line<'a>(log: &'a str, expected: &[String]) -> Option<&'a str> {
     log.lines().find(|line| {

@@ -1,10 +1,10 @@
-//! A real cluster: several `chronik-server` processes on loopback, each with a node file, a data directory
-//! and a log of its own, killed, paused, stopped, wiped, cut off and started again by node id.
+//! A real cluster of `chronik-server` processes on loopback, each with its own node file, data directory and
+//! server log. Nodes can be killed, paused, stopped, wiped, isolated and restarted by node id.
 //!
-//! Owned by one test. Dropping a [`Cluster`] ends all its processes; unless the test fails anyway, it fails
-//! when a log holds what must never be there (see [`logs`]). Node ids count from 1. With [`Options::cuts`]
-//! all traffic between nodes passes [`crate::proxy`], which can hold it up; without, nodes dial one another,
-//! as in the field.
+//! A cluster is owned by one test. Dropping a [`Cluster`] kills all its processes. Unless the test is already
+//! failing, the drop fails it if a server log contains a forbidden line (see [`logs`]). Node ids start at 1.
+//! With [`Options::cuts`], all traffic between nodes goes through [`crate::proxy`], which can block it.
+//! Otherwise the nodes connect directly, as in production.
 
 pub mod logs;
 mod node;
@@ -26,28 +26,28 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use view::{Health, View};
 
-/// Forming takes an election; the rest is a debug build on a machine where all tests run at once.
+/// Time limit for the cluster to form. That takes one election; the rest is margin for a debug build on a
+/// machine that runs all tests at once.
 pub const FORM_TIMEOUT: Duration = Duration::from_secs(40);
-/// A stop by SIGTERM hands leaderships over first.
+/// Time limit for a stop by SIGTERM, which includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
-/// How often the nodes are asked while something is awaited. Not more often: the answers cost the nodes
-/// something too.
+/// Interval between polls of the nodes during a wait. Polling more often would add load to the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
-/// How a cluster is to be started.
+/// Options for starting a cluster.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Number of shards, node by node. Nodes may differ, and do so by default.
+    /// Number of shards of each node. The numbers may differ, and by default they do.
     pub shards: Vec<u16>,
-    /// Broker configs by Kafka's own names.
+    /// Broker configs, under their Kafka names.
     pub kafka: Vec<(String, String)>,
-    /// What the nodes run on, node by node; those beyond it on what they choose.
+    /// The runtime of each node. Nodes beyond the end of the list choose their own.
     pub runtimes: Vec<Runtime>,
-    /// Further lines at the head of each node file.
+    /// Additional lines at the top of each node file.
     pub settings: Vec<String>,
     /// Whether traffic between nodes can be cut.
     pub cuts: bool,
-    /// Data directories that are not the usual ones, by node.
+    /// Non-default data directories, by node id.
     pub data_dirs: BTreeMap<i32, PathBuf>,
     /// Racks by node.
     pub racks: BTreeMap<i32, String>,
@@ -55,7 +55,8 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        // Kafka waits three seconds for more members of a new group; tests know when theirs are there.
+        // Kafka waits three seconds for more members of a new consumer group. Tests do not need that delay,
+        // because they know when their members have joined.
         let quick = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
         Self {
             shards: vec![2, 1, 2],
@@ -70,47 +71,47 @@ impl Default for Options {
 }
 
 impl Options {
-    /// With groups that change within a second.
+    /// Shortens the group intervals so that rebalances finish within a second.
     #[must_use]
     pub fn quick_groups(self) -> Self {
         crate::groups::QUICK.iter().fold(self, |options, (name, value)| options.kafka(name, value))
     }
 
-    /// With leaders that stay where elections put them, for a test that sends its own requests to one.
+    /// Disables leader balancing, for a test that sends its own requests to a leader.
     #[must_use]
     pub fn fixed_leaders(self) -> Self {
         self.kafka("auto.leader.rebalance.enable", "false")
     }
 
-    /// With a proxy between the nodes.
+    /// Routes traffic between nodes through proxies, so that it can be cut.
     #[must_use]
     pub fn cuts(mut self) -> Self {
         self.cuts = true;
         self
     }
 
-    /// With each node on another runtime.
+    /// Runs each node on a different runtime.
     #[must_use]
     pub fn every_runtime(mut self) -> Self {
         self.runtimes = Runtime::ALL.to_vec();
         self
     }
 
-    /// With the broker config `name` set on all nodes.
+    /// Sets the broker config `name` on all nodes.
     #[must_use]
     pub fn kafka(mut self, name: &str, value: &str) -> Self {
         self.kafka.push((name.to_string(), value.to_string()));
         self
     }
 
-    /// With the data of `node` in `directory`.
+    /// Sets the data directory of `node`.
     #[must_use]
     pub fn data_dir(mut self, node: i32, directory: &Path) -> Self {
         self.data_dirs.insert(node, directory.to_path_buf());
         self
     }
 
-    /// With these numbers of shards.
+    /// Sets the number of shards of each node.
     #[must_use]
     pub fn shards(mut self, counts: &[u16]) -> Self {
         self.shards = counts.to_vec();
@@ -125,18 +126,18 @@ pub struct Cluster {
     proxies: BTreeMap<i32, Proxy>,
     cuts: Arc<Cuts>,
     directory: TempDir,
-    /// What the scan of the logs lets pass; see [`logs`].
+    /// Error texts that the server log check accepts; see [`logs`].
     expected: Vec<String>,
 }
 
 impl Cluster {
-    /// Starts three nodes with defaults and waits until they are one cluster.
+    /// Starts three nodes with default options and waits until the cluster has formed.
     #[must_use]
     pub fn start(name: &str) -> Self {
         Self::start_with(name, Options::default())
     }
 
-    /// Starts one node for each number of shards and waits until they are one cluster.
+    /// Starts one node per entry of `options.shards` and waits until the cluster has formed.
     #[must_use]
     pub fn start_with(name: &str, options: Options) -> Self {
         let mut cluster = Self::prepare(name, options);
@@ -165,7 +166,7 @@ impl Cluster {
         Self { nodes, proxies, cuts, directory, expected: Vec::new() }
     }
 
-    /// Starts all nodes and waits until each names all of them.
+    /// Starts all nodes and waits until each lists all of them as brokers.
     pub fn start_all(&mut self) {
         for id in self.ids() {
             self.spawn(id);
@@ -173,7 +174,8 @@ impl Cluster {
         self.wait_formed(FORM_TIMEOUT);
     }
 
-    /// Gives all nodes new ports in all node files, from their next start on. Not for a cluster with cuts.
+    /// Assigns new ports to all nodes in all node files, effective at the next start. Does not work with
+    /// proxies.
     pub fn move_all(&mut self) {
         let addresses: BTreeMap<_, _> =
             self.nodes.keys().map(|id| (*id, NodeAddresses::choose(false))).collect();
@@ -213,12 +215,12 @@ impl Cluster {
         self.spawn_version(id, &server_binary());
     }
 
-    /// The same with this program.
+    /// Like `spawn`, but runs the binary `server`.
     pub fn spawn_version(&mut self, id: i32, server: &Path) {
         self.node_mut(id).spawn(server);
     }
 
-    /// Starts a node again and waits until it answers Metadata with brokers in it. Gives the time that took.
+    /// Restarts a node and waits until its Metadata response lists brokers. Returns the time taken.
     pub fn restart(&mut self, id: i32) -> Duration {
         let started = Instant::now();
         self.spawn(id);
@@ -226,37 +228,37 @@ impl Cluster {
         started.elapsed()
     }
 
-    /// With these lines at the end of a node's file from its next start on.
+    /// Sets extra lines at the end of a node file, effective at the next start.
     pub fn set_more(&mut self, id: i32, lines: &str) {
         self.node_mut(id).set_more(lines);
     }
 
-    /// kill -9.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, id: i32) {
         self.node_mut(id).kill();
     }
 
-    /// SIGSTOP: the process neither answers nor dies.
+    /// Pauses a node with SIGSTOP. The process stays alive but does not respond.
     pub fn pause(&mut self, id: i32) {
         self.node(id).signal(libc::SIGSTOP);
     }
 
-    /// SIGCONT.
+    /// Resumes a node with SIGCONT.
     pub fn resume(&mut self, id: i32) {
         self.node(id).signal(libc::SIGCONT);
     }
 
-    /// SIGTERM, which must end in success; how long that took.
+    /// Sends SIGTERM and asserts that the node exits successfully. Returns the time taken.
     pub fn stop(&mut self, id: i32) -> Duration {
         self.node_mut(id).stop(STOP_TIMEOUT)
     }
 
-    /// Deletes all that a stopped node has stored, as if its disk had been replaced.
+    /// Deletes all data of a stopped node, as if its disk had been replaced.
     pub fn wipe(&mut self, id: i32) {
         self.node(id).wipe();
     }
 
-    /// The traffic between nodes.
+    /// Returns the controls for the traffic between nodes.
     #[must_use]
     pub fn cuts(&self) -> &Cuts {
         assert!(!self.proxies.is_empty(), "this cluster was started without proxies");
@@ -269,7 +271,7 @@ impl Cluster {
         self.node(id).addresses().kafka_address()
     }
 
-    /// All addresses, as clients take them.
+    /// Returns the addresses of all nodes as a `bootstrap.servers` value.
     #[must_use]
     pub fn bootstrap(&self) -> String {
         let addresses: Vec<String> = self.ids().into_iter().map(|id| self.address(id)).collect();
@@ -282,13 +284,13 @@ impl Cluster {
         self.node(id).addresses().admin_address()
     }
 
-    /// Address of the port where a node listens for the others.
+    /// Address at which a node listens for peer connections.
     #[must_use]
     pub fn raft_address(&self, id: i32) -> String {
         self.node(id).addresses().raft_address()
     }
 
-    /// Where a node's data is.
+    /// Returns a node's data directory.
     #[must_use]
     pub fn data_dir(&self, id: i32) -> PathBuf {
         self.node(id).data_dir()
@@ -306,39 +308,39 @@ impl Cluster {
         self.node(id).process_id()
     }
 
-    /// What a node, asked alone, says of the cluster; none when it does not answer.
+    /// Returns one node's view of the cluster, or `None` if the node does not respond.
     #[must_use]
     pub fn view(&self, id: i32) -> Option<View> {
         View::of(&self.address(id)).ok()
     }
 
-    /// What a node's `/health` says; none when it does not answer.
+    /// Returns a node's `/health` response, or `None` if the node does not respond.
     #[must_use]
     pub fn health(&self, id: i32) -> Option<Health> {
         Health::of(&self.admin_address(id)).ok()
     }
 
-    /// Lets lines of the logs pass that hold this text and would fail the test otherwise.
+    /// Allows server log lines that contain `text` and would otherwise fail the test.
     pub fn expect_in_log(&mut self, text: &str) {
         self.expected.push(text.to_string());
     }
 
-    /// All that a node has logged so far.
+    /// Returns a node's whole server log.
     #[must_use]
     pub fn log(&self, id: i32) -> String {
         self.node(id).log()
     }
 
-    /// Fails if a log holds what must not be there.
+    /// Panics if a server log contains a forbidden line.
     pub fn check_logs(&self) {
         for node in self.nodes.values() {
             if let Some(line) = logs::first_bad_line(&node.log(), &self.expected) {
-                panic!("the log of node {} holds: {line}\n{}", node.id, node.log_tail(40));
+                panic!("the server log of node {} contains: {line}\n{}", node.id, node.log_tail(40));
             }
         }
     }
 
-    /// What each node says of itself and the end of its log, for the message of a failed test.
+    /// Returns each node's health, view and last server log lines, for a failure message.
     #[must_use]
     pub fn describe(&self) -> String {
         let mut text = String::new();
@@ -353,7 +355,7 @@ impl Cluster {
         text
     }
 
-    /// Where all of its files are.
+    /// Returns the directory that holds all of the cluster's files.
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.path()
@@ -377,8 +379,8 @@ impl Drop for Cluster {
     }
 }
 
-/// With `CHRONIK_KEEP_FAILED` set, the directories of a failed test, logs and data, are copied to that
-/// directory.
+/// Copies the server logs and data of a failed test to the directory named by `CHRONIK_KEEP_FAILED`, if it is
+/// set.
 fn keep(directory: &TempDir) {
     let Some(target) = std::env::var_os("CHRONIK_KEEP_FAILED") else { return };
     let mut copy = std::process::Command::new("cp");
@@ -386,7 +388,7 @@ fn keep(directory: &TempDir) {
     eprintln!("{} is kept in {}: {copied:?}", directory.path().display(), target.display());
 }
 
-/// Ports of a cluster, before it runs.
+/// Port selection before a cluster starts.
 impl NodeAddresses {
     fn choose(cuts: bool) -> Self {
         let raft_bound = free_port();

@@ -1,4 +1,4 @@
-//! One node of a cluster: its node file, its process, its log.
+//! One node of a cluster, with its node file, process and server log.
 
 use super::Options;
 use crate::process::Process;
@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 /// The ports of a node, all on loopback.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeAddresses {
-    /// Where clients connect.
+    /// The Kafka listener.
     pub kafka: u16,
     /// The admin endpoint.
     pub admin: u16,
-    /// Where it listens for other nodes.
+    /// The port on which the node listens for peer connections.
     pub raft_bound: u16,
-    /// Where other nodes are told to connect: a proxy, if there is one.
+    /// The port advertised to peers, which is the proxy's if there is one.
     pub raft_advertised: u16,
 }
 
@@ -34,7 +34,7 @@ impl NodeAddresses {
         format!("127.0.0.1:{}", self.admin)
     }
 
-    /// Address that it listens on for other nodes.
+    /// Address at which the node listens for peer connections.
     #[must_use]
     pub fn raft_address(&self) -> String {
         format!("127.0.0.1:{}", self.raft_bound)
@@ -67,12 +67,12 @@ impl Node {
         Self { id, home: home.to_path_buf(), data, addresses, config, more: String::new(), process: None }
     }
 
-    /// With these lines at the end of its node file from the next start on.
+    /// Sets extra lines at the end of the node file, effective at the next start.
     pub(super) fn set_more(&mut self, more: &str) {
         self.more = more.to_owned();
     }
 
-    /// With these addresses of all nodes in its node file from the next start on.
+    /// Sets the addresses of all nodes in the node file, effective at the next start.
     pub(super) fn set_addresses(&mut self, addresses: BTreeMap<i32, NodeAddresses>) {
         let ports = |of: &NodeAddresses| [of.kafka, of.admin, of.raft_bound];
         let pairs = self.addresses.values().flat_map(ports).zip(addresses.values().flat_map(ports));
@@ -99,7 +99,7 @@ impl Node {
     }
 
     pub(super) fn spawn(&mut self, binary: &Path) {
-        assert!(self.process.is_none(), "node {} runs already", self.id);
+        assert!(self.process.is_none(), "node {} is already running", self.id);
         let config = self.home.join("node.toml");
         std::fs::write(&config, format!("{}{}", self.config, self.more))
             .expect("the node file can be written");
@@ -109,7 +109,7 @@ impl Node {
         self.process = Some(process.expect("chronik-server starts"));
     }
 
-    /// How it left, if it should be running and is not.
+    /// Returns the exit status if the node should be running but has exited.
     pub(super) fn left(&mut self) -> Option<ExitStatus> {
         self.process.as_mut().and_then(Process::exited)
     }
@@ -119,7 +119,7 @@ impl Node {
         self.process = None;
     }
 
-    /// Ends it whether it runs or not.
+    /// Kills the node if it is running.
     pub(super) fn end(&mut self) {
         self.process = None;
     }
@@ -133,10 +133,10 @@ impl Node {
         let process = self.process.as_mut().expect("the node runs");
         process.signal(libc::SIGTERM);
         let Some(status) = process.wait(timeout) else {
-            panic!("node {} is still there {timeout:?} after SIGTERM:\n{}", self.id, self.log_tail(60));
+            panic!("node {} is still running {timeout:?} after SIGTERM:\n{}", self.id, self.log_tail(60));
         };
         self.process = None;
-        assert!(status.success(), "node {} left with {status}:\n{}", self.id, self.log_tail(60));
+        assert!(status.success(), "node {} exited with {status}:\n{}", self.id, self.log_tail(60));
         started.elapsed()
     }
 

@@ -1,4 +1,4 @@
-//! What a single node says of its cluster: Metadata by the small client, `/health` over HTTP.
+//! One node's view of its cluster, read from Metadata with the test client and from `/health` over HTTP.
 
 use crate::http;
 use crate::wire::Connection;
@@ -7,13 +7,13 @@ use chronik_net::codec::{ErrorCode, MetadataResponse};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A node that is asked for its own memory answers at once, or is paused.
+/// Request timeout. A node serves these requests from memory, so it responds immediately unless it is paused.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A partition as Metadata describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionView {
-    /// Its error, none when it has a leader.
+    /// The partition's error code, which is `None` when it has a leader.
     pub error: ErrorCode,
     /// Node id of the leader, −1 for none.
     pub leader: i32,
@@ -21,7 +21,7 @@ pub struct PartitionView {
     pub epoch: i32,
     /// All replicas.
     pub replicas: Vec<i32>,
-    /// Those in sync.
+    /// The ISR.
     pub in_sync: Vec<i32>,
 }
 
@@ -38,7 +38,7 @@ impl PartitionView {
     }
 }
 
-/// All that one node says.
+/// The cluster metadata that one node reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
     /// Addresses of the brokers by id.
@@ -52,10 +52,10 @@ pub struct View {
 }
 
 impl View {
-    /// Asks the node at `address`, alone.
+    /// Requests Metadata from the node at `address` only.
     ///
     /// # Errors
-    /// It cannot be reached, or does not answer.
+    /// If the node is unreachable or does not respond.
     pub fn of(address: &str) -> Result<Self> {
         let mut connection = Connection::try_open_within(address, ANSWER_TIMEOUT)?;
         Ok(Self::read(&connection.metadata_all()?))
@@ -88,7 +88,8 @@ impl View {
         }
     }
 
-    /// The leaders of a topic by partition; none while the topic is unknown or a partition has none.
+    /// Returns the leader of each partition of `topic`, or `None` if the topic is unknown or a partition has
+    /// no leader.
     #[must_use]
     pub fn leaders(&self, topic: &str) -> Option<BTreeMap<i32, i32>> {
         let partitions = self.topics.get(topic).filter(|partitions| !partitions.is_empty())?;
@@ -97,27 +98,27 @@ impl View {
     }
 }
 
-/// What `/health` says.
+/// A `/health` response.
 #[derive(Debug, Clone)]
 pub struct Health {
-    /// Status 200.
+    /// Whether the status was 200.
     pub ok: bool,
-    /// The whole answer.
+    /// The response body.
     pub body: serde_json::Value,
 }
 
 impl Health {
-    /// Asks the admin endpoint at `address`.
+    /// Requests `/health` from the admin endpoint at `address`.
     ///
     /// # Errors
-    /// It cannot be reached, or answers with something else than JSON.
+    /// If the endpoint is unreachable or its response is not JSON.
     pub fn of(address: &str) -> Result<Self> {
         let (status, body) = http::get(address, "/health")?;
         let body = serde_json::from_str(&body).context("health is JSON")?;
         Ok(Self { ok: status == 200, body })
     }
 
-    /// The reasons why it is not well.
+    /// Returns the reasons why the node is unhealthy.
     #[must_use]
     pub fn reasons(&self) -> Vec<String> {
         let reasons = self.body["reasons"].as_array().cloned().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! What a test waits for in its cluster: nodes that answer, leaders that all agree on, replicas in sync. Each
-//! wait has a bound and ends at once when a node has left that should run.
+//! Waits for cluster conditions: responding nodes, agreed leaders and in-sync replicas. Each wait has a
+//! timeout, and fails immediately if a node exits unexpectedly.
 
 use super::{Cluster, FORM_TIMEOUT, POLL_INTERVAL};
 use crate::broker::server_binary;
@@ -11,8 +11,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 impl Cluster {
-    /// Waits until `holds` is true, which must be within `timeout`; the logs' ends are printed if not. A node
-    /// that should run and has left ends the wait.
+    /// Waits until `holds` returns true. Panics with the last server log lines after `timeout`, or as soon as
+    /// a node exits unexpectedly.
     pub fn wait(&mut self, what: &str, timeout: Duration, mut holds: impl FnMut(&Self) -> bool) -> Duration {
         let started = Instant::now();
         loop {
@@ -22,7 +22,7 @@ impl Cluster {
             for node in self.nodes.values_mut() {
                 if let Some(status) = node.left() {
                     panic!(
-                        "node {} left with {status} while waiting for: {what}\n{}",
+                        "node {} exited with {status} while waiting for: {what}\n{}",
                         node.id,
                         node.log_tail(60)
                     );
@@ -33,9 +33,9 @@ impl Cluster {
         }
     }
 
-    /// Waits until every node names all running nodes as brokers and `/health` is content everywhere.
+    /// Waits until every running node lists all running nodes as brokers and reports healthy on `/health`.
     pub fn wait_formed(&mut self, timeout: Duration) -> Duration {
-        self.wait("each node names all nodes and is healthy", timeout, |cluster| {
+        self.wait("each node lists all nodes and is healthy", timeout, |cluster| {
             let running = cluster.running();
             running.iter().all(|id| {
                 cluster
@@ -46,9 +46,9 @@ impl Cluster {
         })
     }
 
-    /// Waits until a node answers Metadata and names itself.
+    /// Waits until a node responds to Metadata and lists itself as a broker.
     pub fn wait_answering(&mut self, id: i32, timeout: Duration) -> Duration {
-        self.wait(&format!("node {id} answers"), timeout, |cluster| {
+        self.wait(&format!("node {id} responds"), timeout, |cluster| {
             cluster.view(id).is_some_and(|view| view.brokers.contains_key(&id))
         })
     }
@@ -63,8 +63,8 @@ impl Cluster {
         found.expect("they agreed")
     }
 
-    /// Produces one batch to the partition's leader, which may just have changed; a connection to it and the
-    /// batch's offset.
+    /// Produces one batch to the partition's leader, retrying if the leader has just changed. Returns a
+    /// connection to the leader and the batch's offset.
     pub fn produce(&mut self, topic: &str, partition: i32, values: &[&str]) -> (Connection, i64) {
         let deadline = Instant::now() + FORM_TIMEOUT;
         loop {
@@ -74,7 +74,7 @@ impl Cluster {
             match answer.error {
                 ErrorCode::None => return (connection, answer.base_offset),
                 ErrorCode::NotLeaderOrFollower if Instant::now() < deadline => {}
-                error => panic!("{topic}-{partition} takes no record: {error:?}\n{}", self.describe()),
+                error => panic!("{topic}-{partition} rejects the batch: {error:?}\n{}", self.describe()),
             }
         }
     }
@@ -91,8 +91,8 @@ impl Cluster {
         })
     }
 
-    /// Waits until `cluster health` reports no problem: an operator waits for the same before stopping the
-    /// next node. All nodes run.
+    /// Waits until `cluster health` reports no problem, as an operator does before stopping the next node.
+    /// All nodes must be running.
     pub fn wait_healthy(&mut self, timeout: Duration) -> Duration {
         self.wait("`cluster health` says healthy", timeout, |cluster| {
             let mut command = Command::new(server_binary());
@@ -102,7 +102,8 @@ impl Cluster {
         })
     }
 
-    /// The leaders of `topic` by partition, when all running nodes name the same ones and these run.
+    /// Returns the leader of each partition of `topic`, if all running nodes agree on the leaders and those
+    /// leaders are running.
     #[must_use]
     pub fn agreed_leaders(&self, topic: &str) -> Option<BTreeMap<i32, i32>> {
         let running = self.running();

@@ -1,7 +1,7 @@
-//! Compaction of a filled topic, and what producers notice of it.
+//! Measures the compaction of a filled topic and its effect on producers.
 //!
-//! The topic is filled while it only deletes; then its policy changes, and the time counts until its size
-//! stands still.
+//! The topic is filled under the `delete` policy. Its policy is then changed to `compact`, and the time is
+//! measured until its size stops changing.
 
 use super::one::at;
 use super::side::Side;
@@ -20,8 +20,8 @@ const TOPIC: &str = "cleaned";
 const SCENARIO: &str = "compaction of --restart-gib in records of 1 KiB, as many keys as records";
 const VALUE_BYTES: usize = 1_000;
 const RECORDS_A_BATCH: u64 = 500;
-/// A size that has not changed for so long will not. Between two rounds the next keys are read, which changes
-/// nothing yet.
+/// Time without a size change after which compaction is considered finished. Between two compaction rounds
+/// the broker reads the next keys, which does not change the size.
 const STILL: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -65,7 +65,7 @@ fn fill(connection: &mut Connection, records: u64) {
     }
 }
 
-/// How long it took until the size changed for the last time.
+/// Returns the time from `started` to the last change of the topic's size.
 fn wait_until_still(address: &str, started: Instant, filled: i64) -> Duration {
     let mut connection = Connection::open(address);
     let (mut last, mut changed) = (filled, started);

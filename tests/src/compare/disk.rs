@@ -1,5 +1,5 @@
-//! The disk by itself: blocks written past the page cache and synced one after the other. No broker that
-//! syncs can be better.
+//! Measures the disk without a broker, by writing and syncing blocks one at a time with direct IO. No broker
+//! that syncs can do better.
 
 use super::Figure;
 use crate::paths;
@@ -9,18 +9,18 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// As long as a segment of the log.
+/// Size of the test file, equal to that of a WAL segment.
 const FILE_BYTES: usize = 64 << 20;
-/// Between two writes, so that the loop is no load.
+/// Pause between two writes, so that the loop adds no significant load.
 const PAUSE: Duration = Duration::from_millis(1);
 const SCENARIO: &str = "the disk by itself: 4 KiB written and synced, 1,000 a second";
 
-/// As long as the longest WAL write.
+/// Size of a write in the rate measurement, equal to the largest WAL write.
 const PIECE_BYTES: usize = 4 << 20;
 /// Duration of a measurement of the rate.
 const RATE_TIME: Duration = Duration::from_secs(1);
 
-/// A file for direct writes whose blocks have been written before: others take longer.
+/// Creates a file for O_DIRECT writes and fills it, because the first write to a block is slower.
 fn written_file(directory: &Path) -> File {
     let path = directory.join("blocks");
     std::fs::write(&path, vec![1; FILE_BYTES]).expect("a file of 64 MiB");
@@ -30,7 +30,7 @@ fn written_file(directory: &Path) -> File {
     file
 }
 
-/// Megabytes per second that the disk takes in pieces of 4 MiB, each synced.
+/// Returns the disk's throughput in megabytes per second for 4 MiB writes, each synced.
 pub(super) fn rate() -> f64 {
     let directory = paths::scratch("compare-disk");
     let file = written_file(directory.path());
@@ -45,7 +45,7 @@ pub(super) fn rate() -> f64 {
     bytes as f64 / 1e6 / started.elapsed().as_secs_f64()
 }
 
-/// Writes and syncs for so long.
+/// Measures the latency of a write and sync for the duration `time`.
 pub(super) fn measure(time: Duration) -> Vec<Figure> {
     let directory = paths::scratch("compare-disk");
     let file = written_file(directory.path());

@@ -1,7 +1,9 @@
-//! Consumer groups of the new protocol and share groups, with the brokers' default configs.
+//! Scenarios for consumer groups with the new protocol and for share groups, with the brokers' default
+//! configs.
 //!
-//! Members send their heartbeats when they are told to, and at once when they have been given something else, as Java's
-//! consumer does. They share 100 connections, or have one each. Each scenario is run several times before the run that counts.
+//! Like the Java consumer, a member sends heartbeats at the interval that the broker requests, and
+//! immediately after its assignment changes. The members either share 100 connections or have one each. Each
+//! scenario runs several times before the measured run.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
@@ -21,23 +23,23 @@ use crate::{records, report};
 
 const THREADS: usize = 100;
 const HEARTBEAT: Duration = Duration::from_secs(5);
-/// After so long without a change chronik's members send no more heartbeats than Kafka's.
+/// Time without a group change after which chronik's members send no more heartbeats than Kafka's.
 const REST: Duration = Duration::from_secs(16);
 const BACKLOG: i64 = 10_000_000;
 
-/// Members of groups of one size that all read one topic.
+/// The members of equally sized consumer groups that all subscribe to one topic.
 struct Crowd {
     topic: &'static str,
     group_size: usize,
-    /// How many partitions each has.
+    /// Number of partitions assigned to each member.
     shares: Vec<AtomicUsize>,
-    /// The first so many are not in their group.
+    /// Number of members, counted from the first, that have left their group.
     away: AtomicUsize,
     has_ended: AtomicBool,
 }
 
 impl Crowd {
-    /// Has so many members send heartbeats while they are watched.
+    /// Keeps `count` members sending heartbeats while `watch` runs.
     fn watch<T>(
         address: &str,
         topic: &'static str,
@@ -64,7 +66,7 @@ impl Crowd {
         })
     }
 
-    /// The members of one thread. They begin evenly over one interval.
+    /// Runs the members of one thread. Their first heartbeats are spread evenly over one interval.
     fn beat(&self, mut connections: Vec<Connection>, first: usize) {
         let join = |number: usize| {
             joining(
@@ -109,7 +111,8 @@ impl Crowd {
         }
     }
 
-    /// Seconds until so many members are away, and the others have equal shares of so many partitions.
+    /// Makes the first `away` members leave and the others join. Returns the seconds until `partitions`
+    /// partitions are evenly assigned.
     fn settle(&self, away: usize, partitions: usize) -> f64 {
         let (started, present) = (Instant::now(), &self.shares[away..]);
         self.away.store(away, Relaxed);
@@ -123,13 +126,14 @@ impl Crowd {
     }
 }
 
-/// The topic of offsets comes first: Kafka would make it only after the directories of all these partitions.
+/// Creates the offsets topic, then `topic`. Otherwise Kafka would create the offsets topic only after the
+/// directories of all of `topic`'s partitions.
 fn create_after_offsets(side: &Side, topic: &str, partitions: i32) {
     find_coordinator(&mut Connection::open(&side.addresses()[0]), 0, "any");
     side.create(topic, partitions, &[]);
 }
 
-/// A large group changes.
+/// Measures rebalances of a large consumer group.
 pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
     const SCENARIO: &str = "1,000 members at rest, 5,000 partitions: until every partition is owned";
     create_after_offsets(side, "wide", 5_000);
@@ -147,7 +151,7 @@ pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
     ]
 }
 
-/// Many groups do not.
+/// Measures the broker's CPU use for the heartbeats of many stable consumer groups.
 pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let ways = [
         ("narrow", THREADS, "broker CPU, 100 connections"),
@@ -157,7 +161,7 @@ pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         create_after_offsets(side, topic, 100);
         let percent = Crowd::watch(&side.addresses()[0], topic, (10_000, 100), connections, |crowd| {
             crowd.settle(0, 10_000);
-            // Longer than a session: the crowd before is gone then.
+            // Wait longer than a session timeout, so that the previous run's members have expired.
             for _ in 0..3 {
                 report(&format!("warming up: {:.1} %", side.idle_percent(REST)));
             }
@@ -169,7 +173,7 @@ pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     ways.map(measure).into()
 }
 
-/// A share group works a backlog off.
+/// Measures a share group that consumes a backlog.
 pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     side.create("jobs", 1, &[]);
     let (mut connection, batch) =
@@ -187,7 +191,7 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         ("share group of 50, one partition, 100 B, 500 records a fetch", 500),
         ("the same, 10 records a fetch", 10),
     ] {
-        // Until four runs in a row bring no better rate.
+        // Repeat until four consecutive runs do not improve the rate.
         let mut runs: Vec<[f64; 2]> = Vec::new();
         let best = |runs: &[[f64; 2]]| runs.iter().map(|[rate, _]| *rate).fold(0.0, f64::max);
         while runs.len() <= 4 || best(&runs) > 1.03 * best(&runs[..runs.len() - 4]) {
@@ -204,7 +208,7 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     figures
 }
 
-/// Records a second, and microseconds of the broker's CPU for each.
+/// Returns the records acknowledged per second, and the broker's CPU microseconds per record.
 fn work_off(side: &mut Side, group: &str, max_records: i32, time: Duration) -> [f64; 2] {
     let (addresses, done, has_ended) = (side.addresses(), AtomicI64::new(0), AtomicBool::new(false));
     alter_group(&mut Connection::open(&addresses[0]), group, &[FROM_START]);
@@ -212,7 +216,7 @@ fn work_off(side: &mut Side, group: &str, max_records: i32, time: Duration) -> [
     let work = |number: usize| {
         let (mut member, mut said) =
             (Sharer::new(&addresses[0], "jobs", &format!("member-{number}")), Vec::new());
-        // Whole batches, as clients ask by default, unless that is too many.
+        // Acquire whole batches, as clients do by default, unless a batch has more records than requested.
         (member.request.group_id, member.request.acquire_mode) =
             (Some(group.into()), i8::from(max_records < 100));
         while !has_ended.load(Relaxed) {

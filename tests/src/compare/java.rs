@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 use std::process::Command;
 use std::time::Duration;
 
-/// The tool stops after a number of records, not after a time. This is about its rate on two cores.
+/// The tool's approximate rate on two cores. It converts a duration to a record count, because the tool stops
+/// only after a count.
 const RECORDS_PER_SECOND: u64 = 50_000;
 
-/// The heap and collector that its script gives the JVM, and a locale with a decimal point.
+/// The heap and garbage collector options from the tool's script, and a locale that uses a decimal point.
 const JVM: [&str; 8] = [
     "-Xmx512M",
     "-server",

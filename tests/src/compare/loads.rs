@@ -1,7 +1,7 @@
-//! Loads that are measured on warm nodes: both sides run, each is loaded until it gets no faster, then they
-//! are measured in turn.
+//! Loads that are measured on warmed-up nodes. Both sides are started, each is loaded until it stops getting
+//! faster, and then they are measured alternately.
 //!
-//! Each run has a topic of its own and deletes it, so that none reads or writes over what another has left.
+//! Each run creates and deletes its own topic, so that no run reads or overwrites the data of another.
 
 use super::one::at;
 use super::side::{Kind, Side};
@@ -14,28 +14,29 @@ use serde_json::Value;
 use std::process::Command;
 use std::time::Duration;
 
-/// After each run, for what was written to reach the disk and the deleted files to go.
+/// Pause after each run, so that written data reaches the disk and deleted files are removed.
 const SETTLE: Duration = Duration::from_secs(2);
 
-/// From this many partitions on, Kafka still creates or deletes their files seconds after its response.
+/// Partition count from which Kafka is still creating or deleting files seconds after its response.
 const MANY_PARTITIONS: i32 = 100;
 
-/// With write caching, this share of what the disk syncs counts as well as the target against Kafka.
+/// Fraction of the raw disk's synced throughput at which a load with write caching also meets its target,
+/// regardless of the ratio to Kafka.
 const DISK_SHARE: f64 = 0.85;
 
-/// The last program that a topic needs deletes it.
+/// Argument that makes the last program that uses a topic delete it.
 const AND_DELETE: &str = " --delete-topic-after";
 
 /// One load.
 pub struct Load {
-    /// What it is called in the table.
+    /// The load's name in the table.
     pub scenario: &'static str,
     topic: &'static str,
     producer: Producer,
-    /// Arguments of the producer, beside those that all loads have.
+    /// Producer arguments, in addition to those common to all loads.
     arguments: &'static str,
     partitions: i32,
-    /// Duration of a measured run, if not that of the plan.
+    /// Duration of a measured run, if it differs from the plan's.
     time: Option<Duration>,
     /// Targets against Kafka's defaults.
     aims: Aims,
@@ -44,11 +45,11 @@ pub struct Load {
     /// Payload bytes of a message, if the disk limits the load.
     message_bytes: Option<u32>,
     counted: Counted,
-    /// Read back afterwards, by these clients.
+    /// The clients that read the data back afterwards.
     readers: &'static [Reader],
 }
 
-/// What is aimed at, as ratios to Kafka's.
+/// Targets, as ratios to Kafka's values.
 pub(super) struct Aims {
     pub(super) rate: Option<f64>,
     pub(super) cpu: f64,
@@ -62,14 +63,14 @@ enum Producer {
     Java,
 }
 
-/// What a load consists of.
+/// The unit that a load counts.
 #[derive(Clone, Copy, PartialEq)]
 enum Counted {
     Messages,
     Connections,
 }
 
-/// A way to read what a load has written.
+/// A client that reads back the data that a load has written.
 pub(super) struct Reader {
     pub(super) measures: [&'static str; 2],
     pub(super) arguments: &'static str,
@@ -119,7 +120,7 @@ pub const TRANSACTIONS: &[Load] = &[
 ];
 
 impl Load {
-    /// The same of connections, not of messages.
+    /// Counts connections instead of messages.
     pub(super) const fn of_connections(mut self) -> Self {
         self.counted = Counted::Connections;
         self
@@ -143,7 +144,7 @@ impl Load {
         self.aiming(cached)
     }
 
-    /// Also compares chronik's rate with that of the disk by itself.
+    /// Also compares chronik's rate with that of the raw disk.
     pub(super) const fn beside_disk(mut self, message_bytes: u32) -> Self {
         self.message_bytes = Some(message_bytes);
         self
@@ -172,13 +173,13 @@ impl Load {
         self.topic
     }
 
-    /// The pairings in which the load is measured. The one with Kafka's defaults is the last.
+    /// Returns the pairings in which the load is measured. The pairing with Kafka's defaults comes last.
     #[must_use]
     pub fn pairings(&self) -> &'static [Pairing] {
         if self.durable_aims.is_some() { &[Pairing::Durable, Pairing::Cached] } else { &[Pairing::Defaults] }
     }
 
-    /// Loads a side until it gets no faster. Returns false if the limit of runs came first.
+    /// Loads a side until it stops getting faster. Returns false if it reached the run limit first.
     #[must_use]
     pub fn warm(&self, side: &mut Side, plan: &Plan, mut say: impl FnMut(&str)) -> bool {
         let kind = side.kind();
@@ -192,17 +193,17 @@ impl Load {
                 pairing.column(kind),
                 super::table::number(first)
             ));
-            // Where the rate is given, the first figure is a cost.
+            // For a rate-limited load the first figure is a cost, so lower is better.
             if self.is_paced() { first.recip() } else { first }
         };
         let (last, others) = self.pairings().split_last().expect("a load has a pairing");
-        // First, because a new code path makes the JVM discard compiled code.
+        // Run the other pairings first, because a new code path makes the JVM discard compiled code.
         for pairing in others {
             rate_of_run(*pairing);
         }
         let mut rates = vec![rate_of_run(*last)];
         if kind == Kind::Chronik && !others.is_empty() {
-            // chronik compiles nothing at run time: two runs have grown its WAL and its buffers.
+            // chronik has no JIT compiler, and two runs are enough to grow its WAL and buffers.
             return true;
         }
         while rates.len() < rule.runs_max() && !rule.is_warm(&rates) {
@@ -224,7 +225,8 @@ impl Load {
         figures
     }
 
-    /// The first figure is the one that tells whether the side is warm.
+    /// Runs the load for `time`. The first figure returned is the one used to decide whether the side is
+    /// warm.
     fn run_for(&self, side: &mut Side, pairing: Pairing, time: Duration) -> Vec<Figure> {
         side.create(self.topic, self.partitions, pairing.topic_configs(side.kind()));
         self.wait_for_partitions(side);
@@ -260,12 +262,13 @@ impl Load {
         match self.producer {
             Producer::Bench => {
                 let end = if self.readers.is_empty() { AND_DELETE } else { "" };
-                // Without a warm-up, so that the nodes' CPU time and the report are of the same messages.
+                // No warm-up, so that the nodes' CPU time and the report cover the same messages.
                 let arguments = format!("{} --acks all -w 0s -d {}s", self.arguments, time.as_secs());
                 if self.partitions < MANY_PARTITIONS {
                     return measured(side, self.topic, &format!("{arguments}{end}"));
                 }
-                // Deleting many partitions takes CPU time that is no cost of the messages.
+                // Delete the topic afterwards, so that the CPU time for deleting many partitions is not
+                // charged to the messages.
                 let result = measured(side, self.topic, &arguments);
                 self.delete(side);
                 result
@@ -351,7 +354,7 @@ impl Reader {
     }
 }
 
-/// A report, and the CPU seconds that all nodes took meanwhile.
+/// Runs chronik-bench. Returns its report and the CPU seconds that all nodes used during the run.
 pub(super) fn measured(side: &mut Side, topic: &str, arguments: &str) -> (Value, f64) {
     let before = side.cpu_seconds();
     let found = side.bench(topic, arguments);

@@ -1,14 +1,21 @@
-//! chronik against Apache Kafka on this machine: the same scenarios in turn, A B A B, and one table of
-//! medians and ratios. `bench/compare` runs it (`src/bin/compare.rs`); nothing else does.
+//! Compares chronik with Apache Kafka on this machine. The two systems, called sides, run the same scenarios
+//! alternately (A B A B), and the result is a table of medians and ratios. Only `bench/compare`
+//! (`src/bin/compare.rs`) runs the comparison.
 //!
-//! Reading order: [`side`] (the nodes of one side), [`secured`] (their TLS and access control lists),
-//! [`loads`] (what is measured on warm nodes), [`produce`] (the produce loads), [`one`] and
-//! [`three`] (all else on one node and on three), `disk` (what it takes without a broker), [`table`]
-//! (medians, ratios, targets).
+//! Suggested reading order:
 //!
-//! By default chronik acknowledges what is on disk (fdatasync; of three nodes on a majority), and Kafka does not
-//! flush at all. The produce loads therefore compare equal promises ([`Pairing`]); all other scenarios compare
-//! the defaults. Kafka is started as its own scripts start it.
+//! - [`side`]: the nodes of one side
+//! - [`secured`]: TLS and ACLs for those nodes
+//! - [`loads`]: loads that are measured on warmed-up nodes
+//! - [`produce`]: the produce loads
+//! - [`one`] and [`three`]: the other scenarios for one node and for three
+//! - `disk`: the disk's performance without a broker
+//! - [`table`]: medians, ratios and targets
+//!
+//! By default chronik acknowledges a record only after fdatasync (on a majority, with three nodes), whereas
+//! Kafka does not flush at all. The produce loads therefore compare configurations with equal durability
+//! guarantees ([`Pairing`]). All other scenarios compare the defaults. Kafka runs with the settings of its
+//! own start scripts.
 
 mod compaction;
 mod disk;
@@ -27,24 +34,25 @@ use secured::Security;
 use side::{Kind, Side};
 use std::time::Duration;
 
-/// What is compared.
+/// The settings of a comparison.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// One node or three.
     pub nodes: usize,
-    /// How often each group of scenarios is run on each side.
+    /// Number of times each scenario group runs on each side.
     pub rounds: usize,
-    /// How long each load lasts.
+    /// Duration of each load.
     pub load: Duration,
-    /// How long idle nodes are watched.
+    /// Duration of each idle measurement.
     pub idle: Duration,
-    /// Only the group of this name.
+    /// The only scenario group to run, if set.
     pub only: Option<String>,
-    /// Only the produce loads of these names, each on its own number of nodes. Empty selects by `nodes` and `only`.
+    /// The only produce loads to run, each on the number of nodes it is defined for. If empty, `nodes` and
+    /// `only` select the scenarios.
     pub loads: Vec<String>,
-    /// How many leaders of chronik are killed in all rounds together; of Kafka's a fifth.
+    /// Number of chronik leaders to kill, summed over all rounds. A fifth as many Kafka leaders are killed.
     pub kills: usize,
-    /// Bytes in the log that is restarted on.
+    /// Bytes of data to write before the restart.
     pub restart_bytes: u64,
 }
 
@@ -84,45 +92,45 @@ impl Pairing {
 /// One measured figure.
 #[derive(Debug, Clone)]
 pub struct Figure {
-    /// What was done.
+    /// The scenario's name.
     pub scenario: &'static str,
-    /// What was measured.
+    /// The measured quantity.
     pub measure: &'static str,
     /// Unit of the value.
     pub unit: &'static str,
     /// The value.
     pub value: f64,
-    /// What the ratio of chronik's median to Kafka's is meant to be.
+    /// The target for chronik's median, usually as a ratio to Kafka's.
     pub target: Option<Target>,
 }
 
-/// What is aimed at.
+/// A performance target for chronik.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Target {
-    /// At least so many times Kafka's.
+    /// At least this multiple of Kafka's value.
     AtLeast(f64),
-    /// At most so many times Kafka's.
+    /// At most this multiple of Kafka's value.
     AtMost(f64),
-    /// At most this much, whatever Kafka has.
+    /// At most this value, regardless of Kafka's.
     AtMostAbsolute(f64),
-    /// At least this much, whatever Kafka has.
+    /// At least this value, regardless of Kafka's.
     AtLeastAbsolute(f64),
 }
 
-/// A group of scenarios that share a start of the nodes.
+/// A group of scenarios that run on the same started nodes.
 pub struct Group {
-    /// Its name, for `--only`.
+    /// The group's name for `--only`.
     pub name: &'static str,
     run: Run,
 }
 
-/// How a group is measured.
+/// The kind of nodes on which a scenario group runs.
 enum Run {
-    /// On nodes that are started for it, in each round anew.
+    /// Nodes that are newly started in each round.
     Fresh(fn(&mut Side, &Plan) -> Vec<Figure>),
-    /// On warm nodes of both sides that stay for all rounds.
+    /// Warmed-up nodes of both sides, which keep running for all rounds.
     Warm(&'static [loads::Load]),
-    /// The same on secured nodes.
+    /// Like `Warm`, with security enabled.
     Secured(Security, &'static [loads::Load]),
 }
 
@@ -132,7 +140,7 @@ impl Plan {
     }
 }
 
-/// The groups of a plan, each with its number of nodes.
+/// Returns the scenario groups that a plan selects, each with its number of nodes.
 #[must_use]
 pub fn groups(plan: &Plan) -> Vec<(usize, Group)> {
     let of_one = one::groups().into_iter().map(|group| (1, group));
@@ -146,7 +154,7 @@ pub fn groups(plan: &Plan) -> Vec<(usize, Group)> {
     of_one.chain(of_three).filter(wanted).collect()
 }
 
-/// Carries out a plan; `say` is told of each figure as it comes.
+/// Runs a plan. `say` receives a progress line for each figure as it is measured.
 #[must_use]
 pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
     let mut table = table::Table::default();
@@ -157,7 +165,7 @@ pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
             Run::Fresh(run) => {
                 for round in 1..=plan.rounds {
                     for kind in [Kind::Kafka, Kind::Chronik] {
-                        // Nodes of its own, so that none starts with what another group has left.
+                        // Start new nodes, so that no scenario group inherits state from another.
                         let mut side = Side::start(kind, nodes);
                         record(&mut table, round, (Pairing::Defaults, kind), run(&mut side, plan), &mut say);
                     }
@@ -173,7 +181,7 @@ pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
     table
 }
 
-/// Warms both sides with a load, then measures each of its columns once a round.
+/// Warms up both sides with a load, then measures each of the load's columns once per round.
 fn measure(
     load: &loads::Load,
     sides: &mut [Side; 2],
@@ -222,7 +230,7 @@ impl Figure {
         Self { scenario, measure, unit, value, target: None }
     }
 
-    /// With this target.
+    /// Sets the target.
     #[must_use]
     pub fn aims(mut self, target: Target) -> Self {
         self.target = Some(target);

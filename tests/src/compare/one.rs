@@ -1,4 +1,4 @@
-//! What is measured on one node, beside the loads.
+//! The single-node scenarios other than the loads.
 
 use super::secured::{self, Security};
 use super::side::Side;
@@ -8,12 +8,12 @@ use std::time::Duration;
 
 const TOPICS: usize = 3_000;
 const THREADS: usize = 100;
-/// Retention deletes while the run lasts: segments of 16 MiB, four of them at the most.
+/// Topic configs that make retention delete data during the run: at most four segments of 16 MiB.
 const DELETING: [(&str, &str); 2] = [("segment.bytes", "16777216"), ("retention.bytes", "67108864")];
 const STEADY: &str = "20,000 msg/s of 256 B, retention deleting, end to end";
 const MANY: &str = "3,000 topics from 100 connections";
 
-/// The groups, in the table's order.
+/// Returns the scenario groups in table order.
 #[must_use]
 pub fn groups() -> Vec<Group> {
     vec![
@@ -35,7 +35,7 @@ pub fn groups() -> Vec<Group> {
     ]
 }
 
-/// A number of a report, by its path.
+/// Returns the number at the JSON pointer `path` in a report.
 pub(super) fn at(report: &Value, path: &str) -> f64 {
     report.pointer(path).and_then(Value::as_f64).unwrap_or_else(|| panic!("no {path} in {report}"))
 }
@@ -50,7 +50,7 @@ fn steady(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         Figure::new(STEADY, "p99.9", "ms", at(&found, "/latency/p999_ms")),
         Figure::new(STEADY, "p99.99", "ms", at(&found, "/latency/p9999_ms")).aims(Target::AtMost(0.3)),
     ];
-    // Beside the nodes at rest.
+    // Measure the raw disk while the nodes are idle.
     figures.extend(super::disk::measure(Duration::from_secs(seconds)));
     figures
 }
@@ -88,7 +88,7 @@ fn topics(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     ]
 }
 
-/// After kill -9, so that nothing was tidied up before.
+/// Measures a restart after kill -9, which leaves the broker no chance to clean up.
 fn restart(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     side.create("log", 6, &[]);
     let messages = plan.restart_bytes / 4096;

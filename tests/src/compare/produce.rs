@@ -1,15 +1,16 @@
-//! The produce loads of one node and of three. Each is measured twice on each side: with a sync before every
-//! acknowledgement, and without. A load's topic is also its name for `--loads`.
+//! The produce loads for one node and for three. Each is measured twice per side: with and without a sync
+//! before every acknowledgement. A load's topic name is also its name for `--loads`.
 
 use super::loads::{Aims, Load, Reader, load};
 use std::time::Duration;
 
-/// Long enough for the kernel to write dirty pages back during the run: it does so after 30 s.
+/// Duration of the long loads. It includes the kernel's writeback of dirty pages, which starts after 30 s.
 const LONG: Duration = Duration::from_secs(60);
 
 const NATIVE_READER: &str = "-c 2 --client native";
 
-/// chronik reads from the disk for the first two, and fills the page cache for the third.
+/// The readers, in order. chronik reads from the disk for the first two, and fills the page cache for the
+/// third.
 const READERS: &[Reader] = &[
     Reader { measures: ["out", "broker CPU a GB out"], arguments: "-c 2", aims: Some((1.1, 0.6)) },
     Reader {
@@ -86,7 +87,7 @@ const H: Load = named(
 
 const LIBRDKAFKA_CACHED: Aims = Aims { rate: Some(2.0), cpu: 0.2, p99: Some(0.4) };
 
-/// On one node.
+/// The loads for one node.
 pub const ONE: &[Load] = &[
     A,
     B,
@@ -115,17 +116,17 @@ pub const ONE: &[Load] = &[
     .read_back(READERS),
 ];
 
-/// On one node, for 60 s.
+/// The 60 s loads for one node.
 pub const ONE_LONG: &[Load] = &[
     A.lasting(LONG, "A60", "A60: load A for 60 s"),
     B.lasting(LONG, "B60", "B60: load B for 60 s"),
     D.lasting(LONG, "D60", "D60: load D for 60 s"),
 ];
 
-/// On three nodes, each with a replica of every partition.
+/// The loads for three nodes, each of which has a replica of every partition.
 pub const THREE: &[Load] = &[G, H];
 
-/// On three nodes, for 60 s.
+/// The 60 s loads for three nodes.
 pub const THREE_LONG: &[Load] =
     &[G.lasting(LONG, "G60", "G60: load G for 60 s"), H.lasting(LONG, "H60", "H60: load H for 60 s")];
 

@@ -1,8 +1,8 @@
-//! Secured nodes of both sides: a TLS listener beside the plain one, or access control lists. And what is measured on
-//! them.
+//! Security settings for both sides, and the loads measured with them. A secured node has either an
+//! additional TLS listener or ACLs.
 //!
-//! The certificates are those of `chronik-server security init`, and both sides are held to the same version of TLS and
-//! the same cipher suite. The client is chronik-bench's own: its librdkafka has no TLS.
+//! The certificates come from `chronik-server security init`, and both sides use the same TLS version and
+//! cipher suite. The client is chronik-bench's native client, because its librdkafka is built without TLS.
 
 use super::loads::{Aims, Load, Reader, load};
 use super::one::at;
@@ -17,22 +17,22 @@ use std::path::PathBuf;
 use std::process::Command;
 use tempfile::TempDir;
 
-/// The first choice of most clients with hardware for AES.
+/// The cipher suite that most clients with AES hardware prefer.
 const CIPHER: &str = "TLS_AES_128_GCM_SHA256";
 const VERSION: &str = "TLSv1.3";
 
 const RULES: usize = 1_000;
-/// Rules of one request.
+/// Number of ACLs per CreateAcls request.
 const RULES_AT_ONCE: usize = 100;
 
-/// What nodes ask of their clients.
+/// The security settings of the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Security {
-    /// Nothing.
+    /// No security.
     None,
-    /// TLS, without a certificate of the client's.
+    /// TLS without client certificates.
     Tls,
-    /// Nothing, but 1,000 access control lists say who may do what.
+    /// No TLS or authentication, but authorization with 1,000 ACLs.
     Rules,
 }
 
@@ -42,7 +42,7 @@ const READERS: &[Reader] = &[Reader {
     aims: Some((1.1, 0.4)),
 }];
 
-/// Over TLS.
+/// The loads over TLS.
 pub const TLS: &[Load] = &[
     load(
         "1 KiB records, batches of 64 KiB, 6 partitions, TLS 1.3 with AES-128-GCM",
@@ -67,21 +67,21 @@ pub const TLS: &[Load] = &[
 
 const SMALL: &str = "--client native --clients 4 -c 200 -s 256";
 
-/// What access control lists are compared with.
+/// The baseline load without ACLs.
 pub const WITHOUT_RULES: &[Load] =
     &[load("256 B, 200 outstanding, plain, without ACLs", "rules-none", SMALL, 6, (1.1, 0.6, 1.0))];
 
-/// With them.
+/// The load with ACLs.
 pub const WITH_RULES: &[Load] = &[load("the same with 1,000 ACLs", "rules-many", SMALL, 6, (1.1, 0.6, 1.0))];
 
 impl Security {
-    /// What both sides are set up with, by Kafka's names.
+    /// Returns the broker configs for both sides, under their Kafka names.
     #[must_use]
     pub fn configs(self) -> Vec<(&'static str, String)> {
         let configs: &[(&str, &str)] = match self {
             Self::None => &[],
             Self::Tls => &[("ssl.enabled.protocols", VERSION), ("ssl.cipher.suites", CIPHER)],
-            // Until there are rules for topics, everybody may make them; clusters and groups stay open.
+            // Anyone may create topics until topic ACLs exist. Cluster and group resources stay open.
             Self::Rules => &[
                 ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
                 ("allow.everyone.if.no.acl.found", "true"),
@@ -91,7 +91,7 @@ impl Security {
     }
 }
 
-/// A listener to be, and its certificates.
+/// The port and certificates for a TLS listener.
 #[derive(Debug)]
 pub struct TlsListener {
     directory: TempDir,
@@ -99,7 +99,7 @@ pub struct TlsListener {
 }
 
 impl TlsListener {
-    /// Makes the certificates.
+    /// Creates the certificates.
     #[must_use]
     pub fn prepare() -> Self {
         let listener = Self { directory: paths::scratch("compare-tls"), port: free_port() };
@@ -107,7 +107,7 @@ impl TlsListener {
         command.args(["security", "init", "--dir"]).arg(listener.directory.path().join("secured"));
         run("chronik-server security init", &mut command);
         let part = |name| std::fs::read_to_string(listener.file(name)).expect("it has been made");
-        // Kafka wants both in one file.
+        // Kafka needs the key and the certificate in one file.
         let both = part("node.key") + &part("node.pem");
         std::fs::write(listener.file("store.pem"), both).expect("the store can be written");
         listener
@@ -157,14 +157,15 @@ impl TlsListener {
     }
 }
 
-/// A report must be of what the table says.
+/// Asserts that a run used the TLS version and cipher suite that the table states.
 pub(super) fn check(report: &Value) {
     let used = (report.pointer("/tls/version"), report.pointer("/tls/cipher"));
     assert_eq!(used, (Some(&VERSION.into()), Some(&CIPHER.into())));
     assert!(at(report, "/messages") > 0.0, "{report}");
 }
 
-/// One rule lets the load pass; the others are of other users and topics, half of them for prefixes.
+/// Creates the ACLs. One allows the load. The rest are for other users and topics, and half of those are
+/// prefixed.
 pub(super) fn make_rules(connection: &mut Connection) {
     let rule = |name: &str, user: &str, operation| {
         acls::rule(ResourceType::Topic, name, user, operation, Permission::Allow)

@@ -1,4 +1,5 @@
-//! The nodes of one side: one or three, of chronik or of Apache Kafka, under the same measures.
+//! The nodes of one side of the comparison: one or three nodes of chronik or Apache Kafka, behind a common
+//! interface for measurements.
 
 use super::secured::{self, Security, TlsListener};
 use crate::broker::{self, Broker, bench_binary};
@@ -14,17 +15,18 @@ use std::fmt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Leaders are elected and replicas in sync by then.
+/// Time limit for leaders to be elected and replicas to be in sync.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Nodes count as idle when they use less than this share of a core for [`IDLE_WINDOW`].
 const IDLE_PERCENT_MAX: f64 = 10.0;
 const IDLE_WINDOW: Duration = Duration::from_secs(1);
-/// Nodes that never become idle are measured anyway.
+/// Maximum wait for idle nodes. After it, the nodes are measured anyway.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Old segments go within a run, not after five minutes, and what is deleted within a second. Compaction
-/// looks for work more often, with the memory for keys that both have by default.
+/// Broker configs for both sides. Retention runs within a run instead of after five minutes, and deleted
+/// segments are removed within a second. Compaction checks for work more often, with the key buffer size that
+/// both sides have by default.
 const CONFIGS: [(&str, &str); 4] = [
     ("log.retention.check.interval.ms", "2000"),
     ("log.segment.delete.delay.ms", "1000"),
@@ -32,7 +34,7 @@ const CONFIGS: [(&str, &str); 4] = [
     ("log.cleaner.dedupe.buffer.size", "134217728"),
 ];
 
-/// Whose nodes.
+/// The system that a side runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// chronik-server.
@@ -54,29 +56,29 @@ impl fmt::Display for Kind {
 #[derive(Debug)]
 pub struct Side {
     nodes: Nodes,
-    /// Where the listeners that are measured speak TLS.
+    /// The TLS listener, if the load runs over TLS.
     tls: Option<TlsListener>,
 }
 
 #[derive(Debug)]
 enum Nodes {
-    /// One chronik-server, with as many shards as it has by itself.
+    /// One chronik-server with its default number of shards.
     One(Box<Broker>),
-    /// Three, replication 3, min.insync 2, one shard a node: two cores are all there are for three nodes and
-    /// the client.
+    /// Three chronik nodes with replication factor 3 and `min.insync.replicas` 2. Each has one shard, because
+    /// the three nodes and the client share two cores.
     Three(Box<Cluster>),
-    /// Apache Kafka, of one node or three, with the same.
+    /// One or three Apache Kafka nodes with the same replication settings.
     Kafka(Box<ReferenceKafka>),
 }
 
 impl Side {
-    /// Starts nodes and waits until they answer.
+    /// Starts the nodes and waits until they respond.
     #[must_use]
     pub fn start(kind: Kind, nodes: usize) -> Self {
         Self::start_secured(kind, nodes, Security::None)
     }
 
-    /// The same, secured. Of three nodes of chronik nothing but plain ones are measured.
+    /// Like `start`, with `security`. A three-node chronik cluster is measured only without security.
     #[must_use]
     pub fn start_secured(kind: Kind, nodes: usize, security: Security) -> Self {
         let tls = (security == Security::Tls).then(TlsListener::prepare);
@@ -111,7 +113,7 @@ impl Side {
         side
     }
 
-    /// Whose nodes.
+    /// Returns the system that this side runs.
     #[must_use]
     pub fn kind(&self) -> Kind {
         if matches!(self.nodes, Nodes::Kafka(_)) { Kind::Kafka } else { Kind::Chronik }
@@ -136,7 +138,7 @@ impl Side {
         }
     }
 
-    /// What the nodes say.
+    /// Returns the view of the first node that responds.
     fn view(&self) -> Option<View> {
         self.addresses().iter().find_map(|address| View::of(address).ok())
     }
@@ -155,7 +157,7 @@ impl Side {
         settled().unwrap_or_else(|| self.settled_leader(topic, partition))
     }
 
-    /// Makes a topic with a replica on each node.
+    /// Creates a topic with a replica on each node.
     pub fn create(&self, topic: &str, partitions: i32, configs: &[(&str, &str)]) {
         let addresses = self.addresses();
         let mut connection = Connection::open(&addresses[0]);
@@ -165,7 +167,7 @@ impl Side {
         let _ = self.settled_leader(topic, 0);
     }
 
-    /// kill -9 of one of three.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, id: i32) {
         match &mut self.nodes {
             Nodes::One(broker) => broker.kill(),
@@ -174,7 +176,7 @@ impl Side {
         }
     }
 
-    /// SIGTERM.
+    /// Stops a node with SIGTERM.
     pub fn stop(&mut self, id: i32) {
         match &mut self.nodes {
             Nodes::One(broker) => broker.stop_cleanly(),
@@ -183,7 +185,7 @@ impl Side {
         }
     }
 
-    /// Starts a node again; gives how long until it answered.
+    /// Restarts a node and returns the time until it responded.
     pub fn restart(&mut self, id: i32) -> Duration {
         let started = Instant::now();
         match &mut self.nodes {
@@ -205,7 +207,7 @@ impl Side {
         self.process_ids().into_iter().map(cpu_seconds).sum()
     }
 
-    /// Share of a core that all nodes together use while no client asks them for anything, in percent.
+    /// Returns the combined CPU use of all nodes over `time`, in percent of a core, while no load runs.
     pub fn idle_percent(&mut self, time: Duration) -> f64 {
         let before = self.cpu_seconds();
         std::thread::sleep(time);
@@ -218,7 +220,7 @@ impl Side {
         while self.idle_percent(IDLE_WINDOW) > IDLE_PERCENT_MAX && Instant::now() < deadline {}
     }
 
-    /// Resident memory of a node in MiB, the highest of all.
+    /// Returns the highest resident memory of any node, in MiB.
     pub fn resident_mebibytes(&mut self) -> f64 {
         let kibibytes = self.process_ids().into_iter().map(|id| status_kib(id, "VmRSS:")).max();
         #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
@@ -226,7 +228,8 @@ impl Side {
         kibibytes / 1024.0
     }
 
-    /// Runs chronik-bench and gives its report. Of one node it also reports the broker's cost.
+    /// Runs chronik-bench and returns its report. With one node, the report includes the broker's resource
+    /// use.
     pub fn bench(&mut self, topic: &str, arguments: &str) -> serde_json::Value {
         let directory = paths::scratch("compare");
         let output = directory.path().join("report.json");
@@ -246,8 +249,8 @@ impl Side {
         report
     }
 
-    /// Makes `topics` of one partition and a replica a node from `threads` connections; how long until all
-    /// are made and led.
+    /// Creates `topics` single-partition topics, with a replica on each node, from `threads` connections.
+    /// Returns the time until all of them have leaders.
     #[must_use]
     pub fn create_many(&self, topics: usize, threads: usize) -> Duration {
         let (started, addresses) = (Instant::now(), self.addresses());
@@ -283,8 +286,8 @@ fn number(id: i32) -> usize {
 #[must_use]
 pub fn cpu_seconds(process_id: u32) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{process_id}/stat")).expect("the process runs");
-    // The command's name is in brackets and may hold anything; utime and stime are the 12th and 13th field
-    // after it.
+    // The command name is in parentheses and may contain any character. utime and stime are the 12th and 13th
+    // fields after it.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| fields[at].parse::<f64>().expect("a number");
     // SAFETY: sysconf only reads a number of the system.

@@ -1,9 +1,10 @@
-//! Medians of both sides, their ratio, and whether it is what was aimed at. As Markdown, for the manual.
+//! Renders the medians of both sides, their ratio, and whether the target was met, as Markdown for the
+//! manual.
 
 use super::side::Kind;
 use super::{Figure, Pairing, Target};
 
-/// All figures, in the order in which they first came.
+/// All figures, in the order in which they were first added.
 #[derive(Debug, Default)]
 pub struct Table {
     rows: Vec<Row>,
@@ -122,7 +123,7 @@ fn verdict(target: Target, chronik: Option<f64>, ratio: Option<f64>) -> String {
     }
 }
 
-/// The middle one; of an even number the mean of the two in the middle.
+/// Returns the median. For an even count, that is the mean of the two middle values.
 fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -134,7 +135,7 @@ fn median(values: &[f64]) -> Option<f64> {
     }
 }
 
-/// Three significant digits, and no more than the value has.
+/// Formats a value with about three significant digits, and with thousands separators if it is large.
 #[must_use]
 pub fn number(value: f64) -> String {
     match value.abs() {
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_as_long_as_they_say_something() {
+    fn formats_numbers_with_about_three_significant_digits() {
         let cases = [
             (0.0, "0"),
             (0.0123, "0.012"),

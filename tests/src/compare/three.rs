@@ -1,4 +1,4 @@
-//! What is measured on three nodes, beside the loads: replication 3, min.insync 2.
+//! The three-node scenarios other than the loads, with replication factor 3 and `min.insync.replicas` 2.
 
 use super::one::at;
 use super::side::{Kind, Side};
@@ -8,16 +8,16 @@ use crate::workload::{self, Load, longest_gap};
 use std::time::Duration;
 
 const TOPICS: usize = 3_000;
-/// A leader that was killed has a successor by then, even Kafka's by its defaults.
+/// Time within which a killed leader is replaced, even with Kafka's default timeouts.
 const GAP_WINDOW: Duration = Duration::from_secs(40);
-/// The last success before a kill comes at most so long before it, where nothing is amiss.
+/// Maximum time between the last acknowledgement before a kill and the kill itself, in a healthy cluster.
 const APART: Duration = Duration::from_millis(100);
 const LARGE: &str = "4 KiB, 2,000 outstanding, linger 10, 6 partitions";
 const KILL: &str = "kill -9 of the leader under load: time without a success";
 const ROLLING: &str = "rolling restart under load";
 const MANY: &str = "3,000 topics × 3 replicas from 100 connections";
 
-/// The groups, in the table's order.
+/// Returns the scenario groups in table order.
 #[must_use]
 pub fn groups() -> Vec<Group> {
     vec![
@@ -33,7 +33,7 @@ pub fn groups() -> Vec<Group> {
 fn large(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let seconds = plan.load.as_secs();
     side.create("large", 6, &[]);
-    // Without a warm-up, so that all bytes of the run are in its report.
+    // No warm-up, so that the report covers all bytes of the run.
     let load = format!("-c 2000 -s 4096 --linger-ms 10 --acks all -w 0s -d {seconds}s");
     let (found, cpu_seconds) = loads::measured(side, "large", &load);
     let cost = cpu_seconds / (at(&found, "/bytes") / 1e9);
@@ -44,7 +44,7 @@ fn large(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     ]
 }
 
-/// Producers of librdkafka's defaults on one partition, 400 records a second.
+/// Starts producers with librdkafka's defaults that write 400 records per second to one partition.
 fn produce(side: &Side, topic: &str) -> Load {
     side.create(topic, 1, &[]);
     let mut options = workload::Options::usual(&side.addresses().join(","), topic, 1);
@@ -75,7 +75,7 @@ fn kills(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let finished = load.finish(&side.addresses());
     finished.assert_no_anomaly();
     let place = ("kills".to_string(), 0);
-    // What a kill cost is looked for until shortly before the next one.
+    // Search for each kill's gap only until shortly before the next kill.
     let ends = killed_at.iter().skip(1).map(|next| next.saturating_sub(APART)).chain([Duration::MAX]);
     let gap = |(at, end): (&Duration, Duration)| {
         longest_gap(&finished.history, &place, *at, end.min(*at + GAP_WINDOW / 3)).length

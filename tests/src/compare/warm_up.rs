@@ -3,19 +3,22 @@
 use super::Plan;
 use std::time::Duration;
 
-/// A side is warm after this many runs in a row of which none beats the earlier ones by more than
-/// [`BEST_GAIN_MAX`]. Two runs that happen to agree say little: a JVM gets faster in steps.
+/// Number of consecutive runs that must not beat the earlier best by more than [`BEST_GAIN_MAX`] for a side
+/// to be warm. Two similar runs are not enough, because a JVM gets faster in steps.
 const STEADY_RUNS: usize = 3;
 const BEST_GAIN_MAX: f64 = 0.05;
 
-/// Three JVMs that share a few cores with the client compile for minutes, and gain less in three runs than
-/// the runs vary. So the mean of this many runs must also be within [`MEAN_GAIN_MAX`] of the mean before.
+/// Number of runs whose mean must also be within [`MEAN_GAIN_MAX`] of the previous mean for a Kafka cluster
+/// to be warm. Three JVMs that share a few cores with the client keep compiling for minutes, and their gain
+/// over three runs is smaller than the variation between runs.
 const CLUSTER_WINDOW_RUNS: usize = 6;
 const MEAN_GAIN_MAX: f64 = 0.02;
-/// Fixed, so that a window is a minute of load even with a short `--seconds`.
+/// Duration of a warm-up run of a Kafka cluster. It is fixed so that a window is a minute of load even with a
+/// short `--seconds`.
 const CLUSTER_RUN_TIME: Duration = Duration::from_secs(10);
 
-/// A machine that is never steady is still measured, with a note below the table.
+/// Maximum number of warm-up runs. A side that never becomes steady is still measured, with a note below the
+/// table.
 const RUNS_MAX: usize = 20;
 const CLUSTER_RUNS_MAX: usize = 48;
 
@@ -74,7 +77,7 @@ mod tests {
         assert!(!is_warm(&[]));
         assert!(!is_warm(&[100.0, 100.0, 100.0]));
         assert!(is_warm(&[100.0, 100.0, 104.0, 90.0]));
-        // Two that agree by chance, and then the compiler is done.
+        // Early runs agree by chance, and then JIT compilation finishes.
         assert!(!is_warm(&[100.0, 100.0, 99.0, 150.0]));
         assert!(is_warm(&[100.0, 150.0, 99.0, 140.0, 151.0]));
     }

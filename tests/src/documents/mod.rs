@@ -1,8 +1,8 @@
-//! The manual as the tests read it: every Markdown page of the repository, with its links, headings, shell
-//! blocks and tables.
+//! Parses the manual for tests: every Markdown page of the repository, with its links, headings, shell blocks
+//! and tables.
 //!
-//! A table that repeats what the code says stands between `<!-- table: NAME -->` and `<!-- end -->`.
-//! [`Page::holds`] compares it with the code; with `UPDATE_DOCS=1` in the environment it writes it.
+//! A table generated from the code is placed between `<!-- table: NAME -->` and `<!-- end -->`.
+//! [`Page::holds`] compares it with the code, or rewrites it if `UPDATE_DOCS=1` is set in the environment.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,15 @@ use crate::paths;
 
 pub mod tables;
 
-/// Directories that hold no page of ours.
+/// Directories that contain none of our pages.
 const NOT_OURS: [&str; 3] = ["target", "node_modules", "chronik-data"];
 
 /// A page of the manual.
 #[derive(Debug, Clone)]
 pub struct Page {
-    /// Where it is, from the top of the repository.
+    /// The page's path, relative to the repository root.
     pub path: String,
-    /// What it says.
+    /// The page's Markdown text.
     pub text: String,
 }
 
@@ -31,7 +31,8 @@ pub fn pages() -> Vec<Page> {
     found.iter().map(|path| Page::read(path)).collect()
 }
 
-/// All files below a directory whose names end so, in order; none from hidden directories.
+/// Collects the files under `directory` that have the extension `ending`, in sorted order. Skips hidden
+/// directories.
 pub fn files_below(directory: &Path, ending: &str, found: &mut Vec<PathBuf>) {
     let entries = fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable directory").path()).collect();
@@ -55,13 +56,13 @@ impl Page {
         Self { path: path.to_string_lossy().into_owned(), text }
     }
 
-    /// The page at this path from the top of the repository.
+    /// Reads the page at `path`, relative to the repository root.
     #[must_use]
     pub fn at(path: &str) -> Self {
         Self::read(&paths::repository().join(path))
     }
 
-    /// Its lines outside of code blocks, each with its number.
+    /// Returns the lines outside code blocks, each with its line number.
     fn prose(&self) -> impl Iterator<Item = (usize, &str)> {
         let mut in_code = false;
         (1..).zip(self.text.lines()).filter(move |(_, line)| {
@@ -71,14 +72,14 @@ impl Page {
         })
     }
 
-    /// The bodies of its code blocks in this language.
+    /// Returns the contents of the code blocks in `language`.
     #[must_use]
     pub fn blocks(&self, language: &str) -> Vec<&str> {
         let fence = format!("```{language}\n");
         self.text.split(&fence).skip(1).filter_map(|rest| rest.split("```").next()).collect()
     }
 
-    /// The commands of its shell blocks, block by block: comments taken off, continued lines joined.
+    /// Returns the commands of each shell block, with comments removed and continuation lines joined.
     #[must_use]
     pub fn commands(&self) -> Vec<Vec<String>> {
         let commands = |block: &&str| {
@@ -90,12 +91,12 @@ impl Page {
         self.blocks("sh").iter().map(commands).collect()
     }
 
-    /// Where its links lead, each with its line.
+    /// Returns the link targets, each with its line number.
     #[must_use]
     pub fn links(&self) -> Vec<(usize, String)> {
         let mut links = Vec::new();
         for (number, line) in self.prose() {
-            // Every second piece is code.
+            // Every second piece is inline code.
             let text: String = line.split('`').step_by(2).collect::<Vec<_>>().join("`");
             let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
             links.extend(targets.map(|target| (number, target.to_owned())));
@@ -103,7 +104,7 @@ impl Page {
         links
     }
 
-    /// The names by which links find its headings.
+    /// Returns the anchors of the headings.
     #[must_use]
     pub fn anchors(&self) -> Vec<String> {
         let headings = self.prose().filter_map(|(_, line)| {
@@ -115,7 +116,7 @@ impl Page {
             .collect()
     }
 
-    /// The rows of the first table below a line that begins so: their cells, without the head.
+    /// Returns the cells of the first table after the line that starts with `line`, without the header row.
     #[must_use]
     pub fn rows_after(&self, line: &str) -> Vec<Vec<String>> {
         let below = self
@@ -128,7 +129,7 @@ impl Page {
             .collect()
     }
 
-    /// Holds the table of this name against what the code says, or writes it when that is asked for.
+    /// Asserts that the generated table `name` equals `table`, or rewrites it if `UPDATE_DOCS` is set.
     pub fn holds(&mut self, name: &str, table: &str) {
         let (begin, end) = (format!("<!-- table: {name} -->\n"), "<!-- end -->");
         let start = self.text.find(&begin).unwrap_or_else(|| panic!("{} has no table {name}", self.path))
@@ -144,8 +145,8 @@ impl Page {
                 .unwrap_or("(nothing)");
             let missing = table.lines().find(|line| !self.text.contains(line)).unwrap_or("(nothing)");
             panic!(
-                "the table {name} of {} is not what the code says.\nstale:   {stale}\nmissing: {missing}\n\
-                 `UPDATE_DOCS=1 cargo test -p chronik-tests --test documents` writes it.",
+                "the table {name} in {} does not match the code.\nstale:   {stale}\nmissing: {missing}\nRun \
+                 `UPDATE_DOCS=1 cargo test -p chronik-tests --test documents` to update it.",
                 self.path
             );
         }
@@ -154,7 +155,7 @@ impl Page {
     }
 }
 
-/// The words of a shell command, quotes taken off. Expansions stay as they are written.
+/// Splits a shell command into words and removes the quotes. Performs no expansions.
 #[must_use]
 pub fn words(command: &str) -> Vec<String> {
     let mut words = Vec::new();

@@ -1,4 +1,4 @@
-//! The tables of the manual that repeat what the code says, made from it.
+//! Generates the manual's reference tables from the code.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +12,7 @@ use clap::{Arg, Command, CommandFactory as _};
 use super::files_below;
 use crate::paths;
 
-/// A table of Markdown with this head and these rows.
+/// Renders a Markdown table.
 fn table<const COLUMNS: usize>(
     head: [&str; COLUMNS],
     rows: impl IntoIterator<Item = [String; COLUMNS]>,
@@ -48,7 +48,7 @@ fn default(definition: &ConfigDefinition) -> String {
     }
 }
 
-/// The topic configs that have an effect, or are taken without one.
+/// The topic configs that take effect, or are accepted and ignored.
 #[must_use]
 pub fn topics() -> String {
     let taken = topic_configs().iter().filter(|config| config.support != Support::Unsupported);
@@ -57,7 +57,7 @@ pub fn topics() -> String {
     table(["topic config", "default", "meaning"], rows)
 }
 
-/// The configs of groups.
+/// The group configs.
 #[must_use]
 pub fn groups() -> String {
     let rows = group_configs()
@@ -71,12 +71,12 @@ pub fn groups() -> String {
 pub fn brokers() -> String {
     let rows = broker_configs().iter().filter(|config| config.support == Support::Honoured).map(|config| {
         let change = match config.update_mode {
-            UpdateMode::ReadOnly => "at the start",
-            UpdateMode::PerBroker | UpdateMode::ClusterWide => "any time",
+            UpdateMode::ReadOnly => "on restart",
+            UpdateMode::PerBroker | UpdateMode::ClusterWide => "at runtime",
         };
         [format!("`{}`", config.name), default(config), change.to_owned(), config.documentation.to_owned()]
     });
-    table(["broker config", "default", "may change", "meaning"], rows)
+    table(["broker config", "default", "can be changed", "meaning"], rows)
 }
 
 /// The broker configs that have a key of their own in the node file.
@@ -86,7 +86,7 @@ pub fn elsewhere() -> String {
         Support::Node(place) => Some([format!("`{}`", config.name), format!("`{place}`")]),
         _ => None,
     });
-    table(["Kafka's name", "here"], rows)
+    table(["Kafka broker config", "here"], rows)
 }
 
 /// Every command of `chronik-server`, with its flags.
@@ -101,7 +101,8 @@ pub fn commands() -> String {
     text
 }
 
-/// One command and those below it. Flags that all of a group share stand with the group.
+/// Renders one command and its subcommands. Flags shared by all subcommands are listed with the parent
+/// command.
 fn describe(command: &mut Command, level: usize, text: &mut String) {
     let name =
         command.get_bin_name().unwrap_or(command.get_name()).trim_start_matches("chronik-server ").to_owned();
@@ -114,13 +115,13 @@ fn describe(command: &mut Command, level: usize, text: &mut String) {
     }
     let own = |argument: &&Arg| {
         let is_help = matches!(argument.get_id().as_str(), "help" | "version");
-        // What a group's commands share stands with the group; a command outside of a group shares nothing.
+        // Shared flags are listed with the parent command. A top-level command has no shared flags.
         let is_shared = argument.is_global_set() && !is_group && level > 2;
         !is_help && !argument.is_hide_set() && !is_shared
     };
     let rows: Vec<[String; 2]> = command.get_arguments().filter(own).map(argument).collect();
     if !rows.is_empty() {
-        let head = if is_group { "flag of all of them" } else { "argument" };
+        let head = if is_group { "flag for all subcommands" } else { "argument" };
         text.push_str(&table([head, "meaning"], rows));
         text.push('\n');
     }
@@ -160,13 +161,14 @@ fn argument(argument: &Arg) -> [String; 2] {
     [format!("`{flag}`"), meaning]
 }
 
-/// clap takes the full stop off the end of a short text.
+/// Restores the full stop that clap removes from the end of short help text.
 fn sentence(text: &str) -> String {
     let text = text.trim();
     if text.is_empty() || text.ends_with(['.', ':', '`']) { text.to_owned() } else { format!("{text}.") }
 }
 
-/// The series of `/metrics`, from the source of the admin endpoint: the name and the text that follows it.
+/// The series of `/metrics`. Each name and the help text after it are extracted from the admin endpoint's
+/// source.
 #[must_use]
 pub fn metrics() -> String {
     let mut files = Vec::new();
@@ -175,7 +177,7 @@ pub fn metrics() -> String {
     for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
         let source = fs::read_to_string(file).expect("a source file can be read");
         let source = source.split("#[cfg(test)]").next().unwrap_or_default();
-        // Every second piece is a text.
+        // Every second piece is a string literal.
         let pieces: Vec<&str> = source.split('"').collect();
         for at in (1..pieces.len().saturating_sub(2)).step_by(2) {
             let (name, between, help) = (pieces[at], pieces[at + 1].trim(), pieces[at + 2]);

@@ -1,4 +1,4 @@
-//! Certificates that a client shows: good ones, and such as nobody should take.
+//! Client certificates for tests: valid ones, and ones that a server must reject.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,28 +13,28 @@ use rcgen::{
 pub struct Files {
     /// The certificate.
     pub certificate: PathBuf,
-    /// Its key.
+    /// The private key.
     pub key: PathBuf,
 }
 
-/// Whether a certificate is still good.
+/// The validity period of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Time {
-    /// For a day to come.
+    /// Valid for one more day.
     Good,
-    /// Since yesterday no more.
+    /// Expired one day ago.
     Over,
 }
 
-/// A client's certificate, signed by the authority whose `ca.pem` and `ca.key` are in `authority`.
+/// Issues a client certificate, signed by the CA whose `ca.pem` and `ca.key` are in `authority`.
 #[must_use]
 pub fn issue(authority: &Path, directory: &Path, name: &str, time: Time) -> Files {
     let (certificate, key) = sign(authority, named(name), time, vec![ExtendedKeyUsagePurpose::ClientAuth]);
     write(directory, name, &certificate, &key)
 }
 
-/// Gives a node a new certificate in the place of the one that `security init` has made, good for a day only, so
-/// that the two can be told apart.
+/// Replaces the node certificate that `security init` created. The new one is valid for only one day, so that
+/// the two can be distinguished.
 pub fn renew(authority: &Path, node: &Path) {
     let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut params = CertificateParams::new(hosts.to_vec()).expect("names of hosts");
@@ -63,7 +63,7 @@ fn sign(
     (params.signed_by(&own, &issuer).expect("a certificate").pem(), own)
 }
 
-/// Another authority, in the files `ca.pem` and `ca.key` of `directory`.
+/// Creates an unrelated CA, as `ca.pem` and `ca.key` in `directory`.
 pub fn authority(directory: &Path) {
     std::fs::create_dir_all(directory).expect("the directory can be made");
     let mut params = named("somebody else");

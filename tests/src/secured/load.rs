@@ -1,5 +1,5 @@
-//! Client programs that send 0, 1, 2… with acks=all through TLS and a login while something happens to the
-//! cluster, and the proof that nothing of it was lost, doubled or put out of order.
+//! Runs client programs that produce 0, 1, 2… with acks=all over TLS and SASL while the cluster is disturbed,
+//! and verifies that no record was lost, duplicated or reordered.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -12,29 +12,29 @@ use crate::process::{Process, eventually};
 use crate::program::{go, java, node};
 use crate::toolchain::Toolchain;
 
-/// On a busy machine, while nodes restart.
+/// Time limit for progress, long enough for nodes to restart on a busy machine.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The name of a program's topic, what it needs, and the program.
+/// A program's topic name, its toolchain, and its command.
 pub type Sender = (&'static str, Toolchain, fn() -> Command);
 
-/// Clients that log in again before the end of their time.
+/// The clients that re-authenticate before their session expires.
 pub const RENEWING: [Sender; 3] =
     [("java", Toolchain::Java, java), ("franz-go", Toolchain::Go, go), ("kafkajs", Toolchain::Node, node)];
 
-/// One program that sends.
+/// One running producer program.
 #[derive(Debug)]
 pub struct Load {
     topic: &'static str,
     process: Process,
-    /// Value and offset of what was acknowledged.
+    /// Value and offset of each acknowledged record.
     acknowledged: Arc<Mutex<Vec<(u64, u64)>>>,
-    /// Ends with all that the program has said besides.
+    /// The thread that reads the program's output. It returns all lines other than acknowledgements.
     reader: JoinHandle<String>,
 }
 
 impl Load {
-    /// Lets the program write to its topic, by the usual way in.
+    /// Starts the program, which produces to `topic` with the default security configuration.
     #[must_use]
     pub fn start(
         cluster: &Secured,
@@ -44,7 +44,8 @@ impl Load {
     ) -> Self {
         let mut command = program();
         command.arg("chaos").arg(cluster.bootstrap(Listener::Clients)).arg(topic);
-        // Java's program rests for so many milliseconds after 50 records; the others are slow by themselves.
+        // The Java program sleeps for this many milliseconds after every 50 records. The others are slow
+        // enough already.
         command.arg("50");
         WAYS[0].tell(&mut command, cluster, user, None);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -75,16 +76,16 @@ impl Load {
     /// Waits until more records are acknowledged.
     pub fn wait_progress(&mut self, what: &str) {
         let wanted = self.count() + 20;
-        eventually(&format!("{} goes on: {what}", self.topic), PROGRESS_TIMEOUT, || {
+        eventually(&format!("{} makes progress: {what}", self.topic), PROGRESS_TIMEOUT, || {
             self.count() >= wanted || self.process.exited().is_some()
         });
-        assert!(self.count() >= wanted, "{} has ended: {what}", self.topic);
+        assert!(self.count() >= wanted, "{} has exited: {what}", self.topic);
     }
 
     /// Stops the program, which must have had no failure, and reads everything back.
     pub fn finish(mut self, cluster: &Secured) {
         let mut input = self.process.child().stdin.take().expect("standard input is a pipe");
-        // Some wait for a line, some for the end.
+        // Some programs wait for a line, others for end of input.
         let _ = input.write_all(b"stop\n");
         drop(input);
         let status = self.process.wait(PROGRESS_TIMEOUT);
@@ -99,7 +100,7 @@ impl Load {
             assert_eq!((*offset, *value), (due, due), "{}: each once, in order", self.topic);
         }
         let acknowledged = self.acknowledged.lock().expect("no thread panics");
-        assert_eq!(acknowledged.len(), read.len(), "{}: all are acknowledged, and there", self.topic);
+        assert_eq!(acknowledged.len(), read.len(), "{}: every record is acknowledged and stored", self.topic);
         assert!(acknowledged.iter().all(|(value, offset)| value == offset), "{}", self.topic);
     }
 }

@@ -1,8 +1,9 @@
-//! A secured cluster: what `chronik-server security init` makes, with more listeners, on free ports of this
-//! machine, so that clients can come in by every way there is.
+//! A secured cluster on free local ports. It uses the files that `chronik-server security init` creates, plus
+//! extra listeners, so that clients can connect with every supported security configuration.
 //!
-//! Owned by one test. Dropping a [`Secured`] ends its processes; unless the test fails anyway, it fails when a
-//! log holds what must never be there. Everything is asked as the administrator, by this program's own commands.
+//! A cluster is owned by one test. Dropping a [`Secured`] kills its processes. Unless the test is already
+//! failing, the drop fails it if a server log contains a forbidden line. The cluster is administered as the
+//! administrator user, with `chronik-server` commands.
 
 pub mod certificates;
 mod load;
@@ -24,40 +25,43 @@ pub use load::{Load, RENEWING, Sender};
 use node::Ports;
 pub use ways::{Listener, WAYS, Way};
 
-/// Forming takes an election; the rest is a debug build on a machine where all tests run at once.
+/// Time limit for the cluster to form. That takes one election; the rest is margin for a debug build on a
+/// machine that runs all tests at once.
 pub const FORM_TIMEOUT: Duration = Duration::from_secs(90);
-/// A stop by SIGTERM hands leaderships over first.
+/// Time limit for a stop by SIGTERM, which includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How a secured cluster is to be started.
+/// Options for starting a secured cluster.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// How many nodes it has.
+    /// Number of nodes.
     pub nodes: i32,
-    /// Broker configs by Kafka's own names.
+    /// Broker configs, under their Kafka names.
     pub kafka: Vec<(&'static str, &'static str)>,
-    /// What it logs.
+    /// The server log filter.
     pub log: &'static str,
-    /// A directory with `keys.json` of the issuer `ours`, and the `secret` of delegation tokens.
+    /// A directory that holds the `keys.json` of the OAuth issuer `ours`, and the `secret` for delegation
+    /// tokens.
     pub tokens: Option<PathBuf>,
 }
 
 impl Options {
-    /// So many nodes.
+    /// Returns the default options for a cluster of `nodes` nodes.
     #[must_use]
     pub fn nodes(nodes: i32) -> Self {
-        // Kafka waits three seconds for more members of a new group; tests know when theirs are there.
+        // Kafka waits three seconds for more members of a new consumer group. Tests do not need that delay,
+        // because they know when their members have joined.
         Self { nodes, kafka: vec![("group.initial.rebalance.delay.ms", "200")], log: "info", tokens: None }
     }
 
-    /// With the broker config `name` set on all nodes.
+    /// Sets the broker config `name` on all nodes.
     #[must_use]
     pub fn kafka(mut self, name: &'static str, value: &'static str) -> Self {
         self.kafka.push((name, value));
         self
     }
 
-    /// With these levels of logging.
+    /// Sets the server log filter.
     #[must_use]
     pub fn log(mut self, levels: &'static str) -> Self {
         self.log = levels;
@@ -71,12 +75,12 @@ pub struct Secured {
     directory: TempDir,
     ports: BTreeMap<i32, Ports>,
     processes: BTreeMap<i32, Process>,
-    /// What the scan of the logs lets pass.
+    /// Error texts that the server log check accepts.
     expected: Vec<&'static str>,
 }
 
 impl Secured {
-    /// Makes its files, starts its nodes, and waits until they are a healthy cluster.
+    /// Creates the cluster's files, starts its nodes, and waits until the cluster is healthy.
     #[must_use]
     pub fn start(name: &str, options: &Options) -> Self {
         let directory = paths::scratch(name);
@@ -105,19 +109,19 @@ impl Secured {
         self.ports.keys().copied().collect()
     }
 
-    /// What `security init` has made.
+    /// Returns the directory that `security init` created.
     #[must_use]
     pub fn files(&self) -> PathBuf {
         self.directory.path().join("secured")
     }
 
-    /// Where a test may put files of its own.
+    /// Returns a directory for the test's own files.
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    /// The administrator's way in, as Kafka's tools take it.
+    /// Returns the administrator's client properties file, in the format of Kafka's tools.
     #[must_use]
     pub fn admin_properties(&self) -> PathBuf {
         self.files().join("admin.properties")
@@ -131,12 +135,12 @@ impl Secured {
         self.processes.insert(id, process.expect("chronik-server starts"));
     }
 
-    /// SIGTERM, which must end in success.
+    /// Sends SIGTERM and asserts that the node exits successfully.
     pub fn stop(&mut self, id: i32) {
         let mut process = self.processes.remove(&id).expect("the node runs");
         process.signal(libc::SIGTERM);
-        let status = process.wait(STOP_TIMEOUT).unwrap_or_else(|| panic!("node {id} is still there"));
-        assert!(status.success(), "node {id} left with {status}:\n{}", self.log_tail(id));
+        let status = process.wait(STOP_TIMEOUT).unwrap_or_else(|| panic!("node {id} is still running"));
+        assert!(status.success(), "node {id} exited with {status}:\n{}", self.log_tail(id));
     }
 
     /// Sends a signal to a running node.
@@ -144,7 +148,7 @@ impl Secured {
         self.processes[&id].signal(signal);
     }
 
-    /// Waits until `cluster health` has nothing to say: an operator waits for the same.
+    /// Waits until `cluster health` reports no problem, as an operator would.
     pub fn wait_healthy(&self) {
         eventually("the secured cluster is healthy", FORM_TIMEOUT, || {
             std::thread::sleep(Duration::from_millis(50));
@@ -152,7 +156,7 @@ impl Secured {
         });
     }
 
-    /// The address of a node's listener, as clients take it.
+    /// Returns the client address of a node's listener.
     #[must_use]
     pub fn address(&self, id: i32, listener: Listener) -> String {
         format!("localhost:{}", self.ports[&id].of(listener))
@@ -165,19 +169,20 @@ impl Secured {
         addresses.join(",")
     }
 
-    /// A command of `chronik-server`, as the administrator.
+    /// Returns a `chronik-server` command that authenticates as the administrator.
     #[must_use]
     pub fn command(&self, words: &[&str]) -> Command {
         command_as(&self.admin_properties(), words)
     }
 
-    /// What such a command prints; it must succeed. Words are separated by spaces.
+    /// Runs a command as the administrator, asserts that it succeeds, and returns its output. `line` is split
+    /// at spaces.
     pub fn done(&self, line: &str) -> String {
         let words: Vec<&str> = line.split_whitespace().collect();
         succeeded(line, self.command(&words).output().expect("chronik-server starts"))
     }
 
-    /// Makes a user who may log in by both kinds of SCRAM, and by PLAIN.
+    /// Creates a user who can authenticate with both SCRAM mechanisms and with PLAIN.
     pub fn add_user(&self, name: &str, password: &str) {
         let file = self.directory.path().join(format!("{name}.password"));
         std::fs::write(&file, password).expect("the password can be written");
@@ -185,7 +190,7 @@ impl Secured {
         self.done(&format!("user add {name} {both} --password-file {}", file.display()));
     }
 
-    /// What a node's admin endpoint says to the administrator.
+    /// Fetches `path` from a node's admin endpoint as the administrator.
     #[must_use]
     pub fn admin_page(&self, id: i32, path: &str) -> String {
         let files = self.files();
@@ -196,7 +201,7 @@ impl Secured {
         succeeded(path, curl.output().expect("curl starts"))
     }
 
-    /// Lets lines of the logs pass that hold this text and would fail the test otherwise.
+    /// Allows server log lines that contain `text` and would otherwise fail the test.
     pub fn expect_in_log(&mut self, text: &'static str) {
         self.expected.push(text);
     }
@@ -205,7 +210,7 @@ impl Secured {
         self.directory.path().join(format!("node-{id}.log"))
     }
 
-    /// All that a node has logged so far.
+    /// Returns a node's whole server log.
     #[must_use]
     pub fn log(&self, id: i32) -> String {
         let bytes = std::fs::read(self.log_path(id)).unwrap_or_default();
@@ -219,7 +224,7 @@ impl Secured {
     }
 }
 
-/// A command of `chronik-server` as the user of this file.
+/// Returns a `chronik-server` command that authenticates with the client properties file `properties`.
 #[must_use]
 pub fn command_as(properties: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(server_binary());
@@ -227,7 +232,7 @@ pub fn command_as(properties: &Path, words: &[&str]) -> Command {
     command
 }
 
-/// The password in a file that this program has written for a user.
+/// Returns the password in a client properties file that `chronik-server` wrote.
 #[must_use]
 pub fn password_in(properties: &Path) -> String {
     let text = std::fs::read_to_string(properties).expect("a file of properties");
@@ -248,7 +253,7 @@ impl Drop for Secured {
             if std::thread::panicking() {
                 eprintln!("--- log of node {id} ---\n{}\n--- end ---", self.log_tail(id));
             } else if let Some(line) = logs::first_bad_line(&self.log(id), &expected) {
-                panic!("the log of node {id} holds: {line}\n{}", self.log_tail(id));
+                panic!("the server log of node {id} contains: {line}\n{}", self.log_tail(id));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! One node's ports, and its node file: that of `security init` with what tests need besides.
+//! A node's ports, and its node file, which is the file from `security init` with additions for tests.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use super::{Listener, Options};
 use crate::process::free_port;
 
-/// Where a node listens, all on loopback.
+/// The ports of a node, all on loopback.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ports {
     pub(super) clients: u16,

@@ -1,4 +1,5 @@
-//! The ways into a secured cluster, and how client programs are told which one to take.
+//! The security configurations with which clients connect to a secured cluster, and how they are passed to
+//! client programs.
 
 use std::process::Command;
 
@@ -8,26 +9,26 @@ use super::certificates::Files;
 /// A listener of every node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Listener {
-    /// TLS and a login by PLAIN or SCRAM.
+    /// TLS with PLAIN or SCRAM authentication.
     Clients,
-    /// A login by SCRAM-SHA-512 without TLS.
+    /// SCRAM-SHA-512 authentication without TLS.
     Inside,
-    /// TLS with a certificate of the client's.
+    /// TLS with a client certificate.
     Certified,
 }
 
-/// A way in.
+/// A client security configuration.
 #[derive(Debug, Clone, Copy)]
 pub struct Way {
-    /// Where.
+    /// The listener to connect to.
     pub listener: Listener,
     /// Kafka's `security.protocol`.
     pub protocol: &'static str,
-    /// Kafka's `sasl.mechanism`; empty without a login.
+    /// Kafka's `sasl.mechanism`, or empty without SASL.
     pub mechanism: &'static str,
 }
 
-/// All of them; the first is what `security init` sets up.
+/// All configurations. The first is the one that `security init` sets up.
 pub const WAYS: [Way; 5] = [
     Way { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-512" },
     Way { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-256" },
@@ -37,7 +38,8 @@ pub const WAYS: [Way; 5] = [
 ];
 
 impl Way {
-    /// Tells a client program to get in like this, as this user or by this certificate.
+    /// Sets the environment variables that make a client program connect with this configuration, as the
+    /// given user or with the given certificate.
     pub fn tell<'a>(
         &self,
         command: &'a mut Command,

@@ -1,4 +1,4 @@
-//! Readers and group members that write down every record they get.
+//! Readers and consumer group members that record everything they consume.
 
 use super::{Options, Shared, client_config, value_of};
 use crate::history::{Place, Poll};
@@ -15,18 +15,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// One wait for a record.
+/// Timeout of one poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);
-/// How often a reader jumps back to some earlier offset.
+/// Interval at which a reader seeks back to an earlier offset.
 const JUMP_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member commits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
-/// A coordinator is found and has loaded its groups by then.
+/// Time limit for finding the coordinator and for the coordinator to load its groups.
 const COMMITTED_TIMEOUT: Duration = Duration::from_secs(30);
-/// Consumers go on for so long after the producers were told to stop.
+/// Time for which the consumers keep running after the producers are told to stop.
 const AFTERWARDS: Duration = Duration::from_millis(500);
 
-/// Counts changes of its assignment; all other events of the client are ignored.
+/// A client context that counts assignment changes and ignores all other events.
 #[derive(Debug, Default)]
 pub(super) struct Quiet {
     rebalances: Arc<AtomicU64>,
@@ -44,7 +44,7 @@ impl ConsumerContext for Quiet {
     }
 }
 
-/// What a consumer has seen so far.
+/// The records and errors that a consumer has received.
 #[derive(Debug, Default)]
 struct Seen {
     polls: Vec<Poll>,
@@ -54,7 +54,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// Takes what a poll gave.
+    /// Records the result of one poll.
     fn take(
         &mut self,
         shared: &Shared,
@@ -81,7 +81,8 @@ impl Seen {
         }
     }
 
-    /// Lost connections and timeouts are the client's own business; what a broker refuses is not.
+    /// Records an error from a broker. Lost connections and timeouts are ignored, because the client handles
+    /// them.
     fn error(&mut self, error: &KafkaError) {
         let local = [
             RDKafkaErrorCode::BrokerTransportFailure,
@@ -95,7 +96,7 @@ impl Seen {
     }
 }
 
-/// Reads all partitions from the start and jumps back now and then.
+/// A consumer that reads all partitions from the start and occasionally seeks back.
 #[derive(Debug)]
 pub(super) struct Reader {
     thread: JoinHandle<Vec<String>>,
@@ -107,8 +108,7 @@ impl Reader {
         config
             .set("group.id", format!("reader-{id}"))
             .set("enable.auto.commit", "false")
-            // An offset that was there and is not any more is an error to be told of, not a place to jump
-            // from.
+            // An offset that has disappeared must be reported as an error, not cause a silent reset.
             .set("auto.offset.reset", "error")
             .set("fetch.wait.max.ms", "100");
         let client: BaseConsumer<Quiet> =
@@ -117,7 +117,7 @@ impl Reader {
         Self { thread: std::thread::spawn(move || read_and_jump(id, &client, &places, &shared)) }
     }
 
-    /// Waits for its end; the errors that it was given.
+    /// Waits for the reader to finish and returns the errors that it received.
     pub(super) fn join(self) -> Vec<String> {
         self.thread.join().expect("a reader ends well")
     }
@@ -140,12 +140,12 @@ fn read_and_jump(id: u32, client: &BaseConsumer<Quiet>, places: &[Place], shared
         if Instant::now() > jump_at {
             jump_at = Instant::now() + JUMP_INTERVAL;
             assignment += 1;
-            // Not far back: with a long history a reader would never get to its end again.
+            // Seek back only a little. Otherwise a reader would never reach the end of a long history again.
             let back = random.random_range(0..500);
             let targets = offsets(places, |place| (seen.next.get(place).copied().unwrap_or(0) - back).max(0));
-            // Not by another assignment: the client stops its partitions for that, and closed meanwhile it
-            // stops them twice and aborts (`rd_kafka_assignment_partition_stopped`, as of 2.12.1). What was
-            // fetched before is not given any more once this is back.
+            // Seek instead of reassigning. Reassigning stops the partitions, and a client that is closed
+            // meanwhile stops them twice and aborts (`rd_kafka_assignment_partition_stopped`, as of 2.12.1).
+            // After this call returns, records fetched earlier are not delivered.
             client.seek_partitions(targets, Duration::ZERO).expect("assigned partitions can be sought in");
         }
     }
@@ -162,14 +162,14 @@ fn offsets(places: &[Place], offset: impl Fn(&Place) -> i64) -> TopicPartitionLi
     list
 }
 
-/// What a member of the group has to say.
+/// The report of one consumer group member.
 #[derive(Debug, Clone, Default)]
 pub struct GroupReport {
-    /// How often its partitions changed.
+    /// Number of times the member's assignment changed.
     pub rebalances: u64,
-    /// The highest offset that it has committed, by partition; each was acknowledged.
+    /// The highest acknowledged offset commit for each partition.
     pub commits: BTreeMap<Place, i64>,
-    /// Errors that it was given instead of records.
+    /// Errors that the member received instead of records.
     pub errors: Vec<String>,
 }
 
@@ -226,7 +226,7 @@ fn read_as_member(
             end = Some(Instant::now() + AFTERWARDS);
         }
         let polled = client.poll(POLL_TIMEOUT);
-        // Rebalances are served inside poll, before what it gives.
+        // Rebalance callbacks run inside poll, before it returns a record.
         let assignment = rebalances.load(Ordering::SeqCst);
         if let Some(polled) = polled {
             seen.take(shared, id, assignment, polled);
@@ -243,7 +243,8 @@ fn read_as_member(
     report
 }
 
-/// Commits the positions. A refusal is no error: after a rebalance the partitions are another member's.
+/// Commits the current positions. A rejected commit is not an error, because a rebalance may have moved the
+/// partitions to another member.
 fn commit(client: &BaseConsumer<Quiet>, report: &mut GroupReport) {
     let Ok(positions) = client.position() else { return };
     let mut list = TopicPartitionList::new();
@@ -266,7 +267,7 @@ fn commit(client: &BaseConsumer<Quiet>, report: &mut GroupReport) {
     }
 }
 
-/// What a group has committed, as a client that was never a member is told.
+/// Fetches a group's committed offsets with a client that was never a member.
 pub(super) fn committed(bootstrap: &str, group: &str, places: &[Place]) -> BTreeMap<Place, i64> {
     let mut config = client_config(bootstrap, "committed");
     let client: BaseConsumer = config.set("group.id", group).create().expect("a consumer can be made");
@@ -278,9 +279,9 @@ pub(super) fn committed(bootstrap: &str, group: &str, places: &[Place]) -> BTree
     let answer = loop {
         match client.committed_offsets(list.clone(), COMMITTED_TIMEOUT) {
             Ok(answer) => break answer,
-            // While the coordinator moves or loads; librdkafka leaves the next attempt to its caller.
+            // Retry while the coordinator moves or loads, because librdkafka leaves the retry to its caller.
             Err(_) if asked_at.elapsed() < COMMITTED_TIMEOUT => {}
-            Err(error) => panic!("committed offsets are not answered: {error}"),
+            Err(error) => panic!("cannot fetch the committed offsets: {error}"),
         }
         std::thread::sleep(Duration::from_millis(50));
     };

@@ -1,12 +1,13 @@
-//! Load from real clients (librdkafka) that writes down all it does and sees, for the checks of
+//! A workload of real librdkafka clients that record every send and every read, for the checks in
 //! [`crate::history`].
 //!
-//! - [`producer`]: idempotent, acks=all, values unique over the whole load, many requests in flight, paced;
-//! - [`consumer`]: readers that follow everything from the start and now and then jump back, and members of
-//!   one group.
+//! - [`producer`]: idempotent, rate-limited producers with acks=all and many requests in flight. Values are
+//!   unique across the whole load.
+//! - [`consumer`]: readers that consume everything from the start and occasionally seek back, and the members
+//!   of one consumer group.
 //!
-//! Clients have their defaults but for what makes them notice a dead or paused node in seconds rather than in
-//! a minute.
+//! The clients use their default settings, except for timeouts that make them notice a dead or paused node in
+//! seconds rather than a minute.
 
 pub mod consumer;
 pub mod producer;
@@ -25,30 +26,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A group in which nothing has changed for so long has settled.
+/// Time without a rebalance after which the consumer group counts as stable.
 const GROUP_SETTLED: Duration = Duration::from_secs(2);
 
-/// How long the last read of a partition may look for its leader.
+/// Maximum time that the final read of a partition may spend finding its leader.
 const LAST_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How much load, and on what.
+/// The size and target of a load.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Addresses as clients take them.
+    /// The clients' `bootstrap.servers`.
     pub bootstrap: String,
-    /// The topics, with their numbers of partitions; they exist.
+    /// The topics and their partition counts. The topics must already exist.
     pub topics: Vec<(String, i32)>,
     /// Number of producers.
     pub producers: u32,
     /// Number of readers.
     pub readers: u32,
-    /// Number of members of one group; none for no group.
+    /// Number of consumer group members, or 0 for no group.
     pub members: u32,
-    /// Records a second of each producer.
+    /// Records per second per producer.
     pub records_per_second: u32,
     /// Bytes of a record's value.
     pub value_bytes: usize,
-    /// Further client configs of the producers.
+    /// Additional client configs for the producers.
     pub producer_configs: Vec<(String, String)>,
 }
 
@@ -78,7 +79,7 @@ impl Options {
     }
 }
 
-/// What all clients of a load share.
+/// State shared by all clients of a load.
 #[derive(Debug, Default)]
 struct Shared {
     stopping: AtomicBool,
@@ -98,23 +99,23 @@ pub struct Load {
     members: Vec<Member>,
 }
 
-/// What came of a load.
+/// The result of a load.
 #[derive(Debug)]
 pub struct Report {
-    /// All that was done and seen, with the last read of each partition.
+    /// All sends and reads, and the final read of each partition.
     pub history: History,
-    /// Errors that a producer was given for a record.
+    /// Delivery errors that the producers received.
     pub producer_errors: Vec<String>,
-    /// Errors that a consumer was given instead of a record.
+    /// Errors that the consumers received instead of records.
     pub consumer_errors: Vec<String>,
-    /// What the members of the group say.
+    /// The reports of the consumer group members.
     pub group: Vec<GroupReport>,
-    /// What the group has committed, asked for by a new client at the end.
+    /// The group's committed offsets, fetched by a new client at the end.
     pub committed: BTreeMap<Place, i64>,
 }
 
 impl Load {
-    /// Starts it.
+    /// Starts the load.
     #[must_use]
     pub fn start(options: &Options) -> Self {
         let shared = Arc::new(Shared::default());
@@ -130,7 +131,7 @@ impl Load {
         Self { shared, places, group_id, producers, readers, members }
     }
 
-    /// Time since its start, the time of its history.
+    /// Returns the time since the load started, which is the clock of its history.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.shared.recorder.now()
@@ -142,7 +143,7 @@ impl Load {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Records that consumers have got so far.
+    /// Records consumed so far.
     #[must_use]
     pub fn read(&self) -> u64 {
         self.shared.read.load(Ordering::Relaxed)
@@ -154,15 +155,15 @@ impl Load {
         &self.group_id
     }
 
-    /// How often members of the group had their partitions changed so far.
+    /// Returns the total number of assignment changes of the group's members.
     #[must_use]
     pub fn rebalances(&self) -> u64 {
         self.members.iter().map(Member::rebalances).sum()
     }
 
-    /// Waits until all members of the group have partitions and nothing has changed about that for two
-    /// seconds. A member that joins while its coordinator leaves is told NOT_COORDINATOR, by Kafka too, and
-    /// librdkafka hands that to its user.
+    /// Waits until all group members have an assignment and none has changed for two seconds. A member that
+    /// joins while its coordinator shuts down gets NOT_COORDINATOR, as it does with Kafka, and librdkafka
+    /// passes that error to the application.
     pub fn wait_group_settled(&self, timeout: Duration) {
         let started = Instant::now();
         let mut seen = (0, Instant::now());
@@ -176,8 +177,8 @@ impl Load {
         }
     }
 
-    /// Waits until `count` more records have been acknowledged; how long that took. `what` names the wait if
-    /// it lasts too long.
+    /// Waits until `count` more records have been acknowledged, and returns the time taken. `what` describes
+    /// the wait in the timeout message.
     pub fn wait_progress(&self, what: &str, count: u64, timeout: Duration) -> Duration {
         let (started, wanted) = (Instant::now(), self.acknowledged() + count);
         while self.acknowledged() < wanted {
@@ -187,7 +188,7 @@ impl Load {
         started.elapsed()
     }
 
-    /// Stops producers, lets consumers go on for a moment, and reads every partition to its end through the
+    /// Stops the producers, lets the consumers run briefly, and reads every partition to its end through the
     /// nodes at `addresses`.
     pub fn finish(self, addresses: &[String]) -> Report {
         let Self { shared, places, group_id, producers, readers, members } = self;
@@ -210,13 +211,13 @@ impl Load {
 }
 
 impl Report {
-    /// Fails the test when the history has an anomaly, whatever the clients were told.
+    /// Fails the test if the history has an anomaly. Client errors are ignored.
     pub fn assert_no_anomaly(&self) {
         check(&self.history).assert_clean(0);
     }
 
-    /// Fails the test when the history has an anomaly, a client was given an error, or a commit is lost.
-    /// `least` records must have been acknowledged, and read.
+    /// Fails the test if the history has an anomaly, a client received an error, or an offset commit was
+    /// lost. At least `least` records must have been acknowledged and read.
     pub fn assert_clean(&self, least: usize) -> Findings {
         let findings = check(&self.history);
         findings.assert_clean(least);
@@ -226,15 +227,15 @@ impl Report {
             let now = self.committed.get(place).copied().unwrap_or(-1);
             assert!(
                 now >= *offset,
-                "{place:?}: offset {offset} was committed, {now} is what the group has now"
+                "{place:?}: offset {offset} was committed, but the group's offset is {now}"
             );
         }
         findings
     }
 }
 
-/// Reads a partition from its leader, as one of the nodes at `addresses` names it: offset and value of each
-/// record.
+/// Reads a partition from its leader, found through one of the nodes at `addresses`. Returns the offset and
+/// value of each record.
 #[must_use]
 pub fn read_partition(addresses: &[String], place: &Place) -> Vec<(i64, u64)> {
     let deadline = Instant::now() + LAST_READ_TIMEOUT;
@@ -264,7 +265,8 @@ fn value_of(payload: &[u8]) -> Result<u64> {
     Ok(u64::from_be_bytes(*first))
 }
 
-/// What producers and consumers have in common. A node that is dead or paused is noticed in seconds.
+/// Returns the client config common to producers and consumers. With it, a dead or paused node is noticed in
+/// seconds.
 fn client_config(bootstrap: &str, name: &str) -> ClientConfig {
     let mut config = ClientConfig::new();
     config
@@ -277,17 +279,17 @@ fn client_config(bootstrap: &str, name: &str) -> ClientConfig {
     config
 }
 
-/// A time without a success.
+/// An interval without an acknowledgement.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Gap {
-    /// When the last success before it was, in the time of the history.
+    /// Time of the last acknowledgement before the gap, on the history's clock.
     pub begin: Duration,
-    /// How long it lasted.
+    /// Duration of the gap.
     pub length: Duration,
 }
 
-/// The longest gap that begins before `until` and ends after `from`: what a fault at `from` cost the
-/// producers of one partition.
+/// Returns the longest gap that begins before `until` and ends after `from`. This is the outage that a fault
+/// at `from` caused for the producers of one partition.
 #[must_use]
 pub fn longest_gap(history: &History, place: &Place, from: Duration, until: Duration) -> Gap {
     let acknowledged = history
@@ -307,7 +309,7 @@ mod tests {
     use crate::history::Send;
 
     #[test]
-    fn the_longest_gap_is_that_of_the_fault_and_of_the_partition() {
+    fn longest_gap_considers_only_the_given_interval_and_partition() {
         let send = |partition, completed, outcome| Send {
             producer: 1,
             place: ("t".to_string(), partition),

@@ -1,4 +1,4 @@
-//! A paced, idempotent producer that writes down every send and its outcome.
+//! A rate-limited, idempotent producer that records every send and its outcome.
 
 use super::{Options, Shared, client_config};
 use crate::history::{Outcome, Place, Send};
@@ -12,16 +12,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Records of one producer that have no answer yet. So each fault meets fresh ones, and memory is bounded.
+/// Maximum number of unacknowledged records per producer. The limit bounds memory and ensures that each fault
+/// hits recently sent records.
 const OUTSTANDING_MAX: i32 = 500;
-/// Everything outstanding has an answer by then, or the client has given it up.
+/// Time within which every outstanding record is acknowledged or times out in the client.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(130);
-/// A record is given up after this; no fault lasts so long.
+/// Delivery timeout of a record. No fault lasts this long.
 const MESSAGE_TIMEOUT_MS: &str = "120000";
-/// Values of a producer begin at its id times this.
+/// Size of each producer's value range. A producer's values start at its id times this number.
 const VALUES_PER_PRODUCER: u64 = 1 << 40;
 
-/// librdkafka's `debug` for producers, such as `eos`; their logs go to stderr then.
+/// Environment variable that sets librdkafka's `debug` for the producers, such as `eos`. Their debug output
+/// goes to stderr.
 const DEBUG_VARIABLE: &str = "CHRONIK_CLIENT_DEBUG";
 
 /// One producer.
@@ -30,7 +32,7 @@ pub struct Producer {
     thread: JoinHandle<Vec<String>>,
 }
 
-/// Takes the outcomes, in librdkafka's callbacks.
+/// A client context that records the outcomes from librdkafka's delivery callbacks.
 struct Outcomes {
     id: u32,
     shared: Arc<Shared>,
@@ -104,7 +106,7 @@ impl Producer {
         Self { thread: std::thread::spawn(move || worker.run()) }
     }
 
-    /// Waits for its end; the errors that it was given.
+    /// Waits for the producer to finish and returns the errors that it received.
     pub(super) fn join(self) -> Vec<String> {
         self.thread.join().expect("a producer ends well")
     }
@@ -131,11 +133,11 @@ impl Worker {
                 next_at += self.interval;
             } else if Instant::now() >= next_at {
                 self.client.poll(Duration::from_millis(5));
-                // What could not be sent in its time is not made up for.
+                // Skip the sends that were missed instead of catching up.
                 next_at = Instant::now();
             }
         }
-        // What has no answer by then stays unknown.
+        // Records that are still unacknowledged after the flush keep the outcome `Unknown`.
         let _ = self.client.flush(FLUSH_TIMEOUT);
         let (sends, errors) = {
             let mut sends = self.client.context().sends.lock().unwrap_or_else(PoisonError::into_inner);

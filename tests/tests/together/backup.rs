@@ -1,4 +1,5 @@
-//! The backup page is correct: its commands are run as written, and a node that is restored alone stops.
+//! Checks the manual's backup page. Its commands are run as written, and a single node that is restored on
+//! its own must exit.
 
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -86,7 +87,8 @@ fn backups_are_taken_and_restored_as_the_page_shows() {
     stop(&mut nodes);
     machine.run(&back_up.join("\n"));
 
-    // The mistake: one node alone is restored. Every leader has had acknowledgements from it since the backup.
+    // Make the mistake of restoring only one node. Since the backup, that node has acknowledged appends from
+    // every leader.
     let mut nodes = machine.cluster();
     machine.run(&format!("for n in 1 2 3 4 5 6; do {produce} --partition $((n - 1)); done"));
     machine.wait_healthy();

@@ -1,5 +1,5 @@
-//! Bytes that no client sends. Each ends in an answer or in a closed connection; the broker stays up, its
-//! memory bounded, and other connections go on.
+//! Sends bytes that no client would send. Each input must result in a response or a closed connection. The
+//! broker must stay up with bounded memory, and other connections must keep working.
 
 use chronik_net::codec::{ApiKey, SUPPORTED};
 use chronik_tests::subject::Subject;
@@ -11,12 +11,12 @@ use std::io::Read;
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
-/// What hostile bytes may cost in memory at most, all tests of a broker together.
+/// Maximum memory growth of one broker from all the malformed input that it receives.
 const MEMORY_GROWTH_MAX: u64 = 96 << 20;
-/// The longest that a connection with hostile bytes is watched.
+/// Maximum time to wait for the broker's reaction to malformed input.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A broker, a connection that must go on whatever happens, and the memory at the start.
+/// A broker, a connection that must keep working throughout, and the broker's initial memory use.
 struct Witness {
     subject: Subject,
     other: Connection,
@@ -39,7 +39,7 @@ impl Witness {
     /// The broker is up, the old connection is served, and memory has not grown beyond its bound.
     fn unharmed(&mut self) {
         assert!(self.subject.process().exited().is_none(), "the broker is up");
-        self.other.metadata_all().expect("the other connection goes on");
+        self.other.metadata_all().expect("the other connection still works");
         let growth = self.subject.process().resident_bytes().saturating_sub(self.resident_before);
         assert!(growth < MEMORY_GROWTH_MAX, "memory grew by {} MiB", growth >> 20);
     }
@@ -59,12 +59,12 @@ fn garbage_closes_the_connection() {
     }
     for input in &inputs {
         let mut connection = witness.connect();
-        // The broker may close before all was sent.
+        // The broker may close the connection before everything is sent.
         let _ = connection.send_raw(input);
         let _ = connection.stream().shutdown(Shutdown::Write);
         assert!(
             connection.closes_within(PATIENCE),
-            "no answer to garbage, but an end: {:?}",
+            "garbage must close the connection without a response: {:?}",
             &input[..input.len().min(16)]
         );
     }
@@ -99,9 +99,9 @@ fn frames_beyond_the_limit_close_the_connection() {
     witness.unharmed();
 }
 
-/// CVE-2022-34917: memory is not set aside for what has only been announced.
+/// CVE-2022-34917: the broker must not allocate memory for bytes that a frame length only announces.
 #[test]
-fn announced_bytes_cost_nothing_until_they_come() {
+fn announced_frame_length_allocates_no_memory() {
     let mut witness = Witness::start("announced");
     let mut announced = Vec::new();
     for _ in 0..100 {
@@ -118,7 +118,7 @@ fn announced_bytes_cost_nothing_until_they_come() {
 fn unknown_apis_and_versions_close_the_connection() {
     let mut witness = Witness::start("versions");
     for (key, version) in [(0, 2), (999, 0), (1, 3), (1, 99), (3, 99), (-1, 0), (19, -1), (24, 0), (68, 1)] {
-        // Transactions and KIP-848 are served by the reference; here they come later and are not advertised.
+        // Skip these two for Apache Kafka, which serves them (transactions and KIP-848).
         if matches!(witness.subject, Subject::Kafka(_)) && matches!(key, 24 | 68) {
             continue;
         }
@@ -132,8 +132,8 @@ fn unknown_apis_and_versions_close_the_connection() {
     witness.unharmed();
 }
 
-/// Java clients newer than the broker begin with a version it does not know: the answer is in version 0 and
-/// names the range.
+/// A Java client that is newer than the broker starts with an ApiVersions version that the broker does not
+/// know. The response must use version 0 and list the supported range.
 #[test]
 fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
     let mut witness = Witness::start("api-versions");
@@ -145,13 +145,13 @@ fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
         connection.send_frame(&frame).expect("a frame can be sent");
         let answer = connection.receive().expect("ApiVersions is always answered");
         assert_eq!(answer[..], [0, 0, 0, 9, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4], "version {version}");
-        connection.metadata_all().expect("the connection goes on");
+        connection.metadata_all().expect("the connection still works");
     }
     witness.unharmed();
 }
 
-/// Every API in every version, its body replaced by lengths of −1, INT_MAX and the like at every place where
-/// a field may begin.
+/// Sends every version of every API with lengths of −1, INT_MAX and similar values at every position where a
+/// field may start.
 #[test]
 fn hostile_lengths_in_every_api() {
     let _machine = lock::beside_others();
@@ -179,14 +179,14 @@ fn hostile_lengths_in_every_api() {
         witness.unharmed();
     }
     report(&format!("{answered} answered, {closed} closed, in {:?}", started.elapsed()));
-    assert!(closed > answered, "most of these make no sense");
+    assert!(closed > answered, "most of these requests are invalid");
 }
 
-/// Sends a header and a body of zeros, then `fill` over and over. True when there was an answer.
+/// Sends a header, `zeros` zero bytes, and then `fill` repeatedly. Returns whether the broker responded.
 fn hostile(witness: &Witness, api: ApiKey, version: i16, zeros: usize, fill: &[u8]) -> bool {
     let mut connection = witness.connect();
     let header = connection.header(api, version);
-    // An empty body of the general codec: the header alone.
+    // Encoding an empty body with the general codec yields only the header.
     let mut frame = encode(&header, &NoBody).expect("a header can be written").to_vec();
     frame.extend(std::iter::repeat_n(0, zeros));
     for _ in 0..8 {
@@ -196,8 +196,8 @@ fn hostile(witness: &Witness, api: ApiKey, version: i16, zeros: usize, fill: &[u
     connection.stream().shutdown(Shutdown::Write).expect("a socket can be shut");
     connection.stream().set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
     let mut answer = Vec::new();
-    // A request that waits (JoinGroup, Fetch) is given up by closing the connection: the next connections
-    // show that this did no harm.
+    // A request that waits (JoinGroup, Fetch) is abandoned by closing the connection. Later connections show
+    // that this did no harm.
     let _ = connection.stream().read_to_end(&mut answer);
     !answer.is_empty()
 }

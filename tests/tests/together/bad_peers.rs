@@ -1,5 +1,5 @@
-//! Nodes that do not belong, and bytes on the raft port that no node sends: each gets one clear line or a
-//! closed connection, and the cluster goes on as if nothing had been.
+//! Tests with nodes that do not belong to the cluster and with garbage on the Raft port. Each case must
+//! result in one clear log line or a closed connection, and must not affect the cluster.
 
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::cluster::Cluster;
@@ -12,13 +12,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// A refusal is said at once, but for a doubled node id, which has to last for five seconds; all on a busy
-/// machine.
+/// Time limit for a rejection on a busy machine. Rejections are logged immediately, except for a duplicate
+/// node id, which must persist for five seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Magic number of a frame between nodes, with what could be the rest of a header behind it.
+/// The magic number of a peer frame, followed by a plausible partial header.
 const BEGUN_FRAME: &[u8] = b"CHRK\x00\x01\x02\x03";
 
-/// A node beside the cluster: its id, its own ports, and the peers that it believes in.
+/// Prepares a node outside the cluster, with its own ports and the given id and peer list.
 fn outsider(name: &str, id: i32, peers: &[(i32, String, String)]) -> Broker {
     Broker::prepare(name, outsider_options(id, free_port(), peers))
 }
@@ -36,7 +36,7 @@ fn outsider_options(id: i32, raft_port: u16, peers: &[(i32, String, String)]) ->
     options
 }
 
-/// The nodes of a cluster as a peer list has them.
+/// Returns the peer list entries for the nodes `ids` of a cluster.
 fn listed(cluster: &Cluster, ids: &[i32]) -> Vec<(i32, String, String)> {
     ids.iter().map(|id| (*id, cluster.address(*id), cluster.raft_address(*id))).collect()
 }
@@ -55,7 +55,7 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
         cluster.expect_in_log(expected);
     }
 
-    // A node of another cluster, which is its own.
+    // A node that belongs to another cluster, in which it is the only member.
     let raft_port = free_port();
     let mut foreign = Broker::prepare("foreign", outsider_options(4, raft_port, &[]));
     foreign.restart();
@@ -81,7 +81,7 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     assert!(line.contains("give each node its own id"), "{line}");
     double.kill();
 
-    // A node whose list has two addresses the wrong way round.
+    // A node whose peer list has two addresses swapped.
     let mut swapped = listed(&cluster, &[1, 2, 3]);
     let (one, two) = (swapped[0].2.clone(), swapped[1].2.clone());
     (swapped[0].2, swapped[1].2) = (two, one);
@@ -93,8 +93,9 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
 
     for rogue in [&foreign_again, &double, &confused] {
         let count = rogue.log().lines().filter(|line| line.contains("peer connection refused")).count();
-        // Three nodes may refuse it, each for one reason, by its own words and by ours.
-        assert!((1..=6).contains(&count), "refusals are not said again and again:\n{}", rogue.log_tail());
+        // Each of the three nodes may reject it for one reason, which is logged as that node's message and as
+        // its own.
+        assert!((1..=6).contains(&count), "rejections must not be logged repeatedly:\n{}", rogue.log_tail());
     }
     for id in cluster.ids() {
         let view = cluster.view(id).expect("an answer");
@@ -104,7 +105,7 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
 }
 
 #[test]
-fn whatever_is_sent_to_the_raft_port_the_cluster_goes_on() {
+fn garbage_on_the_raft_port_does_not_affect_the_cluster() {
     let _machine = lock::beside_others();
     let cluster = Cluster::start("bad-raft-bytes");
     let address = cluster.raft_address(1);
@@ -121,16 +122,16 @@ fn whatever_is_sent_to_the_raft_port_the_cluster_goes_on() {
     let mut streams: Vec<TcpStream> = Vec::new();
     for input in &inputs {
         let mut stream = TcpStream::connect(&address).expect("the port is open");
-        // It may be closed while it still speaks.
+        // The node may close the connection before everything is sent.
         let _ = stream.write_all(input);
         streams.push(stream);
     }
     for mut stream in streams {
-        // Connections that stall half-way are closed when their time is up.
+        // Connections that stall halfway are closed after a timeout.
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let mut rest = Vec::new();
         if stream.read_to_end(&mut rest).is_ok() {
-            assert!(rest.is_empty(), "nothing is said to a stranger");
+            assert!(rest.is_empty(), "the node sends nothing to an unidentified peer");
         }
     }
     for id in cluster.ids() {
@@ -138,11 +139,11 @@ fn whatever_is_sent_to_the_raft_port_the_cluster_goes_on() {
     }
     let warnings =
         cluster.log(1).lines().filter(|line| line.contains("is a client using the raft port?")).count();
-    assert_eq!(warnings, 1, "strangers are mentioned once");
+    assert_eq!(warnings, 1, "unidentified peers are logged once");
 }
 
 #[test]
-fn nodes_whose_lists_differ_do_not_form_a_cluster_and_say_so() {
+fn nodes_with_different_peer_lists_log_it_and_form_no_cluster() {
     let _machine = lock::beside_others();
     let ports = [free_port(), free_port()];
     let raft = |node: usize| format!("127.0.0.1:{}", ports[node - 1]);
@@ -157,13 +158,13 @@ fn nodes_whose_lists_differ_do_not_form_a_cluster_and_say_so() {
         assert!(line.contains("give all nodes the same [[peers]]"), "{line}");
         assert!(
             std::net::TcpStream::connect(broker.address()).is_err(),
-            "no cluster was made that lets clients in"
+            "no cluster formed, so clients cannot connect"
         );
     }
 }
 
 #[test]
-fn a_node_with_another_ones_data_or_port_does_not_start() {
+fn node_does_not_start_with_another_nodes_data_or_port() {
     let _machine = lock::beside_others();
     let raft_port = free_port();
     let mut first = Broker::prepare("owner", outsider_options(1, raft_port, &[]));

@@ -1,5 +1,6 @@
-//! Requests that are well-formed and wrong: each gets the error that Apache Kafka gives (run with
-//! `CHRONIK_TEST_SUBJECT=kafka` to ask it), and the connection goes on.
+//! Sends well-formed but invalid requests. Each must get the error that Apache Kafka returns, and the
+//! connection must stay usable. Run with `CHRONIK_TEST_SUBJECT=kafka` to check the expectations against
+//! Kafka.
 
 use bytes::{BufMut, BytesMut};
 use chronik_net::codec::{ApiKey, ErrorCode, ProducePartitionResponse};
@@ -17,7 +18,7 @@ use kafka_protocol::messages::{
 };
 use std::time::Duration;
 
-// Places of fields in a record batch.
+// Byte offsets of fields in a record batch.
 const LENGTH_AT: usize = 8;
 const MAGIC_AT: usize = 16;
 const CRC_AT: usize = 17;
@@ -44,7 +45,7 @@ fn sound() -> BytesMut {
     batch(&["one", "two", "three"])
 }
 
-/// A batch with one thing wrong, and the error for it.
+/// Returns batches that each have one defect, with the expected error.
 fn wrong_batches() -> Vec<(&'static str, BytesMut, ErrorCode)> {
     let mut flipped = sound();
     *flipped.last_mut().expect("a batch has bytes") ^= 1;
@@ -79,7 +80,7 @@ fn produce(connection: &mut Connection, topic: &str, batch: BytesMut) -> Produce
 }
 
 #[test]
-fn wrong_batches_are_refused_and_the_next_is_taken() {
+fn invalid_batches_are_rejected_and_the_next_is_accepted() {
     let subject = Subject::start("wrong-batches");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("wrong");
@@ -87,22 +88,22 @@ fn wrong_batches_are_refused_and_the_next_is_taken() {
     for (what, batch, expected) in wrong_batches() {
         match connection.produce("wrong", 0, batch) {
             Ok(answer) if answer.error == expected => {}
-            Ok(answer) => differences.push(format!("{what}: {:?} where {expected:?} is right", answer.error)),
+            Ok(answer) => differences.push(format!("{what}: got {:?}, expected {expected:?}", answer.error)),
             Err(error) => {
-                differences.push(format!("{what}: {error} where {expected:?} is right"));
+                differences.push(format!("{what}: got {error}, expected {expected:?}"));
                 connection = Connection::open(&subject.address());
             }
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     let answer = produce(&mut connection, "wrong", sound());
-    assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, 0), "nothing of all that was appended");
+    assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, 0), "no invalid batch was appended");
 }
 
 const CODECS: [Compression; 5] =
     [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
-/// Two records, the second an hour older, under a header that names `max_timestamp`.
+/// Builds two records, the second an hour older than the first, with `max_timestamp` in the batch header.
 fn wrongly_headed(codec: Compression, now: i64, max_timestamp: i64) -> BytesMut {
     let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
     builder.push(now, None, Some(b"new")).push(now - HOUR_MS, None, Some(b"late"));
@@ -111,7 +112,7 @@ fn wrongly_headed(codec: Compression, now: i64, max_timestamp: i64) -> BytesMut 
     with_crc(made)
 }
 
-/// The first offset of this time or later.
+/// Returns the first offset whose timestamp is at or after `timestamp`.
 fn offset_by_time(connection: &mut Connection, topic: &str, timestamp: i64) -> i64 {
     let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
     let topic =
@@ -121,9 +122,10 @@ fn offset_by_time(connection: &mut Connection, topic: &str, timestamp: i64) -> i
     answer.topics[0].partitions[0].offset
 }
 
-/// kafkajs names the last record's time as the greatest, sarama before 1.45.1 none.
+/// kafkajs uses the last record's timestamp as the batch's maximum, and sarama before 1.45.1 does not set
+/// one.
 #[test]
-fn a_wrong_greatest_timestamp_is_put_right() {
+fn wrong_max_timestamp_is_corrected() {
     let subject = Subject::start("greatest-timestamp");
     let mut connection = Connection::open(&subject.address());
     let now = now_ms();
@@ -145,8 +147,8 @@ fn a_wrong_greatest_timestamp_is_put_right() {
     }
 }
 
-/// Under a right CRC: a payload of another kind, one cut short, and more records in the header than there
-/// are.
+/// Uses batches with a valid CRC but a payload that is garbage or truncated, or a header whose record count
+/// is wrong.
 #[test]
 fn compressed_records_that_cannot_be_read_are_refused() {
     let subject = Subject::start("unreadable");
@@ -169,7 +171,7 @@ fn compressed_records_that_cannot_be_read_are_refused() {
             ("fewer", fewer),
         ] {
             let error = produce(&mut connection, "unreadable", with_crc(batch)).error;
-            // Kafka lets its decoders' exceptions through, and says that it does not know.
+            // Kafka lets its decoders' exceptions propagate and returns UNKNOWN_SERVER_ERROR.
             let is_kafkas = matches!(subject, Subject::Kafka(_)) && error == ErrorCode::UnknownServerError;
             if error != ErrorCode::InvalidRecord && !is_kafkas {
                 differences.push(format!("{codec:?}, {what}: {error:?}"));
@@ -180,12 +182,13 @@ fn compressed_records_that_cannot_be_read_are_refused() {
     assert_eq!(
         produce(&mut connection, "unreadable", sound()).base_offset,
         0,
-        "nothing of all that was appended"
+        "no invalid batch was appended"
     );
 }
 
-/// A few kilobytes that unpack to 300 MB. Where the broker must look inside (another compression is asked
-/// for), it refuses; where it need not, it takes the batch as it is. Memory stays bounded either way.
+/// Sends a few kilobytes that decompress to 300 MB. If the broker must decompress the batch (the topic
+/// requires another codec), it rejects it. Otherwise it accepts the batch unchanged. Memory stays bounded
+/// either way.
 #[test]
 fn a_decompression_bomb_costs_no_memory() {
     let mut subject = Subject::start("bomb");
@@ -198,7 +201,7 @@ fn a_decompression_bomb_costs_no_memory() {
     }
     let growth = subject.process().peak_resident_bytes() - before;
     if matches!(subject, Subject::Chronik(_)) {
-        // A batch may be unpacked to 128 MiB, and not a byte more.
+        // Decompression of a batch is limited to 128 MiB.
         assert!(growth < 192 << 20, "memory grew by {} MiB", growth >> 20);
     }
     assert_eq!(produce(&mut connection, "bomb", sound()).error, ErrorCode::None, "the next is taken");
@@ -215,7 +218,7 @@ fn bomb(codec: Compression) -> BytesMut {
 }
 
 #[test]
-fn unknown_places_and_wrong_acks() {
+fn unknown_partitions_bad_offsets_and_invalid_acks_are_rejected() {
     let subject = Subject::start("unknown");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("known");
@@ -242,9 +245,9 @@ fn unknown_places_and_wrong_acks() {
     }
 }
 
-/// What a batch says of itself must be allowed by the request that carries it.
+/// A batch's attributes must be permitted by the request that carries it.
 #[test]
-fn batches_that_their_request_does_not_allow() {
+fn rejects_batch_attributes_that_the_request_does_not_allow() {
     let subject = Subject::start("not-allowed");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("allowed");
@@ -273,10 +276,10 @@ fn batches_that_their_request_does_not_allow() {
         assert_eq!(send(version, batch), refused, "a transaction that the request does not name");
     }
     let answer = connection.fetch("allowed", 0, 0, 0).expect("an answer");
-    assert_eq!(answer.high_watermark, 2, "and nothing of them was appended");
+    assert_eq!(answer.high_watermark, 2, "no rejected batch was appended");
 }
 
-/// acks=0 has no answer, so that an error is told by closing the connection.
+/// acks=0 has no response, so the broker signals an error by closing the connection.
 #[test]
 fn an_error_with_acks_0_closes_the_connection() {
     let subject = Subject::start("acks-0");
@@ -287,9 +290,9 @@ fn an_error_with_acks_0_closes_the_connection() {
     assert!(connection.closes_within(Duration::from_secs(5)), "the connection is closed");
 }
 
-/// Times below zero mean something special, each from a version on.
+/// Each negative ListOffsets timestamp has a special meaning, and is supported only from a certain version.
 #[test]
-fn special_times_that_the_version_lacks() {
+fn special_timestamps_are_rejected_before_their_list_offsets_version() {
     let subject = Subject::start("times");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("times");
@@ -314,7 +317,8 @@ fn special_times_that_the_version_lacks() {
     assert_eq!([ask(10, -6), ask(10, -7)], [unsupported; 2]);
 }
 
-/// An idempotent producer: duplicates get their first offset, gaps are refused, an older epoch is fenced.
+/// For an idempotent producer, a duplicate gets its original offset, a sequence gap is rejected, and an older
+/// epoch is fenced.
 #[test]
 fn sequences_out_of_order() {
     use chronik_tests::records::idempotent_batch;
@@ -330,10 +334,10 @@ fn sequences_out_of_order() {
     for n in 0..6 {
         assert_eq!(send(0, n * 2), (ErrorCode::None, i64::from(n) * 2), "in order");
     }
-    assert_eq!(send(0, 10), (ErrorCode::None, 10), "the last once more: its first offset");
+    assert_eq!(send(0, 10), (ErrorCode::None, 10), "a duplicate of the last batch gets its original offset");
     assert_eq!(send(0, 2), (ErrorCode::None, 2), "the fifth last is remembered");
     assert_eq!(send(0, 20).0, ErrorCode::OutOfOrderSequenceNumber, "a gap");
-    assert_eq!(send(0, 12), (ErrorCode::None, 12), "and on it goes");
+    assert_eq!(send(0, 12), (ErrorCode::None, 12), "the next sequence is accepted");
     assert_eq!(send(1, 0), (ErrorCode::None, 14), "a newer epoch begins at 0");
     assert_eq!(send(0, 14).0, ErrorCode::InvalidProducerEpoch, "the older epoch is fenced");
     assert_eq!(send(2, 5).0, ErrorCode::OutOfOrderSequenceNumber, "a newer epoch does not begin at 5");
@@ -353,7 +357,7 @@ fn wrong_names_and_configs() {
     assert_eq!(
         create_code(&mut connection, "with.one.dot", 1, &[]),
         17,
-        "collides where '.' and '_' are one"
+        "names that differ only in '.' and '_' collide"
     );
     for config in [
         ("no.such.config", "1"),
@@ -369,11 +373,11 @@ fn wrong_names_and_configs() {
         assert_eq!(
             create_code(&mut connection, "wrong-config", 1, &[config]),
             40,
-            "{config:?} when a topic is made"
+            "{config:?} when a topic is created"
         );
         assert_eq!(alter_code(&mut connection, "with_one.dot", config), 40, "{config:?} when it is altered");
     }
-    assert_eq!(create_code(&mut connection, "wrong-config", 1, &[]), 0, "none of the refused ones was made");
+    assert_eq!(create_code(&mut connection, "wrong-config", 1, &[]), 0, "no rejected topic was created");
 }
 
 fn alter_code(connection: &mut Connection, topic: &str, (name, value): (&str, &str)) -> i16 {
@@ -388,9 +392,9 @@ fn alter_code(connection: &mut Connection, topic: &str, (name, value): (&str, &s
     answer.responses[0].error_code
 }
 
-/// A request without end in its records: the frame is sound, the records field is not.
+/// Sends requests whose frame is valid but whose records field holds no complete batch.
 #[test]
-fn records_of_no_bytes() {
+fn empty_or_truncated_records_field_is_rejected() {
     let subject = Subject::start("no-records");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("empty");

@@ -1,4 +1,4 @@
-//! What of chronik-bench needs a whole broker: consumer groups, and topics that are made and deleted.
+//! The chronik-bench features that need a real broker: consumer groups, and topic creation and deletion.
 
 use chronik_tests::bench_run::{bench, broker_with};
 use chronik_tests::broker::{Broker, Options};
@@ -9,8 +9,8 @@ use chronik_tests::topics::create;
 #[test]
 fn a_group_shares_the_partitions_and_commits_unless_it_is_told_not_to() {
     let _machine = lock::beside_others();
-    // A second member that comes after the group has begun would be given what the first has read and not
-    // committed.
+    // Delay the first rebalance. A second member that joined late would receive records that the first had
+    // read but not committed.
     let options = Options::default().kafka("group.initial.rebalance.delay.ms", "3000");
     let broker = Broker::start_with("bench-modes-group", options);
     create(&mut broker.connect(), "grouped", 4, &[]);
@@ -25,13 +25,13 @@ fn a_group_shares_the_partitions_and_commits_unless_it_is_told_not_to() {
         let run = read(flags).succeeded();
         assert_eq!((run.number("messages"), run.found("checked")), (2000, 2000), "{flags}");
     }
-    // The second of them has committed: what comes now is all there is to read.
+    // The second run committed its offsets, so only the records produced next remain to be read.
     bench(&broker, "-t grouped -p 4 -c 32 -s 100 -n 300 -d 60s -w 0s --key-pattern random").succeeded();
     assert_eq!(read("").succeeded().number("messages"), 300);
 }
 
 #[test]
-fn topics_are_made_and_deleted_or_kept() {
+fn topics_are_created_and_deleted_or_kept() {
     let _machine = lock::beside_others();
     let broker = Broker::start("bench-modes-topics");
     let count = || broker.connect().metadata_all().expect("an answer").topics.len();
@@ -50,7 +50,7 @@ fn topics_are_made_and_deleted_or_kept() {
 }
 
 #[test]
-fn a_topic_is_made_as_the_flags_say_and_deleted_after() {
+fn topic_is_created_from_the_flags_and_deleted_afterwards() {
     let _machine = lock::beside_others();
     let broker = Broker::start("bench-modes-topic");
     let kept = bench(&broker, "-t kept -p 5 -r 1 -c 8 -s 100 -n 100 -d 60s -w 0s").succeeded();
@@ -63,7 +63,7 @@ fn a_topic_is_made_as_the_flags_say_and_deleted_after() {
     assert!(missing.error_text().contains("there is no topic gone"), "{}", missing.error_text());
 }
 
-/// Our own client in the modes that send and read at once, against our own broker.
+/// Runs both clients against chronik in the modes that produce and consume at the same time.
 #[test]
 fn both_clients_send_and_receive_at_once() {
     let _machine = lock::beside_others();
@@ -75,7 +75,7 @@ fn both_clients_send_and_receive_at_once() {
         assert_eq!((round.number("messages"), round.found("checked")), (3000, 3000), "{client}");
         let rated = format!("{with} -t follow -m end-to-end -d 2s -w 500ms --rate-limit 400");
         let rated = bench(&broker, &rated).succeeded();
-        // The whole schedule: the warm-up is checked, the measurement is timed.
+        // Validation covers the whole schedule, including the warm-up. Latency covers only the measurement.
         assert_eq!((rated.found("checked"), rated.report["latency"]["count"].as_u64()), (1000, Some(800)));
         assert_eq!(rated.report["beside"][0]["latency"]["count"], 800, "{client}");
         let behind = format!("{with} -t behind -m backlog -n 9000 -d 60s --consumers 3 --rate-limit 200");

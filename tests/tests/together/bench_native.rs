@@ -1,5 +1,6 @@
-//! chronik-bench's own client (`--client native`) against a real broker, and against librdkafka: each reads
-//! what the other wrote, every acknowledgement level keeps its word, a broker may be killed under load.
+//! Tests chronik-bench's native client (`--client native`) against a real broker and against librdkafka. Each
+//! client reads what the other wrote, every acks level provides its guarantee, and a broker can be killed
+//! under load.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::bench_run::{bench, broker_with, end, start};
@@ -14,9 +15,9 @@ use chronik_tests::topics::{create, create_replicated};
 use chronik_tests::wire::Connection;
 use std::time::Duration;
 
-/// Any run here is over by then, on a machine busy with other tests.
+/// Time limit for any run, on a machine busy with other tests.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
-/// What acks=0 promises nothing about arrives soon nevertheless.
+/// Time within which records sent with acks=0 arrive, although that is not guaranteed.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn record_count(broker: &Broker, topic: &str, partitions: i32) -> usize {
@@ -55,7 +56,7 @@ fn topic_configs_are_set_on_a_new_topic_and_checked_on_an_existing_one() {
 }
 
 #[test]
-fn every_acknowledgement_level_keeps_its_word() {
+fn every_acks_level_delivers_all_messages() {
     let _machine = lock::beside_others();
     let broker = broker_with("bench-native-acks", 3, &["acks1", "acksall", "acks-1", "acks0"]);
     for acks in ["1", "all", "-1"] {
@@ -97,7 +98,7 @@ fn each_client_reads_what_the_other_wrote() {
 }
 
 #[test]
-fn keyless_messages_reach_every_partition_and_one_key_only_its_own() {
+fn keyless_messages_reach_every_partition_and_a_fixed_key_reaches_one() {
     let _machine = lock::beside_others();
     let broker = broker_with("bench-native-partitions", 4, &["keyless", "fixed"]);
     bench(&broker, "--client native -t keyless -p 4 -c 32 -s 50 -n 4000 -d 60s -w 0s").succeeded();
@@ -115,7 +116,7 @@ fn keyless_messages_reach_every_partition_and_one_key_only_its_own() {
 }
 
 #[test]
-fn batches_keep_to_their_size_and_wait_for_their_linger() {
+fn batches_respect_batch_size_and_linger() {
     let _machine = lock::beside_others();
     let broker = broker_with("bench-native-batches", 1, &["sized"]);
     let line =
@@ -133,11 +134,11 @@ fn batches_keep_to_their_size_and_wait_for_their_linger() {
     }
     let full = sizes.iter().filter(|size| **size > 1500).count();
     assert!(sizes.iter().all(|size| *size <= 2000), "{sizes:?}");
-    assert!(full > sizes.len() / 2, "64 tasks fill batches while these wait: {sizes:?}");
+    assert!(full > sizes.len() / 2, "64 tasks fill the batches during the linger time: {sizes:?}");
 }
 
 #[test]
-fn a_rate_sends_each_message_of_its_schedule() {
+fn rate_limit_sends_every_scheduled_message() {
     let _machine = lock::beside_others();
     let broker = broker_with("bench-native-rate", 2, &["rated"]);
     let line =
@@ -163,13 +164,13 @@ fn a_broker_killed_under_load_loses_nothing_that_was_acknowledged() {
     assert!(run.error_text().contains("native: "), "it says that it lost the broker: {}", run.error_text());
     let run = run.succeeded();
     assert_eq!((run.number("messages"), run.found("checked")), (150_000, 150_000));
-    // An exit code of 0 says so too; this names what was wrong.
+    // The exit code already implies this, but these assertions name what was wrong.
     for wrong in ["lost", "damaged", "out_of_order", "duplicated"] {
         assert_eq!(run.found(wrong), 0, "{wrong} in {}", run.report);
     }
 }
 
-/// Partitions lead on three nodes; one of them is killed and comes back.
+/// The partition leaders are spread over three nodes, one of which is killed and restarted.
 #[test]
 fn leaders_may_move_under_load() {
     let _machine = lock::beside_others();
@@ -197,10 +198,11 @@ fn leaders_may_move_under_load() {
     assert_eq!((run.number("messages"), run.found("checked")), (200_000, 200_000));
 }
 
-/// Apache Kafka, which the codecs were written after and which never saw them: all acknowledgement levels, an
-/// idempotent producer, reading back, sending and reading at once, Metadata, topics made and deleted.
+/// Runs the native client against Apache Kafka, whose protocol the codecs were written from. Covers all acks
+/// levels, an idempotent producer, reading back, producing and consuming at the same time, Metadata, and
+/// topic creation and deletion.
 #[test]
-fn apache_kafka_is_served_as_well() {
+fn native_client_works_with_apache_kafka() {
     if !Toolchain::Java.ready() {
         return;
     }
@@ -233,14 +235,14 @@ fn apache_kafka_is_served_as_well() {
     assert_eq!((topics.number("messages"), topics.report["beside"][0]["messages"].as_u64()), (20, Some(20)));
 }
 
-/// Records that the partitions led by this node hold.
+/// Returns the number of records in the partitions that this node leads.
 fn stored(connection: &mut Connection, topic: &str, partitions: i32) -> i64 {
     let high_watermark = |at| connection.fetch(topic, at, 0, 0).expect("an answer").high_watermark.max(0);
     (0..partitions).map(high_watermark).sum()
 }
 
 #[test]
-fn what_is_not_acknowledged_in_time_fails_and_says_why() {
+fn unacknowledged_messages_time_out_with_a_reason() {
     let _machine = lock::beside_others();
     let mut broker = Broker::start("bench-native-timeout");
     create(&mut broker.connect(), "late", 1, &[]);
@@ -257,7 +259,7 @@ fn what_is_not_acknowledged_in_time_fails_and_says_why() {
 }
 
 #[test]
-fn a_refusal_has_the_brokers_words() {
+fn rejected_messages_report_the_brokers_error() {
     let _machine = lock::beside_others();
     let broker = Broker::start("bench-native-refusal");
     create(&mut broker.connect(), "small", 1, &[("max.message.bytes", "1000")]);
@@ -286,7 +288,7 @@ fn a_compressed_topic_is_refused_in_one_line() {
 }
 
 #[test]
-fn metadata_is_asked_again_and_again() {
+fn metadata_mode_repeats_metadata_requests() {
     let _machine = lock::beside_others();
     let broker = broker_with("bench-native-metadata", 3, &["listed"]);
     for client in ["native --clients 2", "librdkafka"] {

@@ -1,5 +1,5 @@
-//! The page of `chronik-bench --report` in a real browser: headless Chromium draws it, and what it drew is
-//! held against the figures of the same run.
+//! Renders the page from `chronik-bench --report` in headless Chromium, and compares the result with the JSON
+//! report of the same run.
 
 use chronik_tests::broker::{Broker, bench_binary};
 use chronik_tests::program::run;
@@ -9,8 +9,8 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Asks the drawn page for what only a browser knows: how large each path is, and what the page's own script
-/// shows when the pointer is over the middle of a chart. The answers are written into the page.
+/// A script that collects what only a browser can compute: the size of each path, and the tooltip shown when
+/// the pointer is over the middle of a chart. It writes the results into the page.
 const PROBE: &str = r#"<script>
 document.querySelectorAll(".plot svg").forEach((svg) => {
   const box = svg.getBoundingClientRect();
@@ -40,7 +40,7 @@ struct Run {
     report: Value,
 }
 
-/// Runs the load generator with a page and a JSON file of its result.
+/// Runs chronik-bench with an HTML report and a JSON report.
 fn bench(broker: &mut Broker, directory: &Path, name: &str, arguments: &[&str]) -> Run {
     let (json, page) = (directory.join(format!("{name}.json")), directory.join(format!("{name}.html")));
     let process_id = broker.process().id().to_string();
@@ -54,7 +54,7 @@ fn bench(broker: &mut Broker, directory: &Path, name: &str, arguments: &[&str]) 
     Run { json, page, report }
 }
 
-/// The page as Chromium leaves it after its scripts have run, with the probe's answers.
+/// Returns the page's DOM after Chromium has run its scripts, including the probe's results.
 fn rendered(page: &Path, directory: &Path) -> String {
     let probed = directory.join("probed.html");
     let source = std::fs::read_to_string(page).expect("chronik-bench writes its page");
@@ -70,7 +70,7 @@ fn rendered(page: &Path, directory: &Path) -> String {
     run("chromium", &mut command)
 }
 
-/// What the probe found of a chart.
+/// Returns the probe's results for one chart.
 fn probe(dom: &str, chart: &str) -> Value {
     let answers = dom.split("<pre class=\"probe\">").skip(1);
     let texts =
@@ -81,7 +81,8 @@ fn probe(dom: &str, chart: &str) -> Value {
         .unwrap_or_else(|| panic!("no drawn chart {chart} in\n{dom}"))
 }
 
-/// The chart has these lines with so many points each, drawn with an extent and a colour, and shows values.
+/// Asserts that the chart has the lines `names`, each with `point_count` points, a width and a colour, and
+/// that its tooltip shows values.
 fn assert_drawn(dom: &str, chart: &str, names: &[&str], point_count: usize) {
     let answer = probe(dom, chart);
     assert!(answer["width"].as_f64() > Some(500.0), "{answer}");
@@ -96,7 +97,8 @@ fn assert_drawn(dom: &str, chart: &str, names: &[&str], point_count: usize) {
     assert!(tip.contains(|c: char| c.is_ascii_digit()), "{answer}");
 }
 
-/// Intervals of the time line with a latency: one that lacks it is a gap in the line.
+/// Returns the number of time line intervals that have a latency. An interval without one is a gap in the
+/// line.
 fn latency_point_count(report: &Value) -> usize {
     let time_line = report["time_line"].as_array().expect("a time line");
     time_line.iter().filter(|interval| !interval["p50_ms"].is_null()).count()
@@ -125,7 +127,7 @@ fn chromium_draws_every_chart_of_a_report() {
     assert_all_drawn(&single, &rendered(&single.page, directory.path()));
 
     let earlier = single.json.to_str().expect("scratch paths are text");
-    // A file's name may be anything: it shows what the page makes of a hostile text.
+    // A file name can contain anything, so it is used to check that the page escapes HTML.
     let hostile = directory.path().join("<b id=\"injected\">&amp;.csv");
     let hostile = hostile.to_str().expect("scratch paths are text");
     let arguments = ["-d", "4s", "-w", "1s", "--compare", earlier, "--csv-output", hostile];
@@ -142,7 +144,7 @@ fn chromium_draws_every_chart_of_a_report() {
     assert!(compared.report["broker_file_system"].is_string(), "{}", compared.report);
 }
 
-/// The recorder of script errors works: else their absence would mean nothing.
+/// Checks that script errors are recorded, since otherwise their absence would prove nothing.
 #[test]
 fn an_error_of_a_script_is_recorded_in_the_page() {
     if !Toolchain::Chromium.ready() {

@@ -1,5 +1,5 @@
-//! chronik-bench against a node as `chronik-server security init` makes it: TLS, a login by SCRAM, access control
-//! lists. All modes of its own client get in by the administrator's file alone.
+//! Runs chronik-bench against a node set up by `chronik-server security init`, with TLS, SCRAM authentication
+//! and ACLs. Every mode of the native client must connect using only the administrator's properties file.
 
 use chronik_tests::broker::{bench_binary, server_binary};
 use chronik_tests::process::{Process, eventually, free_port};
@@ -22,7 +22,7 @@ fn bench(directory: &Path, arguments: &str) -> Value {
 }
 
 #[test]
-fn every_mode_of_the_native_client_gets_into_a_secured_node() {
+fn every_native_client_mode_works_with_a_secured_node() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("bench-secured");
     let (secured, port) = (directory.path().join("secured"), free_port());
@@ -36,7 +36,8 @@ fn every_mode_of_the_native_client_gets_into_a_secured_node() {
     let _node = Process::start("chronik-server", &mut start, &log).expect("chronik-server starts");
     eventually("the node listens", Duration::from_secs(20), || TcpStream::connect(address(port)).is_ok());
 
-    // Each run ends by a count: one SCRAM login of a debug build can take 250 ms on a busy machine.
+    // Each run is limited by a count, because one SCRAM authentication can take 250 ms in a debug build on a
+    // busy machine.
     for arguments in [
         "-p 3 -c 64 -s 1000 -n 500 -d 60s --validate --topic-config retention.ms=600000",
         "-c 8 -s 100000 -n 40 -d 60s --payload-pattern zeros",

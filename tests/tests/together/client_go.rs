@@ -1,4 +1,4 @@
-//! franz-go and sarama, with their admin clients, and kafka-go against a real broker. What is checked is in
+//! Runs franz-go and sarama, with their admin clients, and kafka-go against a real broker. The checks are in
 //! `tests/clients/go`.
 
 use chronik_tests::program::{go, scenario};

@@ -1,5 +1,5 @@
-//! Kafka's own Java clients and console tools, 4.3.1, unchanged, against a real broker. What is checked is in
-//! `tests/clients/java`, one class a scenario.
+//! Runs Kafka's unmodified 4.3.1 Java clients and console tools against a real broker. The checks are in
+//! `tests/clients/java`, with one class per scenario.
 
 use chronik_tests::broker::Broker;
 use chronik_tests::process::eventually;
@@ -25,7 +25,7 @@ fn admin_client() {
     scenario(Toolchain::Java, java, "admin");
 }
 
-/// A word count of Kafka Streams, whose state is in a compacted topic.
+/// Runs a Kafka Streams word count, whose state is in a compacted topic.
 #[test]
 fn streams() {
     scenario(Toolchain::Java, java, "streams");
@@ -39,8 +39,8 @@ fn console_tools() {
     scenario(Toolchain::Java, java, "tools");
 }
 
-/// `kafka-dump-log` reads our segment files without complaint: of a topic, of `__consumer_offsets`, and the
-/// snapshot of producer states beside them.
+/// `kafka-dump-log` must read our files without errors: the segments of a topic and of `__consumer_offsets`,
+/// and their producer state snapshots.
 #[test]
 fn kafka_dump_log_reads_our_files() {
     if !Toolchain::Java.ready() {
@@ -48,7 +48,7 @@ fn kafka_dump_log_reads_our_files() {
     }
     let _machine = lock::beside_others();
     let mut broker = Broker::start("dump-log");
-    // The groups' scenario leaves records of idempotent producers, and commits.
+    // The groups scenario writes records from idempotent producers and commits offsets.
     run("groups", java().arg("groups").arg(broker.address()));
     broker.connect().ensure_topic("dumped");
     for n in 0..100 {
@@ -72,7 +72,8 @@ fn kafka_dump_log_reads_our_files() {
     assert!(commits.contains("java-group"), "the decoder finds the groups:\n{commits}");
 }
 
-/// The snapshot of producer states beside a rolled segment, and segments after the first.
+/// `kafka-dump-log` must read the segments after the first, and the producer state snapshots of rolled
+/// segments.
 #[test]
 fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
     if !Toolchain::Java.ready() {
@@ -98,7 +99,7 @@ fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
     assert!(dump(&snapshots(), &[]).contains("producerId: 4711"), "the producer is in the snapshots");
 }
 
-/// Runs kafka-dump-log over all these files, which must not displease it.
+/// Runs kafka-dump-log on `files` and asserts that it reports no problem.
 pub(crate) fn dump(files: &[PathBuf], options: &[&str]) -> String {
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let mut command = java_class("org.apache.kafka.tools.DumpLogSegments");
@@ -109,7 +110,8 @@ pub(crate) fn dump(files: &[PathBuf], options: &[&str]) -> String {
     output
 }
 
-/// Files with this ending in the partition directories whose names begin so, if they hold anything.
+/// Returns the non-empty files that end in `ending`, in the partition directories whose names start with
+/// `prefix`.
 pub(crate) fn all_files(data: &Path, prefix: &str, ending: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(data).expect("the data directory can be read");
     let directories = entries.map(|entry| entry.expect("a readable entry").path());

@@ -1,4 +1,4 @@
-//! kafkajs against a real broker. What is checked is in `tests/clients/node`.
+//! Runs kafkajs against a real broker. The checks are in `tests/clients/node`.
 
 use chronik_tests::program::{node, scenario};
 use chronik_tests::toolchain::Toolchain;

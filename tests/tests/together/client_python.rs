@@ -1,5 +1,5 @@
-//! kafka-python, confluent-kafka (librdkafka) and aiokafka, unchanged, against a real broker. What is checked
-//! is in `tests/clients/python/with_*.py`, one function a scenario.
+//! Runs unmodified kafka-python, confluent-kafka (librdkafka) and aiokafka against a real broker. The checks
+//! are in `tests/clients/python/with_*.py`, with one function per scenario.
 
 use chronik_tests::program::{python, scenario};
 use chronik_tests::toolchain::Toolchain;
@@ -36,7 +36,8 @@ fn kafka_python_offsets() {
     kafka_python("offsets");
 }
 
-/// kafka-python saw no brokers, its AdminClient could not create topics, 3,000 of them timed out.
+/// In the report, kafka-python saw no brokers, its AdminClient could not create topics, and creating 3,000
+/// topics timed out.
 #[test]
 fn field_report_004_standard_clients_see_brokers_and_create_topics() {
     kafka_python("field_report_004");

@@ -1,10 +1,11 @@
-//! Every shard of every node leads its share: of a new topic, after a restart, and after `cluster rebalance`.
+//! Every shard of every node must lead an equal share of partitions: for a new topic, after a restart, and
+//! after `cluster rebalance`.
 
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::{http, lock};
 use serde_json::Value;
 
-/// The number of partitions that each shard of each node leads, by `cluster status`.
+/// Returns the number of partitions that each shard of each node leads, according to `cluster status`.
 fn leaders(cluster: &Cluster) -> Vec<Vec<u64>> {
     let status: Value = serde_json::from_str(&cluster.command("cluster status --json")).unwrap();
     let shards = |node: &Value| {
@@ -16,7 +17,7 @@ fn leaders(cluster: &Cluster) -> Vec<Vec<u64>> {
 #[test]
 fn every_shard_leads_its_share() {
     let _machine = lock::beside_others();
-    // Nodes that differ: the controller must know the shards of each.
+    // Use different shard counts, so that the controller has to know each node's count.
     let mut cluster = Cluster::start_with("balance", Options::default().shards(&[3, 2, 3]));
     cluster.command("topic create wide --partitions 18");
     let even = [vec![2, 2, 2], vec![3, 3], vec![2, 2, 2]];
@@ -40,7 +41,7 @@ fn rebalance_repairs_leaders_that_share_a_shard() {
     let _machine = lock::beside_others();
     let mut cluster = Cluster::start_with("rebalance", Options::default().shards(&[3, 3, 3]));
     cluster.command("topic create wide --partitions 9");
-    // As earlier versions assigned them: node and shard both follow from the Raft group.
+    // Assign leaders as earlier versions did, where the Raft group id determined both the node and the shard.
     let (_, partitions) = http::get(&cluster.admin_address(1), "/v1/partitions").unwrap();
     let partitions: Value = serde_json::from_str(&partitions).unwrap();
     for row in partitions["partitions"].as_array().unwrap().iter().filter(|row| row["topic"] == "wide") {

@@ -1,4 +1,5 @@
-//! What a new topic gets follows the cluster's metadata, and `cluster health` warns of what is risky.
+//! The replica assignment of a new topic follows the cluster's metadata, and `cluster health` warns about
+//! risky configurations.
 
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::lock;
@@ -17,7 +18,7 @@ fn a_drained_node_gets_no_partitions_until_it_is_added_again() {
     let _machine = lock::beside_others();
     let options = Options { settings: Vec::new(), ..Options::default() };
     let mut cluster = Cluster::start_with("drained", options.shards(&[1, 1, 1]));
-    // A node that a lower replication factor leaves empty is not drained.
+    // A node that has no replicas because a replication factor was lowered does not count as drained.
     cluster.command("topic create shrunk");
     cluster.command("topic alter shrunk --replicas 1");
     assert!(!cluster.command("cluster status").contains("drain"));

@@ -1,4 +1,5 @@
-//! A cluster comes back by itself: at new addresses, and from a rolling restart on empty disks.
+//! A cluster must recover by itself after all its addresses change, and after a rolling restart onto empty
+//! disks.
 
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
 use chronik_tests::{http, lock};
@@ -43,9 +44,10 @@ fn all_nodes_return_at_new_addresses() {
     assert_whole(&mut cluster);
 }
 
-/// As a StatefulSet with ephemeral volumes does it: the next node is wiped as soon as one is ready.
+/// Mimics a StatefulSet with ephemeral volumes, which wipes the next node as soon as the previous one is
+/// ready.
 #[test]
-fn a_rolling_restart_that_goes_by_readiness_loses_nothing_on_empty_disks() {
+fn rolling_restart_gated_on_readiness_loses_nothing_on_empty_disks() {
     let _machine = lock::beside_others();
     let mut cluster = filled("rollout");
     // The last node starts from a metadata image that names the old disks of the others.

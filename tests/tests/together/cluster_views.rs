@@ -1,5 +1,5 @@
-//! What any node of three says, asked alone: all nodes, and the leaders of now; also with the majority gone.
-//! One cluster for all of it, in the order of the functions below.
+//! Each of three nodes, queried on its own, must report all nodes and the current leaders, even when the
+//! majority is down. All checks share one cluster and run in the order of the test function.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::view::View;
@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 
 const TOPIC: &str = "spread";
 const PARTITIONS: i32 = 6;
-/// Bound of the waits; what is measured is printed.
+/// Time limit for waits. The measured times are printed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Looks at something that may change meanwhile.
+/// Number of attempts at a check that a concurrent change can disturb.
 const LOOKS: usize = 5;
-/// Leaders move to the replicas that placement names first, a few at a time.
+/// Time limit for leadership to move to the preferred replicas, a few partitions at a time.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn every_node_names_all_nodes_and_the_leaders_of_now() {
+fn every_node_reports_all_nodes_and_the_current_leaders() {
     let _machine = lock::beside_others();
     let mut cluster = Cluster::start("views");
     create_replicated(&mut cluster.connect(2), TOPIC, PARTITIONS, &[]);
@@ -32,7 +32,7 @@ fn every_node_names_all_nodes_and_the_leaders_of_now() {
     leaders_are_spread(&mut cluster);
 }
 
-/// A client that knows one address finds all three nodes, and hears the same from each.
+/// A client that knows one address finds all three nodes, and gets the same metadata from each.
 fn each_alone_names_all(cluster: &mut Cluster) {
     cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
     let expected: BTreeMap<i32, String> =
@@ -45,13 +45,13 @@ fn each_alone_names_all(cluster: &mut Cluster) {
         let replicas = |view: &View| -> Vec<Vec<i32>> {
             view.topics[TOPIC].values().map(|partition| partition.replicas.clone()).collect()
         };
-        assert_eq!(replicas(view), replicas(&views[0]), "the same placement");
+        assert_eq!(replicas(view), replicas(&views[0]), "the same replica assignment");
         assert!(replicas(view).iter().all(|nodes| nodes.len() == 3), "three replicas by default: {view:?}");
     }
     cluster.wait_in_sync(TOPIC, CHANGE_TIMEOUT);
 }
 
-/// With all nodes back each leads its share: two of six.
+/// Once all nodes are back, each leads two of the six partitions.
 fn leaders_are_spread(cluster: &mut Cluster) {
     let spread = |leaders: &BTreeMap<i32, i32>| {
         let of = |id: i32| leaders.values().filter(|leader| **leader == id).count();
@@ -63,7 +63,7 @@ fn leaders_are_spread(cluster: &mut Cluster) {
     report(&format!("leaders are balanced {after:?} after all nodes were back"));
 }
 
-/// A node takes records for just what Metadata says that it leads.
+/// A node accepts records only for the partitions that Metadata says it leads.
 fn leaders_are_real(cluster: &mut Cluster) {
     let taken_by_leaders = |cluster: &mut Cluster| -> Result<(), String> {
         let leaders = cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
@@ -79,12 +79,12 @@ fn leaders_are_real(cluster: &mut Cluster) {
         }
         Ok(())
     };
-    // Leaders may move while they are asked, for the sake of balance.
+    // Leader balancing may move leaders during the check.
     let tries: Vec<String> = (0..LOOKS).map_while(|_| taken_by_leaders(cluster).err()).collect();
     assert!(tries.len() < LOOKS, "{tries:?}");
 }
 
-/// From the moment when the first node names a new leader until the last one does.
+/// Measures the time until the first and the last remaining node report the new leaders after a kill.
 fn a_change_is_known_everywhere(cluster: &mut Cluster) {
     for victim in cluster.ids() {
         let before = cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
@@ -115,12 +115,12 @@ fn a_change_is_known_everywhere(cluster: &mut Cluster) {
     }
 }
 
-/// A node that was away when topics were made names them soon after its start.
+/// A node that was down when topics were created lists them soon after it starts.
 fn a_node_that_comes_back_knows_what_was_made_without_it(cluster: &mut Cluster) {
     cluster.kill(3);
     for n in 0..20 {
         let code = create_replicated_code(&mut cluster.connect(1), &format!("meanwhile-{n}"), 1, 3, &[]);
-        assert_eq!(code, 0, "a topic can be made with one node gone");
+        assert_eq!(code, 0, "a topic can be created with one node down");
     }
     cluster.spawn(3);
     let started = Instant::now();
@@ -142,7 +142,8 @@ fn a_node_that_comes_back_knows_what_was_made_without_it(cluster: &mut Cluster) 
     cluster.wait_formed(FORM_TIMEOUT);
 }
 
-/// Two nodes of three lost: no write is acknowledged, Metadata is answered from memory, `/health` says why.
+/// With two of three nodes down, no write is acknowledged, Metadata is served from memory, and `/health`
+/// reports the reason.
 fn with_the_majority_gone(cluster: &mut Cluster) {
     let (left, records) = (2, produce_to_leader(cluster, 0));
     cluster.kill(1);
@@ -160,21 +161,21 @@ fn with_the_majority_gone(cluster: &mut Cluster) {
         let view = View::of(&cluster.address(left)).expect("Metadata is answered");
         longest = longest.max(asked.elapsed());
         assert_eq!(view.brokers.len(), 3, "all nodes are named: {view:?}");
-        // A node that can name no leader closes the connection behind its answer, so that clients ask another
-        // one.
+        // A node that knows no leader closes the connection after its response, so that clients try another
+        // node.
         let mut connection = cluster.connect(left);
         let answer = connection.produce_within(TOPIC, 0, batch(&["refused"]), 500).expect("an answer");
-        assert_ne!(answer.error, ErrorCode::None, "nothing is acknowledged by one of three");
-        assert!(answer.error.retriable(), "{:?} makes a client try again", answer.error);
+        assert_ne!(answer.error, ErrorCode::None, "one node of three acknowledges nothing");
+        assert!(answer.error.retriable(), "{:?} must be retriable", answer.error);
     }
     report(&format!("Metadata took {longest:?} at most"));
     cluster.spawn(1);
     cluster.spawn(3);
     cluster.wait_formed(FORM_TIMEOUT);
-    assert!(produce_to_leader(cluster, 0) > records, "records are taken again");
+    assert!(produce_to_leader(cluster, 0) > records, "records are accepted again");
 }
 
-/// Produces one record and gives the number of records that are there then.
+/// Produces one record and returns the partition's record count afterwards.
 fn produce_to_leader(cluster: &mut Cluster, partition: i32) -> usize {
     let deadline = Instant::now() + FORM_TIMEOUT;
     loop {

@@ -1,5 +1,5 @@
-//! The load and the checks of the cluster suites, held against a cluster of one node and, on demand, against
-//! three nodes of Apache Kafka: what they find there would be a mistake of theirs.
+//! Validates the workload and checks of the cluster suites against a single-node cluster and, on demand,
+//! against three Apache Kafka nodes. Any anomaly found here would be a bug in the workload or the checks.
 
 use chronik_tests::cluster::{Cluster, Options};
 use chronik_tests::reference::ReferenceKafka;
@@ -12,7 +12,7 @@ use std::time::Duration;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_cluster_of_one_through_kills_is_clean() {
+fn single_node_history_has_no_anomalies_across_kills() {
     let _machine = lock::beside_others();
     let mut options = Options::default().shards(&[2]);
     options.settings.clear();
@@ -30,11 +30,11 @@ fn a_cluster_of_one_through_kills_is_clean() {
     report(&format!("{findings:?}"));
 }
 
-/// By hand, for it takes a minute: `cargo test -p chronik-tests --test together cluster_workload --
-/// --ignored`.
+/// This takes a minute, so run it manually:
+/// `cargo test -p chronik-tests --test together cluster_workload -- --ignored`
 #[test]
-#[ignore = "Apache Kafka takes a minute, and is not what is to be tested"]
-fn apache_kafka_through_kills_is_clean() {
+#[ignore = "takes a minute, and Apache Kafka is not the system under test"]
+fn apache_kafka_history_has_no_anomalies_across_kills() {
     let _machine = lock::beside_others();
     let mut kafka = ReferenceKafka::start_three(&[]);
     create_replicated(&mut Connection::open(&kafka.address()), "load", 3, &[]);

@@ -1,5 +1,5 @@
-//! A compacted topic in a cluster whose nodes are killed while it is written and compacted: on every replica
-//! each key has its newest value, and deleted ones stay deleted.
+//! Kills the nodes of a cluster while a compacted topic is being written and compacted. On every replica,
+//! each key must have its latest value and deleted keys must stay deleted.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
@@ -14,18 +14,18 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The name that the client programs read, too.
+/// The topic name, which the client programs also use.
 pub(super) const TOPIC: &str = "compacted";
 const KEYS: u64 = 300;
 const RECORDS_A_BATCH: u64 = 20;
-/// After each batch, so that a segment holds little.
+/// Pause after each batch, which keeps the segments small.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// By key the newest value; none for a deleted key.
+/// The latest value of each key, or `None` for a deleted key.
 pub(super) type Newest = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Writes until it is told to stop, each batch until it is acknowledged. Gives what is to be there, and how
-/// many records it wrote.
+/// Writes until `stop` is set, retrying each batch until it is acknowledged. Returns the expected values and
+/// the number of records written.
 fn write(addresses: &[String], stop: &AtomicBool) -> (Newest, u64) {
     let (mut newest, mut number) = (Newest::new(), 0_u64);
     while !stop.load(Ordering::Relaxed) {
@@ -50,13 +50,13 @@ fn write(addresses: &[String], stop: &AtomicBool) -> (Newest, u64) {
     (newest, number)
 }
 
-/// What a replica has: the newest values, and how many records there are.
+/// Reads a replica. Returns the latest value of each key and the number of records.
 pub(super) fn read_replica(connection: &mut Connection) -> (Newest, u64) {
     let (mut newest, mut count, mut offset) = (Newest::new(), 0, 0);
     loop {
         let answer = connection.fetch(TOPIC, 0, offset, 0).expect("an answer");
         if answer.error != ErrorCode::None {
-            // It does not know its leader yet.
+            // The replica does not know its leader yet.
             return Default::default();
         }
         if offset >= answer.high_watermark {
@@ -75,7 +75,7 @@ pub(super) fn read_replica(connection: &mut Connection) -> (Newest, u64) {
 }
 
 #[test]
-fn every_replica_has_the_newest_of_each_key_through_kills() {
+fn every_replica_keeps_the_latest_value_of_each_key_across_kills() {
     let _machine = lock::beside_others();
     let options = Options::default().kafka("log.cleaner.backoff.ms", "100");
     let mut cluster = Cluster::start_with("compacted", options);
@@ -102,7 +102,7 @@ fn every_replica_has_the_newest_of_each_key_through_kills() {
     });
     wanted.retain(|_, value| value.is_some());
     for id in cluster.ids() {
-        // A client in a rack is served by followers too: it sees what their own files hold.
+        // Followers also serve a client that reports a rack, so this reads each replica's own files.
         let mut connection = cluster.connect(id).in_rack("anywhere");
         let (mut found, mut count) = Default::default();
         let is_right = soon(FORM_TIMEOUT, || {

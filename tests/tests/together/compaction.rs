@@ -1,4 +1,5 @@
-//! A compacted topic as every client sees it: the newest record of each key, and no stop where others were.
+//! Every client must read the latest record of each key from a compacted topic, without stalling at the
+//! offsets of removed records.
 
 use super::client_java::{all_files, dump};
 use super::compacted_cluster::{TOPIC, read_replica};
@@ -28,8 +29,8 @@ fn produce(connection: &mut Connection, key: &str, value: &str, timestamp: i64) 
     assert_eq!(answer.error, ErrorCode::None);
 }
 
-/// Old values of ten keys, the newest of each, and one record more; an hour ago and a second apart, so that
-/// each has a segment of its own.
+/// Produces old values for ten keys, the latest value of each, and one more record. The timestamps start an
+/// hour ago and are a second apart, so that each record gets its own segment.
 fn fill(broker: &Broker) {
     let mut connection = broker.connect();
     let configs =

@@ -1,6 +1,6 @@
-//! Kafka Connect, distributed, as its users run it: its connectors, positions and states are in compacted
-//! topics, and are there again after a restart. A source writes its records and its position in one
-//! transaction, so a worker that is killed leaves each line once.
+//! Runs Kafka Connect in distributed mode, as its users do. Its connector configs, offsets and statuses are
+//! in compacted topics and must survive a restart. A source connector writes its records and its offset in
+//! one transaction, so each line is written exactly once even if a worker is killed.
 
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::process::{Process, eventually, free_port};
@@ -12,11 +12,11 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A JVM that looks for plugins on two busy cores.
+/// Time limit for a worker to start. The JVM scans for plugins, on two busy cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const WORK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A worker of Connect.
+/// A Connect worker.
 struct Worker {
     _process: Process,
     address: String,
@@ -56,7 +56,7 @@ impl Worker {
         worker
     }
 
-    /// Status and body of an answer; none while there is no answer.
+    /// Returns the status and body of the response, or `None` if the worker does not respond.
     fn ask(&self, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
         http::ask(&self.address, method, path, body, WORK_TIMEOUT).ok()
     }
@@ -100,7 +100,7 @@ fn connect_keeps_its_connectors_and_positions() {
     worker.make("sink", "Sink", "lines", &to);
     let wanted = |count: u32| (0..count).map(|number| format!("line {number}")).collect::<Vec<_>>();
     eventually("the lines come through", WORK_TIMEOUT, || lines(&to) == wanted(500));
-    // The worker goes without a word, in the middle of its work.
+    // Kill the worker in the middle of its work.
     append(&from, 500..5000);
     std::thread::sleep(Duration::from_millis(500));
     drop(worker);

@@ -1,4 +1,4 @@
-//! A connection goes to the shard that its requests are for, and neither producer nor consumer notices.
+//! A connection moves to the shard that its requests are for, without producers or consumers noticing.
 
 use chronik_net::codec::{
     ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FrameReader, StrBytes,
@@ -16,19 +16,20 @@ use std::time::Duration;
 
 const TOPIC: &str = "moves";
 const SHARDS: usize = 2;
-/// Connections of a test: they come to the shards in turn, so that half of them are on the wrong one.
+/// Number of connections per test. They are assigned to the shards round-robin, so half start on the wrong
+/// shard.
 const CONNECTIONS: usize = 6;
-/// Producers of the test that stops the broker: they come to their windows' ends one after the other.
+/// Number of producers in the test that stops the broker. Their decision windows end one after another.
 const PRODUCERS: usize = 16;
-/// Pause between two requests to the broker, from any client. A shard that is at work for more than 70 of 100
-/// takes in no connection, and a debug build on a slow machine reaches that at a thousand requests a second:
-/// this pace is a fifth of that.
+/// Pause between two requests to the broker, across all clients. A shard that is more than 70 percent busy
+/// accepts no moved connection. A debug build on a slow machine reaches that at a thousand requests per
+/// second, and this pace is a fifth of that.
 const PACE: Duration = Duration::from_millis(5);
-/// More than a decision is made over.
+/// Number of batches per producer, more than the window over which a move is decided.
 const BATCHES: i32 = 150;
-/// Batches that a producer has under way, as many as clients allow an idempotent one.
+/// Number of batches that a producer keeps in flight, the most that clients allow for an idempotent producer.
 const UNDER_WAY: usize = 5;
-/// Fetches of a consumer: more than a decision is made over.
+/// Number of fetches per consumer, more than the window over which a move is decided.
 const FETCHES: i32 = 100;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -45,7 +46,7 @@ fn start(name: &str) -> (Broker, usize) {
     (broker, usize::try_from(group).expect("a small number") % SHARDS)
 }
 
-/// The pause between two requests of one of several clients that are at work at once.
+/// Sleeps between two requests of one of `clients` concurrent clients.
 fn pause_of_one_of(clients: usize) {
     std::thread::sleep(PACE * u32::try_from(clients).expect("a small number"));
 }
@@ -57,12 +58,12 @@ fn metric(broker: &Broker, series: &str) -> usize {
     value.trim().parse().expect("a number")
 }
 
-/// Connections that have come to each shard from another.
+/// Returns the number of connections that have moved to each shard.
 fn moved(broker: &Broker) -> [usize; SHARDS] {
     [0, 1].map(|shard| metric(broker, &format!("chronik_connections_moved_total{{shard=\"{shard}\"}}")))
 }
 
-/// Half of the connections have moved, all to the owner.
+/// Returns whether half of the connections have moved, all to `owner`.
 fn have_moved_to(owner: usize, broker: &Broker) -> bool {
     let mut expected = [0; SHARDS];
     expected[owner] = CONNECTIONS / SHARDS;
@@ -73,9 +74,9 @@ fn assert_none_is_gone(broker: &Broker) {
     assert_eq!(metric(broker, "chronik_connections "), CONNECTIONS, "a move neither opens nor closes any");
 }
 
-/// The connections work until half of them have moved, and none is gone then. A shard that is too busy takes
-/// none in; a refused connection tries again with a request some seconds later. Returns how often all have
-/// worked.
+/// Repeats `work` until half of the connections have moved, and asserts that none was closed. A shard that is
+/// too busy rejects a move, and the connection retries with a request a few seconds later. Returns the number
+/// of repetitions.
 fn work_until_moved_to(owner: usize, broker: &Broker, mut work: impl FnMut()) -> usize {
     let mut rounds = 0;
     let has_moved = soon(TIMEOUT, || {
@@ -91,7 +92,7 @@ fn work_until_moved_to(owner: usize, broker: &Broker, mut work: impl FnMut()) ->
 #[test]
 fn producers_keep_order_acks_and_sequences() {
     let (broker, owner) = start("moves-produce");
-    // One after the other, so that they come to the shards in turn.
+    // Connect sequentially, so that the connections are assigned to the shards round-robin.
     let connections: Vec<Connection> = (0..CONNECTIONS).map(|_| broker.connect()).collect();
     let is_enough = AtomicBool::new(false);
     let sent: Vec<i32> = std::thread::scope(|scope| {
@@ -140,14 +141,14 @@ fn producers_keep_order_acks_and_sequences() {
     }
 }
 
-/// What shards have in common is what many cores would wait for: a request that has come to its shard needs
-/// no other one.
+/// State shared between shards would be a point of contention with many cores, so a request that arrives on
+/// its own shard must not involve any other shard.
 #[test]
-fn requests_on_their_own_shard_send_no_mail_however_many_shards_there_are() {
+fn requests_on_their_own_shard_send_no_cross_shard_messages() {
     for shards in [2, 8] {
         let broker = Broker::start_with(&format!("moves-mail-{shards}"), Options::default().shards(shards));
         create(&mut broker.connect(), TOPIC, 1, &[]);
-        // As many as shards: they come to them in turn, and all but one have to move.
+        // Open one connection per shard. They are assigned round-robin, so all but one have to move.
         let mut connections: Vec<Connection> = (0..shards).map(|_| broker.connect()).collect();
         let mut work = || {
             for connection in &mut connections {
@@ -171,15 +172,15 @@ fn requests_on_their_own_shard_send_no_mail_however_many_shards_there_are() {
             sum("connections_moved_total")
         );
         let before = sum("shard_mail_total");
-        assert!(before > 0, "they asked from elsewhere first");
+        assert!(before > 0, "the first requests came from other shards");
         work();
         let mail = sum("shard_mail_total") - before;
-        assert!(mail <= 10, "{mail} pieces of mail among {shards} shards");
+        assert!(mail <= 10, "{mail} cross-shard messages among {shards} shards");
     }
 }
 
 #[test]
-fn producers_that_want_no_acks_lose_nothing() {
+fn producers_with_acks_0_lose_nothing() {
     let (broker, owner) = start("moves-acks-0");
     let mut connections: Vec<Connection> = (0..CONNECTIONS).map(|_| broker.connect()).collect();
     let rounds = work_until_moved_to(owner, &broker, || {
@@ -208,7 +209,7 @@ fn a_stop_while_connections_move_loses_nothing_acknowledged() {
             let produce = |sequence: &i32| {
                 let value = format!("{number} {sequence}");
                 pause_of_one_of(PRODUCERS);
-                // Once the broker stops there is no answer any more.
+                // Once the broker stops, requests get no response.
                 connection
                     .produce(TOPIC, 0, batch(&[value]))
                     .is_ok_and(|answer| answer.error == ErrorCode::None)
@@ -231,7 +232,8 @@ fn a_stop_while_connections_move_loses_nothing_acknowledged() {
     }
 }
 
-/// A fetch of a session: the partition from the start when it begins, what is new when it goes on.
+/// Sends a fetch within a fetch session. With `from`, it sets the partition's fetch offset; otherwise it is
+/// an empty incremental fetch.
 fn fetch(
     connection: &mut Connection,
     session_id: i32,
@@ -280,7 +282,7 @@ fn consumers_keep_their_fetch_sessions() {
         .collect();
     work_until_moved_to(owner, &broker, || {
         for (connection, session_id, epoch) in &mut consumers {
-            // Where others have produced meanwhile, it goes on behind that.
+            // Start after the records that other consumers have produced meanwhile.
             let mut from = Some(produced);
             for _ in 0..FETCHES {
                 pause_of_one_of(1);
@@ -290,7 +292,7 @@ fn consumers_keep_their_fetch_sessions() {
                     let answer = connection.produce(TOPIC, 0, batch(&[b"news"])).expect("an answer");
                     assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, produced));
                 }
-                // Behind news the client says where it wants to go on, and nothing otherwise.
+                // The client sends a new fetch offset only after it has received records.
                 let response = fetch(connection, *session_id, *epoch, from.take());
                 let told = (response.error, response.session_id);
                 assert_eq!(told, (ErrorCode::None, *session_id), "epoch {epoch}");

@@ -1,4 +1,5 @@
-//! `chronik-server topic`, `produce`, `consume`, `group` against one broker, as people and scripts use them.
+//! Runs `chronik-server topic`, `produce`, `consume` and `group` against one broker, as people and scripts
+//! use them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Output, Stdio};
@@ -10,14 +11,14 @@ use chronik_tests::process::Process;
 use chronik_tests::topics;
 use serde_json::Value;
 
-/// A command that is still there after this hangs.
+/// Time after which a command is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs commands against a broker.
 struct Shell(String);
 
 impl Shell {
-    /// The command of these words; a text in quotes is one word.
+    /// Builds a command from `line`. Text in single quotes is one argument.
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(server_binary());
         for (at, part) in line.split('\'').enumerate() {
@@ -34,7 +35,7 @@ impl Shell {
         self.command(line).output().expect("the command starts")
     }
 
-    /// What it prints; it must succeed.
+    /// Runs a command that must succeed, and returns its standard output.
     fn done(&self, line: &str) -> String {
         let output = self.run(line);
         assert!(output.status.success(), "{line}: {output:?}");
@@ -46,7 +47,7 @@ impl Shell {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{line}: {error}: {text}"))
     }
 
-    /// What it says on standard error; it must fail.
+    /// Runs a command that must fail, and returns its standard error.
     fn refused(&self, line: &str) -> String {
         let output = self.run(line);
         assert!(!output.status.success(), "{line}: {output:?}");
@@ -60,7 +61,7 @@ impl Shell {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the command starts");
         let mut stdin = child.stdin.take().expect("a pipe");
-        // A command that refuses its flags reads nothing.
+        // A command that rejects its flags does not read its input.
         let _ = stdin.write_all(input);
         drop(stdin);
         child.wait_with_output().expect("it ends")
@@ -74,7 +75,7 @@ impl Shell {
 }
 
 #[test]
-fn everyday_work() {
+fn topic_produce_consume_and_group_commands() {
     let mut broker =
         Broker::start_with("console", Options::default().kafka("auto.create.topics.enable", "true"));
     let shell = Shell(broker.address());
@@ -87,7 +88,7 @@ fn everyday_work() {
     dumps(&broker);
 }
 
-/// What the commands have stored is shown by `log dump`, of a file and of directories.
+/// Checks that `log dump` shows the stored records, given a file or a directory.
 fn dumps(broker: &Broker) {
     let dump = |arguments: &[&std::ffi::OsStr]| {
         let output = Command::new(server_binary()).args(["log", "dump"]).args(arguments).output();
@@ -142,7 +143,7 @@ fn records_in_and_out(shell: &Shell) {
     read.sort_unstable();
     assert_eq!(read, (1..=20_000).collect::<Vec<u32>>());
 
-    // Each codec, a key, a header, bytes that are no text, and a tombstone.
+    // Cover every codec, a key, a header, non-UTF-8 bytes and a tombstone.
     shell.done("topic create mixed");
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let line = format!(
@@ -159,7 +160,7 @@ fn records_in_and_out(shell: &Shell) {
         .collect();
     assert_eq!(raw, expected, "{}", raw.escape_ascii());
 
-    // As JSON all of it comes through, also into another topic.
+    // JSON output preserves everything, even when it is produced into another topic.
     let json = shell.done("consume mixed --until-end --json");
     shell.done("topic create copy");
     shell.produce("produce copy --from-json", json.as_bytes());
@@ -178,14 +179,14 @@ fn records_in_and_out(shell: &Shell) {
     assert_eq!(shell.done("consume copy --from -1 --until-end --delimiter ''"), "one\ntwo\n");
 }
 
-/// The reader of a pipe gets each record at once, and may close the pipe when it has seen enough.
+/// The reader of a pipe gets each record immediately, and may close the pipe at any time.
 fn pipes(shell: &Shell) {
     shell.done("topic create pipe");
     let mut consume = shell.command("consume pipe --from beginning");
     consume.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut consumer = Process::spawn("consume", &mut consume).expect("it starts");
     let mut output = BufReader::new(consumer.child().stdout.take().expect("a pipe"));
-    // The producer's input stays open: each line is stored as it comes.
+    // The producer's input stays open, and each line is stored as soon as it is read.
     let mut produce = shell.command("produce pipe");
     produce.stdin(Stdio::piped()).stdout(Stdio::null());
     let mut producer = Process::spawn("produce", &mut produce).expect("it starts");
@@ -220,7 +221,7 @@ fn refusals(shell: &Shell) {
         let remedy = format!("make it with: chronik-server topic create nowhere --bootstrap {}", shell.0);
         assert!(said.contains("there is no topic 'nowhere'") && said.contains(&remedy), "{said}");
     }
-    assert!(!shell.done("topic list").contains("nowhere"), "asking made none");
+    assert!(!shell.done("topic list").contains("nowhere"), "the failed commands created no topic");
     assert!(
         shell.refused("consume pipe --partition 7").contains("there is no partition pipe-7; they are 0 to 0")
     );
@@ -230,7 +231,7 @@ fn refusals(shell: &Shell) {
     let unreachable = Shell("127.0.0.1:1".to_owned()).run("topic list");
     assert_eq!(unreachable.status.code(), Some(3), "{unreachable:?}");
 
-    // A mistyped value or variable stops the start; the word `start` may be left out.
+    // A mistyped value or environment variable prevents startup. The subcommand `start` is optional.
     let mut server = Command::new(server_binary());
     server.args(["--kafka", "127.0.0.1:0", "--log", "inof"]);
     let said =
@@ -239,7 +240,7 @@ fn refusals(shell: &Shell) {
     let variable = said(server.env(["CHRONIK", "DATADIR"].join("_"), "x"));
     assert!(variable.ends_with("did you mean CHRONIK_DATA_DIR?\n"), "{variable}");
 
-    // What cannot be stored is named, and all else is stored.
+    // Lines that cannot be stored are reported, and all other lines are stored.
     shell.done("topic create small --config max.message.bytes=1000");
     let long = "x".repeat(2000);
     let input = format!("k:1\nk:{long}\nno key\nk:4\n");
@@ -255,7 +256,7 @@ fn refusals(shell: &Shell) {
 fn groups(shell: &Shell) {
     assert_eq!(shell.done("group list"), "");
     assert_eq!(shell.done("consume mixed --group readers --count 3 --format %o"), "0\n1\n2\n");
-    assert_eq!(shell.done("consume mixed --group readers --count 2 --format %o"), "3\n4\n", "it goes on");
+    assert_eq!(shell.done("consume mixed --group readers --count 2 --format %o"), "3\n4\n", "the group resumes from its committed offset");
     let list = "GROUP    STATE  TYPE\nreaders  Empty  classic\n";
     assert_eq!(shell.done("group list"), list);
     let told = &shell.json("group describe readers")["groups"][0]["partitions"][0];
@@ -268,7 +269,8 @@ fn groups(shell: &Shell) {
     assert_eq!(shell.done("consume mixed --group readers --until-end --format %o"), "8\n9\n");
     assert!(shell.refused("group reset nobody --to 8").contains("there is no group 'nobody'"));
 
-    // Two members share the partitions; a signal makes one leave, and what it has printed is committed.
+    // A group with an active member cannot be reset or deleted. On SIGINT, the member commits what it has
+    // printed and leaves.
     let mut consume = shell.command("consume numbers --group shared --format %p");
     let mut one = Process::spawn("consume", consume.stdout(Stdio::piped())).expect("it starts");
     let mut output = BufReader::new(one.child().stdout.take().expect("a pipe"));

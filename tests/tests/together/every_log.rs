@@ -1,9 +1,10 @@
-//! Every client reads every kind of log from three nodes: empty, compacted, truncated by DeleteRecords,
-//! transactional, and their combinations.
+//! Every client reads every kind of partition log from three nodes: empty, compacted, truncated by
+//! DeleteRecords, transactional, and combinations of these.
 //!
-//! The logs are written once. Then one reader for each client and isolation level follows all of them and
-//! prints `topic offset key value` lines. When the readers have caught up, open transactions are committed
-//! and each log gets one more record: a reader that stalls, rewinds or overshoots at the end fails there.
+//! The partition logs are written once. Then one reader per client and isolation level follows all of them
+//! and prints `topic offset key value` lines. When the readers have caught up, the open transactions are
+//! committed and each partition gets one more record. That last step exposes any reader that stalled, rewound
+//! or overshot at the end of a partition.
 
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
@@ -113,7 +114,7 @@ const LOGS: &[(&str, &[Step])] = &[
     ]),
 ];
 
-/// What became of a record's transaction. A record outside a transaction counts as committed.
+/// The outcome of a record's transaction. A record outside a transaction counts as committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Committed,
@@ -184,7 +185,7 @@ struct Log {
     producers: BTreeMap<u8, Producer>,
     start: i64,
     end: i64,
-    /// Where the active segment starts.
+    /// The base offset of the active segment.
     compacted_to: i64,
     timestamp: i64,
 }
@@ -328,7 +329,7 @@ impl Log {
             && (record.outcome == Outcome::Aborted || self.records.iter().any(replaces))
     }
 
-    /// The offsets of the data records that a replica serves; none until it has caught up.
+    /// Returns the offsets of the data records that a replica serves, or `None` until it has caught up.
     fn stored(&self, connection: &mut Connection) -> Option<Vec<i64>> {
         let (mut offsets, mut next) = (Vec::new(), self.start);
         while next < self.end {
@@ -384,7 +385,7 @@ const CLIENTS: [Client; 9] = [
 ];
 
 impl Client {
-    /// Its command, without the topics.
+    /// Returns the client's command, without the topic arguments.
     fn command(self, bootstrap: &str, isolation: &str) -> Command {
         let mut command = match self.toolchain {
             Toolchain::Java => java(),
@@ -429,7 +430,7 @@ impl Reader {
         Self { name, reads_committed, is_unfiltered: client.name == "kafka-go", process, output, errors }
     }
 
-    /// The `offset key value` lines that it must print for a log.
+    /// Returns the `offset key value` lines that the reader must print for `log`.
     fn expected(&self, log: &Log) -> Vec<String> {
         let limit = log.oldest_open().filter(|_| self.reads_committed).map_or(log.end, |(offset, _)| offset);
         let sees_aborted = self.is_unfiltered || !self.reads_committed;
@@ -448,7 +449,7 @@ impl Reader {
             let is_marker = |line: &str| log.markers.iter().any(|at| line.starts_with(&format!("{at} ")));
             let lines = output.lines().filter_map(|line| line.strip_prefix(log.topic)?.strip_prefix(' '));
             let wanted = self.expected(log);
-            // A reader that rewinds prints without end.
+            // Limit the lines compared, because a reader that rewinds prints endlessly.
             let found: Vec<&str> = lines
                 .filter(|line| !(self.is_unfiltered && is_marker(line)))
                 .take(wanted.len() + 5)
@@ -458,7 +459,7 @@ impl Reader {
         logs.iter().filter_map(compare).collect()
     }
 
-    /// Describes its exit, if it has exited. The Go programs print their reason to standard output.
+    /// Describes the reader's exit, if it has exited. The Go programs print their reason to standard output.
     fn exit(&mut self) -> Option<String> {
         let status = self.process.exited()?;
         let [output, errors] = [&self.output, &self.errors].map(|path| std::fs::read(path).expect("a file"));
@@ -495,7 +496,7 @@ fn every_client_reads_every_kind_of_log() {
     let clients: Vec<Client> = CLIENTS.into_iter().filter(|client| client.toolchain.ready()).collect();
     let _machine = lock::beside_others();
     let cluster = Cluster::start_with("every-log", Options::default().kafka("log.cleaner.backoff.ms", "100"));
-    // Followers serve a client that names a rack, so every replica can be checked.
+    // Followers serve a client that reports a rack, so every replica can be checked.
     let mut nodes = Nodes(cluster.ids().into_iter().map(|id| cluster.connect(id).in_rack("any")).collect());
     let mut logs: Vec<Log> =
         LOGS.iter().map(|&(topic, steps)| Log::write(&mut nodes, topic, steps)).collect();

@@ -1,5 +1,5 @@
-//! A limit of open files that is low: more partitions than descriptors, more clients than descriptors, and
-//! none left at all. Whatever comes, the node lives and loses nothing.
+//! Tests with a low limit on open files: more partitions than file descriptors, more clients than
+//! descriptors, and no descriptors left at all. In every case the node must keep running and lose nothing.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{Broker, Options};
@@ -42,7 +42,7 @@ fn metric(broker: &Broker, name: &str) -> f64 {
     line.unwrap_or_else(|| panic!("{name} is missing:\n{text}")).parse().expect("a number")
 }
 
-/// Each partition has three files that are written; the node may have fewer files open than it has
+/// Each partition has three files being written, yet the node must work with fewer open files than it has
 /// partitions.
 #[test]
 fn a_node_holds_more_partitions_than_descriptors() {
@@ -67,11 +67,12 @@ fn a_node_holds_more_partitions_than_descriptors() {
     broker.restart();
     check(&mut broker.connect(), "many", 2);
     let log = broker.log();
-    assert_eq!(log.matches("open files: ").count(), 3, "each start says what the limit allows:\n{log}");
-    assert!(!log.contains("Too many open files"), "nothing ever lacked one:\n{log}");
+    assert_eq!(log.matches("open files: ").count(), 3, "each start logs what the limit allows:\n{log}");
+    assert!(!log.contains("Too many open files"), "the node never ran out of descriptors:\n{log}");
 }
 
-/// Clients are refused before the partitions' files are, and are told nothing worse than a closed connection.
+/// New clients are rejected before partition files run out of descriptors. A rejected client sees only a
+/// closed connection.
 #[test]
 fn clients_beyond_the_limit_are_refused_and_the_others_served() {
     let broker = Broker::start_with("more-clients", options());
@@ -84,15 +85,14 @@ fn clients_beyond_the_limit_are_refused_and_the_others_served() {
     broker.wait_for_file("served", 0, value(0, 0).as_bytes());
     let log = broker.log();
     assert!(log.contains("connection refused") && log.contains("LimitNOFILE"), "the remedy is named:\n{log}");
-    assert!(log.matches("connection refused").count() < 5, "and not for each of them:\n{log}");
+    assert!(log.matches("connection refused").count() < 5, "the rejection is not logged for every client:\n{log}");
     drop(clients);
-    eventually("a place is free again", PATIENCE, || broker.connect().metadata_all().is_ok());
+    eventually("a new connection is accepted again", PATIENCE, || broker.connect().metadata_all().is_ok());
 }
 
-/// The limit of a running node is lowered below the number of files that it has open: from then on every
-/// opening of a file fails with EMFILE.
+/// Lowers a running node's limit below its number of open files, so that every later open fails with EMFILE.
 #[test]
-fn a_node_without_any_descriptor_lives_and_goes_on_when_there_are_some() {
+fn node_survives_running_out_of_descriptors_and_recovers() {
     let mut broker = Broker::start_with("no-descriptors", Options::default().shards(1));
     let mut connection = broker.connect();
     topics::create(&mut connection, "spared", 3, &[]);
@@ -100,7 +100,7 @@ fn a_node_without_any_descriptor_lives_and_goes_on_when_there_are_some() {
     broker.wait_for_file("spared", 0, value(0, 0).as_bytes());
     let process_id = i32::try_from(broker.process().id()).expect("a process id");
     set_open_files(process_id, 8, 4096).expect("the limit can be lowered");
-    // Making a topic and taking a record need no new file: the write-ahead log is open.
+    // Creating a topic and accepting a record need no new file, because the WAL is already open.
     topics::create(&mut connection, "made", 1, &[]);
     produce(&mut connection, "spared", 1, 0);
     eventually("the log names the remedy", PATIENCE, || {
@@ -112,7 +112,7 @@ fn a_node_without_any_descriptor_lives_and_goes_on_when_there_are_some() {
     set_open_files(process_id, 4096, 4096).expect("the limit can be raised");
     broker.wait_for_file("spared", 1, value(1, 0).as_bytes());
     broker.wait_for_file("spared", 2, value(2, 0).as_bytes());
-    waiting.expect("the kernel takes connections").metadata_all().expect("who waited is served");
+    waiting.expect("the kernel takes connections").metadata_all().expect("the waiting client is served");
     for partition in 0..3 {
         let read = read_all(&mut connection, "spared", partition).expect("the partition can be read");
         assert_eq!(read.len(), 1);

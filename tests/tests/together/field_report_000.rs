@@ -1,9 +1,9 @@
-//! Field report 000: a node was elected, yet 90 s later it still named no leader when asked; every Metadata,
+//! Field report 000: a node was elected, yet 90 s later it still reported no leader. Every Metadata request,
 //! topic creation, produce and fetch failed with "no Raft leader elected after 4 retries".
 //!
-//! Three brokers register themselves; only then is anything placed. From then on every node answers Metadata
-//! from its own memory, all the time and at once, and serves topic creation, produce and fetch. A test run
-//! watches for 15 s; `CHRONIK_SOAK_SECONDS=600` for ten minutes.
+//! No replicas are assigned until all three brokers have registered. From then on, every node must always
+//! respond to Metadata immediately from memory, and serve topic creation, produce and fetch. The test watches
+//! for 15 s, or for ten minutes with `CHRONIK_SOAK_SECONDS=600`.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::view::View;
@@ -15,9 +15,9 @@ use chronik_tests::{lock, number, report};
 use std::time::{Duration, Instant};
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a partition may be without a leader when one was lost.
+/// Maximum time a partition may be without a leader after losing one.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two rounds of questions.
+/// Interval between two rounds of Metadata requests.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
 #[test]
@@ -38,7 +38,7 @@ fn a_leader_is_known_from_the_start_and_later_on() {
             assert_eq!(view.brokers.len(), 3, "node {id} after {:?}: {view:?}", started.elapsed());
             assert!(view.controller > 0, "node {id} names a controller: {view:?}");
             if !is_led(&view) {
-                // A core of the machine was taken away for longer than an election timeout.
+                // A core of the machine stalled for longer than an election timeout.
                 cluster.wait("leaders are known again", ELECTION_TIMEOUT, |cluster| {
                     cluster.view(id).is_some_and(|view| is_led(&view))
                 });
@@ -51,7 +51,7 @@ fn a_leader_is_known_from_the_start_and_later_on() {
         serves(&mut cluster, id, &format!("after-{seconds}-seconds-{id}"));
         let log = cluster.log(id);
         for text in ["no Raft leader", "retries"] {
-            assert!(!log.contains(text), "node {id} never asks in vain who leads:\n{log}");
+            assert!(!log.contains(text), "node {id} must never fail to find the leader:\n{log}");
         }
     }
     report(&format!("{rounds} rounds over {seconds} s, the slowest answer after {longest:?}"));
@@ -62,32 +62,33 @@ fn is_led(view: &View) -> bool {
     partitions.into_iter().all(|at| at.leader > 0 && at.error == ErrorCode::None)
 }
 
-/// A node on its own does not form a cluster of three, nor do two: a topic cannot be made yet.
+/// Neither one node nor two form the three-node cluster, so no topic can be created yet.
 fn nothing_is_placed_before_all_are_registered() {
     let mut cluster = Cluster::prepare("report-000-alone", Options::default());
     for id in [1, 2] {
         cluster.spawn(id);
         std::thread::sleep(Duration::from_millis(500));
-        // A node that waits for others may refuse connections, or answer that it has no controller.
+        // A node that is waiting for its peers may refuse connections, or respond that there is no
+        // controller.
         if let Ok(mut connection) = Connection::try_open(&cluster.address(id)) {
             let view = View::of(&cluster.address(id)).expect("Metadata is answered");
             assert!(view.topics.is_empty() && view.brokers.len() < 3, "{view:?}");
             let code = create_code_within(&mut connection, "too-early", 1, 3, &[], 1000);
-            assert_ne!(code, 0, "nothing can be placed on {id} of three nodes");
+            assert_ne!(code, 0, "no replicas can be assigned with {id} of three nodes");
         }
     }
     cluster.spawn(3);
     cluster.wait_formed(SETTLE_TIMEOUT);
     let view = cluster.view(3).expect("an answer");
-    assert!(!view.topics.contains_key("too-early"), "what was refused was not made: {view:?}");
+    assert!(!view.topics.contains_key("too-early"), "the rejected topic was not created: {view:?}");
 }
 
-/// Topic creation, produce and fetch, asked of one node.
+/// Creates a topic through node `id`, then produces to it and fetches from it.
 fn serves(cluster: &mut Cluster, id: i32, topic: &str) {
     assert_eq!(
         create_replicated_code(&mut cluster.connect(id), topic, 3, -1, &[]),
         0,
-        "{topic} is made by {id}"
+        "{topic} is created through node {id}"
     );
     for partition in 0..3 {
         let (mut connection, offset) = cluster.produce(topic, partition, &["a", "b"]);

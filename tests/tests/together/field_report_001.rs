@@ -1,9 +1,9 @@
-//! Field report 001: the placement's first replica was reported as leader while Raft had elected another;
-//! clients looped on NOT_LEADER_OR_FOLLOWER.
+//! Field report 001: the first replica of the assignment was reported as leader although Raft had elected
+//! another, and clients looped on NOT_LEADER_OR_FOLLOWER.
 //!
-//! Metadata names the actual leader and follows every change of it. Topic `raft-test`, 3 partitions, 3 nodes:
-//! right after each election every node's Metadata leads to a node that takes the record, and the placement's
-//! order says nothing about it.
+//! Metadata must name the actual leader and follow every leader change. The test uses the topic `raft-test`
+//! with 3 partitions on 3 nodes. Right after each election, every node's Metadata must point to a node that
+//! accepts the record, regardless of the order of the replica assignment.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
@@ -25,8 +25,8 @@ fn metadata_names_the_leader_that_raft_elected() {
     let mut produced = [0_usize; 3];
     produce_everywhere(&mut cluster, &mut produced);
     let mut not_first = 0;
-    // Every node dies once and comes back: each partition is elected anew at least once, and led by others
-    // than the first replica meanwhile.
+    // Kill and restart every node once. Each partition then has at least one new election, and is temporarily
+    // led by a replica other than its first.
     for victim in cluster.ids() {
         cluster.kill(victim);
         cluster.wait_led(TOPIC, SETTLE_TIMEOUT);
@@ -62,8 +62,8 @@ fn led_by_another_than_the_first(cluster: &Cluster) -> usize {
     view.topics[TOPIC].values().filter(|at| at.replicas.first() != Some(&at.leader)).count()
 }
 
-/// One record to each partition, at once, by the Metadata of each running node. A node that is just hearing
-/// of a change may name the leader of before; within the second that follows it must not.
+/// Immediately produces one record to each partition, using the Metadata of each running node. A node that
+/// has not yet learned of a change may name the previous leader, but must stop doing so within a second.
 fn produce_everywhere(cluster: &mut Cluster, produced: &mut [usize; 3]) {
     for id in cluster.running() {
         for partition in 0..3 {
@@ -83,7 +83,7 @@ fn produce_everywhere(cluster: &mut Cluster, produced: &mut [usize; 3]) {
                 }
                 assert!(
                     Instant::now() < deadline,
-                    "the Metadata of {id} leads nowhere: {refusals:?}\n{}",
+                    "the Metadata of node {id} names no leader that accepts the record: {refusals:?}\n{}",
                     cluster.describe()
                 );
                 std::thread::sleep(Duration::from_millis(10));

@@ -1,8 +1,9 @@
-//! What the first release stored opens whole, and goes on: a data directory of commit 84dfb83, killed in the
-//! midst of its work, with three topics, a group's offsets and an idempotent producer.
+//! A data directory from the first release must open without loss and remain usable. The fixture was written
+//! by the server of commit 84dfb83, which was killed while running. It holds three topics, a consumer group's
+//! offsets and an idempotent producer.
 //!
+//! To regenerate the archive with that commit's server, run:
 //! `CHRONIK_SERVER=SERVER cargo test -p chronik-tests --test together writes_the_directory -- --ignored`
-//! writes the archive anew, with the server of that commit.
 
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::Broker;
@@ -24,7 +25,7 @@ use std::time::Duration;
 const COMMIT: &str = "84dfb83";
 const GROUP: &str = "readers";
 const PRODUCER: i64 = 4_711;
-/// Batches of the idempotent producer, of one record each.
+/// Number of single-record batches from the idempotent producer.
 const IDEMPOTENT: i32 = 20;
 const VALUES: usize = 300;
 
@@ -57,7 +58,7 @@ fn fill(connection: &mut Connection) {
         .with_group_id(text(GROUP).into())
         .with_generation_id_or_member_epoch(-1)
         .with_topics(vec![topic]);
-    // Which makes the topic of the offsets.
+    // FindCoordinator creates the offsets topic.
     let find = FindCoordinatorRequest::default().with_coordinator_keys(vec![text(GROUP)]);
     eventually("the group's coordinator is there", Duration::from_secs(20), || {
         let _: FindCoordinatorResponse =
@@ -80,7 +81,7 @@ fn committed(connection: &mut Connection) -> Vec<i64> {
 }
 
 #[test]
-fn what_the_first_release_stored_opens_whole_and_goes_on() {
+fn first_release_data_opens_intact_and_stays_usable() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("first-release");
     let mut broker = stored::open(COMMIT, directory.path());
@@ -92,7 +93,7 @@ fn what_the_first_release_stored_opens_whole_and_goes_on() {
                 read.iter().map(|record| String::from_utf8_lossy(&record.value).into_owned()).collect();
             assert_eq!(read, values(topic), "{topic}-{partition}");
         }
-        eventually("the group's offsets are told", Duration::from_secs(20), || {
+        eventually("the group's offsets are returned", Duration::from_secs(20), || {
             committed(&mut connection) == [120, 70]
         });
         // The producer sends its newest batch once more, then the next one.
@@ -111,7 +112,7 @@ fn what_the_first_release_stored_opens_whole_and_goes_on() {
 fn writes_the_directory() {
     let broker = Broker::start_with("first-release", stored::options());
     fill(&mut broker.connect());
-    // A part of it is in the partitions' files by then.
+    // Wait until some of the data has reached the partition files.
     std::thread::sleep(Duration::from_secs(3));
     let one = idempotent_batch(PRODUCER, 0, IDEMPOTENT - 1, &[(IDEMPOTENT - 1).to_string()]);
     let _ = broker.connect().produce("counted", 0, one);

@@ -1,5 +1,6 @@
-//! chronik's assignors and the classes of Kafka's broker get the same groups, as members come and go and topics grow.
-//! `range` gives the very same. Kafka's others break ties by hash maps: shares and moves are compared.
+//! Runs chronik's assignors and the Kafka broker's assignor classes on the same groups, as members join and
+//! leave and topics grow. `range` must produce identical assignments. Kafka's other assignors break ties by
+//! hash map order, so only their balance and their number of moved partitions are compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ type Given = Vec<BTreeSet<Slot>>;
 
 #[derive(Clone, Debug)]
 struct Case {
-    /// None for that of streams groups.
+    /// The assignor, or `None` for the streams group assignor.
     assignor: Option<Assignor>,
     is_mixed: bool,
     counts: Vec<usize>,
@@ -57,7 +58,8 @@ impl Case {
         }
     }
 
-    /// How unequal the shares are, as the sum of their squares; and how many partitions were taken from members.
+    /// Returns the imbalance (the sum of the squares of the members' partition counts) and the number of
+    /// partitions revoked from members.
     fn costs(&self, given: &Given) -> [usize; 2] {
         let taken = self
             .members
@@ -107,7 +109,7 @@ fn cases() -> Vec<Case> {
 }
 
 #[test]
-fn assignors_share_out_as_kafkas_do() {
+fn assignors_match_kafkas_assignors() {
     if !Toolchain::Java.ready() {
         return;
     }
@@ -134,6 +136,6 @@ fn assignors_share_out_as_kafkas_do() {
     report(&format!("{} groups; ours and Kafka's: {sums:?}", cases.len()));
     assert!(
         sums.values().all(|(ours, kafkas)| *ours <= kafkas + kafkas / 20),
-        "within a twentieth in all: {sums:?}"
+        "our totals must be within 5% of Kafka's: {sums:?}"
     );
 }

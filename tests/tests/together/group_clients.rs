@@ -1,5 +1,6 @@
-//! Consumer, share and streams groups with real clients: Java's and Kafka's tools against one node; on three nodes
-//! that restart, a change of protocol, and Java, librdkafka and franz-go in the same groups.
+//! Tests consumer, share and streams groups with real clients. The Java clients and Kafka's tools run against
+//! one node. On three restarting nodes, the tests cover a protocol migration, and Java, librdkafka and
+//! franz-go sharing the same groups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +25,7 @@ fn consumers_of_both_protocols() {
 }
 
 #[test]
-fn consumers_go_from_classic_and_back_while_their_coordinator_is_killed_after_each_step() {
+fn consumers_migrate_from_classic_and_back_with_a_coordinator_kill_after_each_step() {
     if !Toolchain::Java.ready() {
         return;
     }
@@ -66,7 +67,7 @@ fn streams() {
 }
 
 #[test]
-fn three_clients_in_the_same_groups_read_on_while_nodes_restart() {
+fn three_clients_in_the_same_groups_keep_consuming_while_nodes_restart() {
     if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
         return;
     }
@@ -110,7 +111,8 @@ fn read(cluster: &Cluster, client: &str, group: &str) -> Vec<i32> {
         .collect()
 }
 
-/// Sends numbers until each client has got some in each group; then both groups get all.
+/// Produces numbers until each client has received some in each group, then waits until both groups have
+/// received all of them.
 fn all_read_on(cluster: &mut Cluster, sent: &mut i32) {
     let first = *sent;
     let each_reads = soon(TIMEOUT, || {
@@ -133,7 +135,8 @@ fn all_read_on(cluster: &mut Cluster, sent: &mut i32) {
     );
 }
 
-/// The members of the consumer group with their epochs, once it is stable. All speak the new protocol.
+/// Waits until the consumer group is stable, and returns its members with their epochs. All members use the
+/// new protocol.
 fn consumers(cluster: &Cluster) -> BTreeMap<String, i32> {
     let (request, mut members) = (ModernRequest::ConsumerGroupDescribe(about("consumer")), BTreeMap::new());
     let mut tells = |id| {

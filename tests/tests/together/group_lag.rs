@@ -1,5 +1,5 @@
-//! The lag of each kind of group in `/metrics` and `/v1/groups`, where its coordinator's node has few of the partitions
-//! that it reads.
+//! Checks the lag of each group type in `/metrics` and `/v1/groups`, when the coordinator's node hosts only a
+//! few of the partitions that the group reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::group_records::{CONFIGS, make_groups};
 const OFFSETS: &str = "__consumer_offsets";
 const PARTITIONS: i32 = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Each group, its kind, and where it stands in each partition.
+/// Each group's name, its type, and its offset in every partition.
 const GROUPS: [(&str, &str, i64); 4] = [
     ("late-classic", "classic", 1),
     ("late-consumer", "consumer", 2),
@@ -41,7 +41,8 @@ fn ask(cluster: &mut Cluster, request: &ModernRequest) -> ModernResponse {
     cluster.connect(coordinator).ask_modern(request)
 }
 
-/// Puts a group at an offset, as its member `a` where it has members. Gives whether that was taken.
+/// Sets a group's offsets, acting as member `a` if the group has members. Returns whether the request
+/// succeeded.
 fn put(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) -> bool {
     let start = |partition| NewStart { partition, start_offset: offset };
     let topics = vec![NewStarts { topic_name: "t".into(), partitions: (0..PARTITIONS).map(start).collect() }];
@@ -75,7 +76,8 @@ fn put(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) -> bool 
     answer.topics[0].partitions.iter().all(|row| row.error_code == 0)
 }
 
-/// What the coordinator's node shows: the series of lag, and kind and lag of each group that has offsets.
+/// Returns what the coordinator's node reports: the lag series, and the type and lag of each group that has
+/// offsets.
 fn shown(cluster: &mut Cluster) -> (Vec<String>, Vec<(Value, Value)>) {
     let coordinator = cluster.leader(OFFSETS, 0);
     let get = |path| http::get(&cluster.admin_address(coordinator), path).expect("an answer").1;
@@ -91,7 +93,8 @@ fn shown(cluster: &mut Cluster) -> (Vec<String>, Vec<(Value, Value)>) {
     (series, groups.map(|row| (row["type"].clone(), row["lag"].clone())).collect())
 }
 
-/// Waits until the lag of just these partitions is shown, and a sum only where they are all.
+/// Waits until lag is reported for exactly the partitions `known`. A total must be reported only if those are
+/// all the partitions.
 fn shows(cluster: &mut Cluster, known: &[i32]) {
     let line = |(group, _, offset): (&str, &str, i64), partition: i32| {
         let labels = format!("group=\"{group}\",topic=\"t\",partition=\"{partition}\"");
@@ -107,7 +110,7 @@ fn shows(cluster: &mut Cluster, known: &[i32]) {
 }
 
 #[test]
-fn lag_is_counted_wherever_the_partitions_are_and_is_unknown_while_one_is_down() {
+fn lag_includes_remote_partitions_and_is_unknown_while_one_is_down() {
     let _machine = lock::beside_others();
     let options =
         CONFIGS.iter().fold(Options::default(), |options, (name, value)| options.kafka(name, value));

@@ -1,5 +1,5 @@
-//! The records of consumer, share and streams groups are Kafka's: each broker reads the other's as the same groups, and
-//! Kafka's tools print ours.
+//! The records of consumer, share and streams groups use Kafka's format. Each broker must load the other's
+//! records as the same groups, and Kafka's tools must be able to print ours.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use chronik_wal::records::{BatchBuilder, Records};
 
 const OFFSETS: &str = "__consumer_offsets";
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// One log, and a target for each change.
+/// Broker configs for single-partition internal topics and a new target assignment after every change.
 pub(crate) const CONFIGS: [(&str, &str); 6] = [
     ("offsets.topic.num.partitions", "1"),
     ("share.coordinator.state.topic.num.partitions", "1"),
@@ -41,8 +41,8 @@ pub(crate) const CONFIGS: [(&str, &str); 6] = [
     ("group.streams.initial.rebalance.delay.ms", "0"),
 ];
 
-/// Makes a group of each kind that reads the topic `t`. In each a third member has come and gone, and the second waits for
-/// what the first has.
+/// Creates one group of each type that reads the topic `t`. In each group, a third member has joined and
+/// left, and the second member is waiting for partitions that the first still owns.
 pub(crate) fn make_groups(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse) {
     for (member, member_epoch) in [("a", 0), ("a", 0), ("a", 0), ("c", 0), ("c", -1), ("b", 0)] {
         let (name, own) = (|kind| Name::from(format!("{prefix}-{kind}")), Some(Name::from(member)));
@@ -90,7 +90,7 @@ pub(crate) fn make_groups(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> M
     }
 }
 
-/// The three groups as they are described, without what depends on more than their records.
+/// Describes the three groups, omitting details that their records alone do not determine.
 fn described(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse) -> [ModernResponse; 3] {
     let of = |kind| about(&format!("{prefix}-{kind}"));
     let requests = [
@@ -118,7 +118,7 @@ fn described(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse
     })
 }
 
-/// Makes the topics of these groups.
+/// Creates the topics of these groups.
 pub(crate) fn make_topics(connection: &mut Connection) -> Table {
     find_coordinator(connection, 0, "any");
     Table(["t", "changes"].map(|name| {
@@ -149,7 +149,7 @@ impl Topics for Table {
     }
 }
 
-/// Has our coordinator answer a request, with Kafka's partition for its log.
+/// Handles a request in our coordinator, and appends the resulting records to Kafka's offsets partition.
 fn serve(
     coordinator: &mut GroupCoordinator,
     log: &mut Connection,
@@ -192,13 +192,13 @@ fn serve(
 }
 
 #[test]
-fn kafka_reads_our_records_as_the_same_groups_and_we_read_its() {
+fn kafka_and_chronik_load_each_others_group_records() {
     if !Toolchain::Java.ready() {
         return;
     }
     let _machine = lock::beside_others();
     let mut kafka = ReferenceKafka::start(&CONFIGS);
-    // The one client that Kafka lets write to its internal topics.
+    // This is the only client id that Kafka allows to write to its internal topics.
     let mut connection = Connection::open(&kafka.address()).named("__admin_client");
     let mut ours = GroupCoordinator::new(
         GroupConfig::default(),
@@ -244,7 +244,7 @@ fn kafka_dump_log_prints_every_record() {
     begin_sharing(&[broker.address()], "t", "t", 4);
     let mut member = Sharer::new(&broker.address(), "t", "one");
     assert_eq!((member.take(8), member.say(&[(0, 1, ACCEPT), (3, 5, ACCEPT)])), (vec![(0, 7, 1)], 0));
-    // Files get their records a while after the log, and a stop does not wait for that.
+    // Records reach the partition files some time after the WAL, and a stop does not wait for that.
     let files = |topic| all_files(&broker.data_dir().join("data"), topic, ".log");
     let is_on_disk = |topic: &'static str| {
         let count = broker.connect().metadata(topic, false).expect("an answer").topics[0].partitions.len();
@@ -255,7 +255,7 @@ fn kafka_dump_log_prints_every_record() {
                 == end
         })
     };
-    eventually("the files have all", Duration::from_secs(60), || {
+    eventually("the partition files contain all records", Duration::from_secs(60), || {
         [OFFSETS, "__share_group_state"].into_iter().all(is_on_disk)
     });
     let printed = |topic, decoder| dump(&files(topic), &[decoder]);
@@ -278,7 +278,7 @@ fn kafka_dump_log_prints_every_record() {
 }
 
 #[test]
-fn an_application_that_may_not_make_its_topics_is_told_so() {
+fn streams_application_without_create_permission_gets_an_error_status() {
     let _machine = lock::beside_others();
     let options = Options::default()
         .kafka("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");

@@ -1,5 +1,6 @@
-//! Heartbeats at rest are answered without a turn of the shard: those of real clients are of that kind, connections go
-//! to where that is possible, and rights are asked for all the same.
+//! Heartbeats of stable group members are answered on a fast path, without a shard step. The tests check that
+//! real clients' heartbeats take that path, that connections move to the shard where it is available, and
+//! that ACLs are still checked.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ fn start(name: &str, options: Options) -> Broker {
     broker
 }
 
-/// Heartbeats that were answered at once, and all.
+/// Returns the number of heartbeats answered on the fast path, and the total number.
 fn counts(broker: &Broker) -> [u64; 2] {
     let (_, text) = http::get(&broker.admin_address(), "/metrics").expect("an answer");
     [("chronik_group_heartbeats_at_rest_total", ""), ("chronik_requests_total", "GroupHeartbeat")].map(
@@ -35,10 +36,10 @@ fn counts(broker: &Broker) -> [u64; 2] {
     )
 }
 
-/// Waits until six in a row are answered at once.
+/// Waits until six consecutive heartbeats are answered on the fast path.
 fn come_to_rest(broker: &Broker, whose: &str, mut meanwhile: impl FnMut()) {
     let mut since = counts(broker);
-    eventually(&format!("the heartbeats of {whose} are at rest"), TIMEOUT, || {
+    eventually(&format!("the heartbeats of {whose} take the fast path"), TIMEOUT, || {
         meanwhile();
         let now = counts(broker);
         if now[0] - since[0] != now[1] - since[1] {
@@ -48,7 +49,7 @@ fn come_to_rest(broker: &Broker, whose: &str, mut meanwhile: impl FnMut()) {
     });
 }
 
-/// Sends a heartbeat, and gives its error.
+/// Sends a heartbeat and returns its error code.
 fn send(connection: &mut Connection, beat: &mut ConsumerHeartbeat) -> i16 {
     let response = connection.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(beat.clone()));
     let ModernResponse::ConsumerGroupHeartbeat(answer) = response else { panic!("{response:?}") };
@@ -59,7 +60,7 @@ fn send(connection: &mut Connection, beat: &mut ConsumerHeartbeat) -> i16 {
 }
 
 #[test]
-fn real_clients_come_to_rest_in_consumer_and_share_groups() {
+fn real_clients_reach_the_heartbeat_fast_path_in_consumer_and_share_groups() {
     if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
         return;
     }
@@ -75,7 +76,7 @@ fn real_clients_come_to_rest_in_consumer_and_share_groups() {
 }
 
 #[test]
-fn a_member_comes_to_rest_from_either_shard_and_loses_its_right_there() {
+fn heartbeat_fast_path_is_reached_from_either_shard_and_still_checks_acls() {
     let options = acls::OPEN_WITHOUT_RULES
         .iter()
         .fold(Options::default(), |options, (name, value)| options.kafka(name, value))

@@ -1,4 +1,5 @@
-//! Large batches go straight to their partition's file: they are written once, and outlive a kill at once.
+//! Large batches are written directly to their partition file. They must be written only once, and must
+//! survive an immediate kill.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{Broker, Options, server_binary};
@@ -9,16 +10,16 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths, stored};
 use std::process::Command;
 
-/// The first version that places batches.
+/// The first version with direct writes.
 const COMMIT: &str = "b27b315";
 const TOPIC: &str = "large";
-/// Of the values, each of which is a batch.
+/// Size of each value. Each batch holds one value.
 const VALUE_BYTES: usize = 400_000;
-/// Batches that go through the log before the first one is placed: a node writes two segments of it that
-/// earlier versions read.
+/// Number of batches that go through the WAL before the first direct write. A node first writes two WAL
+/// segments that earlier versions can read.
 const BEFORE: u64 = 200;
 
-/// A value that tells its number, and is easily packed.
+/// Returns a highly compressible value that contains its number.
 fn value(number: u64) -> Vec<u8> {
     let mut value = vec![0; VALUE_BYTES];
     value[..8].copy_from_slice(&number.to_be_bytes());
@@ -31,7 +32,7 @@ fn produce(connection: &mut Connection, topic: &str, number: u64) {
     assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, number as i64));
 }
 
-/// The first `count` values are there, and nothing else.
+/// Asserts that the topic holds exactly the first `count` values.
 fn check(broker: &Broker, topic: &str, count: u64) {
     let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
     assert_eq!(read.len() as u64, count);
@@ -64,7 +65,7 @@ fn large_batches_are_written_once_and_outlive_a_kill() {
 
     let mut dump = Command::new(server_binary());
     let dumped = run("log dump", dump.args(["log", "dump"]).arg(broker.data_dir().join("wal/0")));
-    assert!(dumped.contains("\n  placed group "), "the log names the places of what it does not hold");
+    assert!(dumped.contains("\n  placed group "), "the WAL refers to the directly written batches");
     broker.restart();
     check(&broker, TOPIC, 2 * BEFORE);
     produce(&mut broker.connect(), TOPIC, 2 * BEFORE);
@@ -74,7 +75,7 @@ fn large_batches_are_written_once_and_outlive_a_kill() {
 }
 
 #[test]
-fn a_stored_directory_with_placed_batches_opens_whole() {
+fn stored_directory_with_directly_written_batches_opens_intact() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("stored-places");
     let broker = stored::open(COMMIT, directory.path());

@@ -1,4 +1,4 @@
-//! Records as large as a request may be: stored, replicated, read, and still there after a restart.
+//! Records of the maximum request size must be stored, replicated and read, and must survive a restart.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
@@ -10,10 +10,10 @@ use chronik_tests::{lock, report};
 
 const TOPIC: &str = "large";
 const ALLOWED: [(&str, &str); 1] = [("max.message.bytes", "104857600")];
-/// `socket.request.max.bytes`, less what surrounds the value in a request.
+/// `socket.request.max.bytes` minus the request overhead around the value.
 const VALUE_BYTES: usize = 104_857_600 - 1_024;
-/// Of a node, whatever it has stored and read: the request, its entry in memory, the turn of the WAL, what
-/// the files are written from.
+/// Maximum memory of a node, however much it has stored and read. It covers the request, its entry in memory,
+/// the WAL write buffer, and the buffer from which the partition files are written.
 const MEMORY_MAX: u64 = 1 << 30;
 
 /// A value in which no two blocks are the same.
@@ -61,7 +61,7 @@ fn one_node_keeps_records_as_large_as_a_request() {
     check(&mut broker.connect(), &all);
 }
 
-/// A follower that was away catches up, and is as good as the others then.
+/// A follower that was down catches up, after which it has the same records as the other replicas.
 #[test]
 fn three_nodes_keep_records_as_large_as_a_request() {
     let _machine = lock::beside_others();

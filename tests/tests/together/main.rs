@@ -1,5 +1,5 @@
-//! Suites that wait for programs more than they compute: they run beside each other. What measures, or needs
-//! the machine for itself, is a file of its own beside this directory.
+//! Test suites that mostly wait for other programs, and can therefore run concurrently. A suite that measures
+//! performance or needs the whole machine is a separate file next to this directory.
 
 mod backup;
 mod bad_frames;

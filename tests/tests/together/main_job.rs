@@ -1,5 +1,5 @@
-//! The main job on real input: a file of more than a million lines goes through the broker with kcat, and
-//! with confluent-kafka, and comes out byte for byte.
+//! Tests the main use case on realistic input. A file of more than a million lines is produced and consumed
+//! with kcat and with confluent-kafka, and must come out byte for byte.
 
 use chronik_tests::program::{python, run};
 use chronik_tests::subject::Subject;
@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 
 const LINES: u32 = 1_200_000;
 
-/// Lines like those of a web server's log, of changing length.
+/// Writes lines of varying length that resemble a web server's access log.
 fn write_lines(path: &Path) {
     let mut file = BufWriter::new(File::create(path).expect("the file can be made"));
     for n in 0..LINES {
@@ -47,13 +47,13 @@ fn a_million_lines_through_kcat() {
         "kcat -P",
         kcat(&subject).args(["-P", "-t", "lines", "-p", "0", "-z", "lz4"]).stdin(Stdio::from(from)),
     );
-    // kcat writes with -o beginning -e -q exactly the lines; standard output goes to a file, not through the
-    // test.
+    // With `-o beginning -e -q`, kcat prints exactly the lines. Its standard output goes to a file rather
+    // than through the test.
     let to = File::create(&output).expect("the file can be made");
     let mut consumer = kcat(&subject);
     consumer.args(["-C", "-t", "lines", "-p", "0", "-o", "beginning", "-e", "-q"]);
     let status = consumer.stdout(to).status().expect("kcat starts");
-    assert!(status.success(), "kcat -C left with {status}");
+    assert!(status.success(), "kcat -C exited with {status}");
     same_files(&input, &output);
     let listed = run("kcat -L", kcat(&subject).args(["-L", "-t", "lines"]));
     assert!(listed.contains("topic \"lines\" with 1 partitions"), "the topic is listed:\n{listed}");

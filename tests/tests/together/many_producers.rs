@@ -1,6 +1,8 @@
-//! Very many idempotent producers on one partition stay deduplicated: through DeleteRecords, kill -9 and restarts.
+//! Deduplication must work for a very large number of idempotent producers on one partition, across
+//! DeleteRecords, kill -9 and restarts.
 //!
-//! `CHRONIK_TEST_PRODUCERS=1000000` runs it with that many. The default is above 1 MiB of producer state.
+//! `CHRONIK_TEST_PRODUCERS=1000000` sets the number of producers. The default yields more than 1 MiB of
+//! producer state.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
@@ -12,7 +14,7 @@ use chronik_tests::{lock, number, report};
 /// Requests in flight at once.
 const WINDOW: usize = 200;
 
-/// Sends the first batch of each producer. Producer `n` must be told offset `n`.
+/// Sends the first batch of each producer. Producer `n` must get offset `n`.
 fn send(broker: &Broker, producers: &[i64]) {
     let mut connection = broker.connect();
     connection.ensure_topic("orders");

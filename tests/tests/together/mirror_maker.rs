@@ -1,5 +1,5 @@
-//! MirrorMaker 2 copies a topic from one cluster to another. It is killed in the middle of its work; the copy
-//! has each record once, for records and positions are written in one transaction.
+//! MirrorMaker 2 copies a topic from one cluster to another and is killed partway through. The copy must
+//! contain each record exactly once, because records and offsets are written in one transaction.
 
 use chronik_tests::broker::Broker;
 use chronik_tests::process::{Process, eventually, free_port};
@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// A JVM that starts three connectors on two busy cores, and the copy of some thousand records.
+/// Time limit for a JVM to start three connectors on two busy cores and copy thousands of records.
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn start(from: &Broker, to: &Broker, directory: &Path) -> Process {

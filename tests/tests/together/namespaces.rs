@@ -1,6 +1,7 @@
-//! Three nodes in network namespaces of their own: CPU balance over shards, and stable leaders between regions.
+//! Runs three nodes in separate network namespaces, to test CPU balance across shards and leader stability
+//! between regions.
 //!
-//! Both measure for minutes, and need root and a release build, so they run only with `--ignored`.
+//! Both tests measure for minutes and need root and a release build, so they run only with `--ignored`.
 
 use std::process::{Command, Stdio};
 use std::thread::sleep;
@@ -27,7 +28,7 @@ fn namespace(number: usize) -> String {
     format!("chronik-{}-{number}", std::process::id())
 }
 
-/// A command line without quotes, in a namespace.
+/// Builds a command that runs in a namespace. `line` must not contain quotes.
 fn inside(number: usize, line: &str) -> Command {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", &namespace(number)]).args(line.split_whitespace());
@@ -92,7 +93,7 @@ impl Network {
             format!("vde_switch --hub --tap near{id} --sock {path}"),
             format!("wirefilter -v {path}:tap://far{id} -d {delay_ms}"),
         ] {
-            // Both end when their input does.
+            // Both programs exit when their standard input closes.
             let relay = Process::spawn(&line, inside(0, &line).stdin(Stdio::piped()).stdout(Stdio::null()));
             self.relays.push(relay.expect("vde2 is installed"));
             eventually("the switch listens", TIMEOUT, || socket.join("ctl").exists());

@@ -1,4 +1,5 @@
-//! What people install: one build for all, a Debian package and a tarball that run away from the checkout.
+//! Tests the installable artifacts. All packages must share one build, and the Debian package and the tarball
+//! must work outside the checkout.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,10 +11,10 @@ use chronik_tests::process::{Process, eventually, free_port};
 use chronik_tests::program::run;
 use chronik_tests::{lock, paths};
 
-/// A server that is still there after this hangs.
+/// Time after which a stopping server is considered hung.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The dependencies of a choice of packages, each with the features it is built with.
+/// Returns the dependencies of the selected packages, each with the features it is built with.
 fn features(choice: &[&str]) -> BTreeSet<String> {
     let mut tree = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     tree.current_dir(paths::repository()).args(["tree", "--locked", "--prefix", "none", "--no-dedupe"]);
@@ -31,12 +32,14 @@ fn every_build_has_one_set_of_features() {
         let other: Vec<_> = alone.difference(&workspace).collect();
         assert!(
             other.is_empty(),
-            "-p {package} builds anew: {other:#?}\nname their features in wal/features/Cargo.toml"
+            "-p {package} rebuilds these dependencies: {other:#?}\nlist their features in \
+             wal/features/Cargo.toml"
         );
     }
 }
 
-/// Runs the main job with the programs in `programs`: a node, a topic, a thousand records in and out.
+/// Runs the main use case with the binaries in `programs`: starts a node, creates a topic, and produces and
+/// consumes a thousand records.
 fn the_main_job(programs: &Path, config: &Path) {
     let directory = paths::scratch("packages-job");
     let log = directory.path().join("server.log");
@@ -64,11 +67,11 @@ fn the_main_job(programs: &Path, config: &Path) {
 
     node.signal(libc::SIGTERM);
     let status = node.wait(STOP_TIMEOUT).expect("SIGTERM ends it");
-    assert!(status.success(), "it leaves with {status}");
+    assert!(status.success(), "the node exited with {status}");
 }
 
 #[test]
-fn the_packages_run_away_from_the_checkout() {
+fn packages_work_outside_the_checkout() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("packages");
     let (built, out) = (directory.path().join("built"), directory.path().join("out"));

@@ -1,4 +1,4 @@
-//! Replication between nodes with as many shards stays on the shard that owns the partition.
+//! Between nodes with equal shard counts, replication stays on the shard that owns the partition.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
@@ -31,6 +31,6 @@ fn a_replicated_batch_needs_no_message_between_shards() {
     let before = messages_after_producing();
     let per_batch = (messages_after_producing() - before) / f64::from(PARTITIONS * BATCHES);
     report(&format!("{per_batch:.3} messages between shards for each replicated batch"));
-    // Two appends and two responses would each cross once.
+    // Otherwise each of a batch's two appends and two responses would cross shards once.
     assert!(per_batch < 0.5, "{per_batch:.3}");
 }

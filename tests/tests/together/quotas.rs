@@ -1,5 +1,5 @@
-//! Clients of a broker that keep to their quotas although they never wait by themselves. Every bound is a least
-//! time for so many bytes: a busy machine only makes it longer.
+//! The broker must enforce quotas even on clients that never throttle themselves. Every assertion is a
+//! minimum time for a number of bytes, so a busy machine can only make it easier to meet.
 
 use chronik_net::codec::ApiKey;
 use chronik_tests::broker::{Broker, Options};
@@ -14,15 +14,16 @@ use kafka_protocol::messages::{
 use std::time::{Duration, Instant};
 
 const TOPIC: &str = "limited";
-/// Bytes a second.
+/// The quota, in bytes per second.
 const RATE: usize = 1 << 20;
 const BATCH: usize = RATE / 50;
-/// Batches that go through at once after a rest (a second's quota), and a few for rounding.
+/// Number of batches that pass unthrottled after an idle period (one second's quota), plus a few for
+/// rounding.
 const FREE: usize = 55;
-/// What the small client calls itself.
+/// The client id of the test client.
 const CLIENT: &str = "chronik-tests";
 
-/// Gives a client id a quota; the default for all client ids where it is none.
+/// Sets a quota for `client_id`, or the default quota for all client ids if it is `None`.
 fn limit(connection: &mut Connection, client_id: Option<&str>, key: &'static str, value: f64) {
     let part =
         EntityData::default().with_entity_type(text("client-id")).with_entity_name(client_id.map(text));
@@ -34,17 +35,18 @@ fn limit(connection: &mut Connection, client_id: Option<&str>, key: &'static str
     assert_eq!(answer.entries[0].error_code, 0, "{answer:?}");
 }
 
-/// The least time for so many batches since the last rest. Each connection may be one ahead.
+/// Returns the minimum time for `batches` batches after an idle period. Each connection may be one batch
+/// ahead.
 fn least(batches: usize, connections: usize) -> Duration {
     Duration::from_secs_f64(((batches - FREE - connections) * BATCH) as f64 / RATE as f64)
 }
 
 #[test]
-fn producers_keep_to_their_rate_alone_and_together() {
+fn producer_quota_applies_to_one_connection_and_to_many_together() {
     let broker = Broker::start("quotas-produce");
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 2, &[]);
-    // The more precise quota counts.
+    // The more specific quota takes precedence.
     limit(&mut connection, None, "producer_byte_rate", 1.0);
     limit(&mut connection, Some(CLIENT), "producer_byte_rate", RATE as f64);
     let send = |connection: &mut Connection, batches: usize| {
@@ -66,7 +68,7 @@ fn producers_keep_to_their_rate_alone_and_together() {
 }
 
 #[test]
-fn a_client_without_answers_is_muted_too() {
+fn producer_with_acks_0_is_throttled_too() {
     let broker = Broker::start("quotas-silent");
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
@@ -95,7 +97,7 @@ fn a_batch_larger_than_the_quota_is_fetched() {
     assert!(answer.record_bytes() > 100_000, "a hundred seconds' quota in one piece");
 }
 
-/// Makes a topic of twenty partitions; the error, and how long the client is to wait.
+/// Creates a topic of twenty partitions. Returns the error code and the throttle time.
 fn make(broker: &Broker, name: &str, version: i16) -> (i16, i32) {
     let topic = CreatableTopic::default()
         .with_name(TopicName(text(name)))
@@ -108,7 +110,7 @@ fn make(broker: &Broker, name: &str, version: i16) -> (i16, i32) {
 }
 
 #[test]
-fn topics_beyond_the_quota_are_refused_or_waited_for() {
+fn topic_creation_over_quota_is_rejected_or_throttled() {
     let broker = Broker::start("quotas-topics");
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
@@ -120,7 +122,7 @@ fn topics_beyond_the_quota_are_refused_or_waited_for() {
 }
 
 #[test]
-fn connections_come_as_fast_as_they_may() {
+fn connection_creation_rate_is_limited() {
     let options = Options::default().kafka("max.connection.creation.rate", "10");
     let broker = Broker::start_with("quotas-connections", options);
     let began = Instant::now();

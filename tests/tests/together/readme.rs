@@ -1,4 +1,4 @@
-//! The README and the operations page are correct: their commands are run as written.
+//! Checks the README and the operations page by running their commands as written.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use chronik_tests::program::run;
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::{lock, paths};
 
-/// Three nodes on a busy machine form within this.
+/// Time limit for three nodes to form a cluster on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// A server that is still there after this hangs.
+/// Time after which a stopping server is considered hung.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
-/// The README fits on two screens.
+/// Maximum length of the README, so that it fits on two screens.
 const LINES_MAX: usize = 90;
-/// The server as the manual calls it.
+/// The server's path as the manual shows it.
 const SHOWN: &str = "target/release/chronik-server";
 
-/// The line with the server of this build and the files of this repository.
+/// Rewrites a command line to use this build's server and this repository's files.
 fn here(line: &str) -> String {
     let server = server_binary();
     let deployed = format!("{}/core/deploy", paths::repository().display());
@@ -27,7 +27,7 @@ fn here(line: &str) -> String {
 }
 
 #[test]
-fn it_is_short_and_begins_with_how_to_run_it() {
+fn readme_is_short_and_begins_with_how_to_run_the_broker() {
     let readme = Page::at("README.md");
     assert!(readme.text.lines().count() < LINES_MAX, "the README has {} lines", readme.text.lines().count());
     let blocks = readme.commands();
@@ -36,7 +36,7 @@ fn it_is_short_and_begins_with_how_to_run_it() {
     assert!(blocks.contains(&vec![test.to_owned()]), "it shows how to test");
     let gate = std::fs::read_to_string(paths::repository().join(".ci/run")).expect("there is a gate");
     assert!(gate.contains(test), ".ci/run runs the README's test command");
-    // What bench/compare starts is tried by tests/bench_compare.rs.
+    // The program that bench/compare starts is tested by tests/bench_compare.rs.
     let compare = std::fs::read_to_string(paths::repository().join("bench/compare")).expect("it is there");
     assert!(compare.contains("-p chronik-tests --bin compare"), "{compare}");
 }
@@ -80,11 +80,11 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     assert!(directory.path().join("chronik-data/meta.properties").exists(), "its data is in ./chronik-data");
     server.signal(libc::SIGINT);
     let status = server.wait(STOP_TIMEOUT).expect("Ctrl-C ends it");
-    assert!(status.success(), "it leaves with {status}");
+    assert!(status.success(), "the server exited with {status}");
 }
 
 #[test]
-fn three_nodes_start_and_are_looked_at_as_the_page_shows() {
+fn three_nodes_start_and_are_inspected_as_the_page_shows() {
     let _machine = lock::beside_others();
     let _ports = lock::acquire("default-ports");
     let directory = paths::scratch("readme-three");
@@ -112,6 +112,6 @@ fn three_nodes_start_and_are_looked_at_as_the_page_shows() {
     nodes.iter_mut().for_each(|node| node.signal(libc::SIGTERM));
     for node in &mut nodes {
         let status = node.wait(STOP_TIMEOUT).expect("it ends");
-        assert!(status.success(), "it leaves with {status}");
+        assert!(status.success(), "the node exited with {status}");
     }
 }

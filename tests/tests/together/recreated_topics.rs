@@ -1,4 +1,5 @@
-//! A topic is deleted and re-created while a transaction is open: nothing of the old topic applies to the new one.
+//! Deletes and re-creates a topic while a transaction is open. No state of the old topic may apply to the new
+//! one.
 
 use chronik_net::codec::ApiKey;
 use chronik_tests::broker::Broker;
@@ -16,7 +17,7 @@ fn recreate(broker: &Broker) {
     create(&mut broker.connect(), "orders", 1, &[]);
 }
 
-/// What a client of transaction version 1 sends before its first write.
+/// Sends AddPartitionsToTxn, as a client with transaction version 1 does before its first write.
 fn add_partition(writer: &mut Writer) {
     let topic = AddPartitionsToTxnTopic::default().with_name(text("orders").into()).with_partitions(vec![0]);
     let request = AddPartitionsToTxnRequest::default()
@@ -47,7 +48,8 @@ fn a_record_in_the_new_topic_gets_the_marker_of_its_transaction() {
         eventually("the old topic takes a record", TIMEOUT, || writer.write("orders", "old") == 0);
         recreate(&broker);
         if version == 2 {
-            // As in Kafka, a partition accepts only sequence 0 from a producer of this version that it does not know.
+            // As in Kafka, a partition accepts only sequence 0 from an unknown producer with this transaction
+            // version.
             writer.sequences.clear();
         }
         eventually("the new topic takes a record", TIMEOUT, || writer.write("orders", "new") == 0);

@@ -1,4 +1,4 @@
-//! Stopping and starting again: signals, ports, directories, shards.
+//! Tests of stopping and restarting: signals, ports, directories and shard counts.
 
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::records::{batch, read_all, read_from};
@@ -6,7 +6,7 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{lock, report};
 use std::time::{Duration, Instant};
 
-/// A broker that is still there after this hangs; how long it takes is printed.
+/// Time after which a stopping broker is considered hung. The actual time is printed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 const TOPICS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
@@ -27,10 +27,11 @@ fn check(broker: &Broker, topic: &str, count: usize) {
     assert_eq!(values, expected, "all records of {topic}, in order, none twice");
 }
 
-/// The very first answer of a fresh node names it, and itself as the controller: librdkafka's admin client,
-/// told of no broker at all, asks again only when its request has timed out, a minute later.
+/// A new node's very first Metadata response must list the node itself as a broker and as the controller. If
+/// librdkafka's admin client receives an empty broker list, it retries only after its request times out a
+/// minute later.
 #[test]
-fn the_first_answer_of_a_fresh_node_names_it() {
+fn first_metadata_response_of_a_new_node_lists_that_node() {
     for _ in 0..5 {
         let mut broker = Broker::prepare("first-answer", Options::default());
         broker.spawn();
@@ -47,28 +48,28 @@ fn the_first_answer_of_a_fresh_node_names_it() {
     }
 }
 
-/// SIGTERM and SIGINT leave soon, with success, and with nothing lost.
+/// On SIGTERM and SIGINT the broker exits promptly and successfully, and loses nothing.
 #[test]
-fn signals_leave_quickly_and_lose_nothing() {
+fn signals_stop_the_broker_quickly_and_lose_nothing() {
     let _machine = lock::beside_others();
     for (signal, name) in [(libc::SIGTERM, "sigterm"), (libc::SIGINT, "sigint")] {
         let mut broker = Broker::start(name);
         produce(&broker, "kept", 0..100);
         let mut waiting = broker.connect();
         let (elapsed, status) = {
-            // One client is in the middle of a long poll, another one idles.
+            // One client is in the middle of a long poll, and another is idle.
             let _idle = broker.connect();
             std::thread::scope(|scope| {
                 let poll = scope.spawn(move || waiting.fetch("kept", 0, 100, 30_000));
                 std::thread::sleep(Duration::from_millis(200));
                 let left = broker.stop(signal, STOP_TIMEOUT);
-                // The poll ends, whether with an answer or with the connection.
+                // The poll must end, either with a response or because the connection closes.
                 let _ = poll.join().expect("the client does not panic");
                 left
             })
         };
         report(&format!("{name} took {elapsed:?}"));
-        assert!(status.success(), "{name} left with {status}");
+        assert!(status.success(), "the broker exited with {status} after {name}");
         broker.restart();
         check(&broker, "kept", 100);
         produce(&broker, "kept", 100..110);
@@ -76,7 +77,7 @@ fn signals_leave_quickly_and_lose_nothing() {
     }
 }
 
-/// Field report 002 on one node: a restart with topics in place works with nothing done by hand.
+/// Field report 002 on one node: a restart with existing topics works without manual steps.
 #[test]
 fn topics_survive_many_restarts() {
     let _machine = lock::beside_others();
@@ -99,7 +100,7 @@ fn topics_survive_many_restarts() {
     assert!(names.iter().filter(|topic| !topic.is_internal).count() == TOPICS.len(), "just these topics");
 }
 
-/// Rule 20: another number of shards keeps every record, with clean stops and with kills between.
+/// Rule 20: changing the number of shards preserves every record, after both clean stops and kills.
 #[test]
 fn another_number_of_shards_keeps_every_record() {
     let _machine = lock::beside_others();
@@ -122,7 +123,7 @@ fn another_number_of_shards_keeps_every_record() {
     }
 }
 
-/// A kill in the middle of moving to another number of shards leaves a directory that starts.
+/// If the broker is killed while changing its number of shards, it can still start from its data directory.
 #[test]
 fn a_kill_while_the_shards_change_is_harmless() {
     let _machine = lock::beside_others();
@@ -146,14 +147,14 @@ fn a_kill_while_the_shards_change_is_harmless() {
     }
 }
 
-/// glommio sets SO_REUSEPORT: two servers on one port would share it in silence.
+/// glommio sets SO_REUSEPORT, so two servers would otherwise silently share one port.
 #[test]
 fn a_busy_port_is_refused() {
     let first = Broker::start("port-first");
     let busy = first.address();
     let mut second = Broker::prepare("port-second", Options::default().argument("--kafka").argument(&busy));
-    // The last --kafka counts, or clap refuses two of them: either way there is one line and no second
-    // server.
+    // Either the last `--kafka` wins or clap rejects the duplicate. In both cases there is one error line and
+    // no second server.
     second.spawn();
     let (status, log) = second.wait_for_refusal(Duration::from_secs(10));
     assert!(!status.success(), "a refusal is a failure:\n{log}");
@@ -173,6 +174,6 @@ fn a_directory_in_use_is_refused() {
 
 fn check_alive(broker: &Broker) {
     produce(broker, "alive", 0..1);
-    let read = read_from(&mut broker.connect(), "alive", 0, 0).expect("the first broker goes on");
+    let read = read_from(&mut broker.connect(), "alive", 0, 0).expect("the first broker keeps working");
     assert_eq!(read.len(), 1);
 }

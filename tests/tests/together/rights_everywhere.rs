@@ -1,5 +1,5 @@
-//! Access control lists over bare connections: what one node has changed is listed by every other at once, and a
-//! subscription by a pattern follows the rights of its member.
+//! Tests ACLs over raw connections. A change made through one node must be listed immediately by every other
+//! node, and a regex subscription must follow its member's permissions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{acls, lock};
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 
-/// Kafka's number in a filter for whatever there is.
+/// Kafka's ACL filter value that matches anything.
 const ANY: i8 = 1;
 
 fn options() -> Options {
@@ -25,7 +25,7 @@ fn options() -> Options {
         .fold(Options::default(), |options, (name, value)| options.kafka(name, value))
 }
 
-/// Gives a topic a list, by which this user may describe it or not.
+/// Creates an ACL that allows or denies `user` the Describe operation on `topic`.
 fn rule(connection: &mut Connection, topic: &str, user: &str, permission: Permission) {
     let rules = [acls::rule(ResourceType::Topic, topic, user, Operation::Describe, permission)];
     eventually("the rule is taken", FORM_TIMEOUT, || acls::create(connection, &rules).is_ok());
@@ -45,7 +45,7 @@ fn listed(connection: &mut Connection) -> usize {
 }
 
 #[test]
-fn a_change_through_one_node_is_listed_and_holds_on_another_that_was_behind() {
+fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
     let _machine = lock::beside_others();
     let mut cluster = Cluster::start_with("rights-everywhere", options());
     cluster.wait_healthy(FORM_TIMEOUT);
@@ -58,7 +58,7 @@ fn a_change_through_one_node_is_listed_and_holds_on_another_that_was_behind() {
         rule(&mut changing, &topic, "other", Permission::Allow);
         std::thread::scope(|scope| {
             let answer = scope.spawn(|| listed(&mut asking));
-            // The question is there before the node goes on.
+            // Let the request arrive before the node resumes.
             std::thread::sleep(Duration::from_millis(20));
             cluster.resume(behind);
             assert_eq!(answer.join().expect("an answer"), count);
@@ -67,7 +67,7 @@ fn a_change_through_one_node_is_listed_and_holds_on_another_that_was_behind() {
     }
     cluster.kill(leader);
     cluster.kill(first);
-    assert_eq!(listed(&mut asking), 5, "without a leader it lists what it knows");
+    assert_eq!(listed(&mut asking), 5, "without an active controller, the node lists the ACLs that it knows");
 }
 
 #[test]

@@ -1,7 +1,9 @@
-//! Three nodes of an older version become this one under load, node by node, and one goes back in between.
+//! Upgrades three nodes from an older version to this one under load, one node at a time, with one node
+//! rolled back along the way.
 //!
-//! `CHRONIK_TEST_OLDER` names the server of a commit without `write.caching`. If it lacks the consumer group protocol, as those before
-//! 04d62b0 do, the protocol must stay unavailable until the last node is upgraded.
+//! `CHRONIK_TEST_OLDER` names the server binary of a commit without `write.caching`. If that binary lacks the
+//! consumer group protocol, as commits before 04d62b0 do, the protocol must stay unavailable until the last
+//! node is upgraded.
 
 use std::path::PathBuf;
 
@@ -21,7 +23,8 @@ const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 
 fn offers_consumer_groups(cluster: &Cluster) -> bool {
     let mut connection = cluster.connect(1);
-    // ApiVersions in version 0: after 10 bytes, the response has 6 for each API, which begin with its key.
+    // In an ApiVersions version 0 response, 10 bytes of header are followed by 6 bytes per API, starting with
+    // its key.
     connection.send_frame(&[0, 18, 0, 0, 0, 0, 0, 9, 0xff, 0xff]).expect("a frame can be sent");
     let response = connection.receive().expect("ApiVersions has a response");
     response[10..].chunks(6).any(|api| api[..2] == CONSUMER_GROUP_HEARTBEAT.to_be_bytes())
@@ -37,7 +40,7 @@ fn error_of_joining(cluster: &Cluster, node: i32) -> i16 {
 
 #[test]
 #[ignore = "needs the server of an older commit"]
-fn nothing_is_lost_and_what_is_new_waits_for_the_last_node() {
+fn upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     let _machine = lock::beside_others();
     let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
     let newer = server_binary();
@@ -48,7 +51,7 @@ fn nothing_is_lost_and_what_is_new_waits_for_the_last_node() {
     create_replicated(&mut cluster.connect(1), "load", 3, &[]);
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "load", 3));
     load.wait_group_settled(FORM_TIMEOUT);
-    // The restart of the last older node leaves the metadata to a newer one.
+    // Restarting the last older node makes a newer node the active controller.
     let steps = [(1, &newer), (2, &newer), (3, &older), (2, &older), (2, &newer), (3, &newer)];
     for (step, (node, version)) in steps.into_iter().enumerate() {
         if step > 0 {

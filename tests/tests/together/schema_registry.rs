@@ -1,5 +1,5 @@
-//! A schema registry keeps its schemas in a topic: they are there again, with the same ids, after a kill -9
-//! of registry and broker.
+//! A schema registry stores its schemas in a topic. They must survive kill -9 of both the registry and the
+//! broker, with the same ids.
 
 use chronik_tests::broker::Broker;
 use chronik_tests::process::{Process, free_port, soon};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A JVM that starts a web server on two busy cores.
+/// Time limit for a JVM to start a web server on two busy cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -21,7 +21,7 @@ const JOURNAL: &str = "kafkasql-journal";
 /// serves requests between the two.
 const READY_LINES: [&str; 2] = ["Listening on:", "KafkaSQL storage bootstrapped"];
 
-/// A registry with the interface that serializers of all vendors speak.
+/// A registry, used through the API that serializers from all vendors support.
 struct Registry {
     _process: Process,
     address: String,

@@ -1,6 +1,7 @@
-//! Every client library through every way into a secured node: TLS with PLAIN and both SCRAMs, SCRAM without TLS,
-//! TLS with a certificate. Each moves records in transactions, as a user with just the rights for that. Then what
-//! they logged in with is looked for in all that the node tells and writes.
+//! Connects every client library to a secured node with every security configuration: TLS with PLAIN and both
+//! SCRAM mechanisms, SCRAM without TLS, and TLS with a client certificate. Each client moves records in
+//! transactions, as a user with only the permissions needed for that. Afterwards, everything that the node
+//! reports or writes is searched for the clients' credentials.
 
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
@@ -15,18 +16,18 @@ use super::transactions::{MOVERS, Mover};
 
 const USER: (&str, &str) = ("mover", "secret-of-the-mover");
 
-/// What the programs call their topics, groups and transactions begins so.
+/// Prefixes of the topic names, group ids and transactional ids that the programs use.
 const PREFIXES: [&str; 7] = ["java-", "confluent", "aio", "kp", "go", "sarama", "js"];
 
 #[test]
-fn every_client_gets_in_by_every_way_and_leaves_no_secret() {
+fn every_client_authenticates_with_every_configuration_and_no_secret_leaks() {
     let _machine = lock::beside_others();
     let (mut cluster, certificate) = through_all("secured-clients", &Options::nodes(1).log("trace"), &WAYS);
     no_secrets(&mut cluster, &certificate);
 }
 
 #[test]
-fn every_client_gets_into_three_nodes_by_every_listener() {
+fn every_client_connects_to_three_nodes_through_every_listener() {
     let _machine = lock::alone();
     through_all("secured-clients-three", &Options::nodes(3), &WAYS[2..]);
 }
@@ -49,18 +50,18 @@ fn through_all(name: &str, options: &Options, ways: &[Way]) -> (Secured, Files) 
     (cluster, certificate)
 }
 
-/// Just what the programs need, of the user and of the certificate.
+/// Grants the user and the certificate's principal exactly the permissions that the programs need.
 fn allow(cluster: &Secured) {
     let whom = format!("acl add --allow-principal User:{0} --allow-principal User:CN={0}", USER.0);
     cluster.done("topic create moved --partitions 1 --config compression.type=gzip");
     cluster.done(&format!("{whom} --operation Write --operation Read --topic moved"));
-    // Readers outside of any group have to name one all the same.
+    // Consumers that join no group must still specify a group id.
     cluster.done(&format!("{whom} --operation Read --group unused --prefixed"));
     let each = |flag: &str| PREFIXES.map(|prefix| format!("{flag} {prefix}")).join(" ");
     let (topics, groups, transactions) = (each("--topic"), each("--group"), each("--transactional-id"));
     cluster.done(&format!("{whom} --producer {topics} {transactions} --prefixed"));
     cluster.done(&format!("{whom} --consumer {topics} {groups} --prefixed"));
-    // Java's program deletes what it has made.
+    // The Java program deletes the topics that it has created.
     cluster.done(&format!("{whom} --operation Delete --topic java- --prefixed"));
 }
 
@@ -79,7 +80,7 @@ fn through_every_way(
     }
 }
 
-/// One program for all ways: a start of a JVM costs more than they do.
+/// Runs all configurations in one program, because starting a JVM takes longer than they do.
 fn through_java(cluster: &Secured, ways: &[Way], certificate: &Files) {
     let mut command = java();
     command.arg("ways");
@@ -93,8 +94,8 @@ fn through_java(cluster: &Secured, ways: &[Way], certificate: &Files) {
     run("ways", &mut command);
 }
 
-/// Neither passwords nor keys are in the log, though it tells everything, nor in what the node shows or has on
-/// its disk in a readable form.
+/// Asserts that no password or key appears in the server log (even at trace level), in the node's responses,
+/// or in readable form on its disk.
 fn no_secrets(cluster: &mut Secured, certificate: &Files) {
     let files = cluster.files();
     let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("a file of text");
@@ -133,9 +134,9 @@ fn no_secrets(cluster: &mut Secured, certificate: &Files) {
     told.push(("log dump".to_owned(), dump));
     assert_eq!(files.join("node-1/data").metadata().unwrap().mode() & 0o777, 0o700);
     for (place, text) in told {
-        assert!(!text.is_empty(), "{place} says something");
+        assert!(!text.is_empty(), "{place} is not empty");
         for secret in &secrets {
-            assert!(!text.contains(secret.as_str()), "{place} tells {secret}");
+            assert!(!text.contains(secret.as_str()), "{place} leaks {secret}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Three secured nodes under load: they restart in turn, get new certificates, and learn of users and rights;
-//! nothing that was acknowledged is lost.
+//! Three secured nodes under load go through a rolling restart, certificate renewal, and changes of users and
+//! ACLs. No acknowledged record may be lost.
 
 use std::time::Duration;
 
@@ -7,9 +7,10 @@ use chronik_tests::lock;
 use chronik_tests::process::eventually;
 use chronik_tests::secured::{Listener, Load, Options, RENEWING, Secured, certificates, command_as};
 
-/// For what every node hears of within a moment, on a busy machine.
+/// Time limit for a change to reach every node on a busy machine. It normally takes a moment.
 const HEARD_TIMEOUT: Duration = Duration::from_secs(60);
-/// A certificate of `security init` is good for years, a renewed one for a day.
+/// Seconds per day. A renewed certificate is valid for a day, whereas one from `security init` is valid for
+/// years.
 const DAY_S: f64 = 24.0 * 60.0 * 60.0;
 const USER: (&str, &str) = ("sender", "secret-of-the-sender");
 
@@ -56,7 +57,7 @@ fn new_certificates(cluster: &Secured) {
     }
 }
 
-/// A user and a right that were given through one node hold on each, and so does their end.
+/// A user and an ACL created through one node take effect on every node, and so does the ACL's deletion.
 fn rights_hold_everywhere(cluster: &Secured) {
     let properties = cluster.directory().join("reader.properties");
     cluster.done("topic create read --partitions 1");

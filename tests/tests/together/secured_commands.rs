@@ -72,7 +72,7 @@ fn a_missing_acl_is_reported_as_such() {
         assert_eq!(code, Some(1), "{line}: {text}");
         assert!(text.contains("AUTHORIZATION_FAILED") && !text.contains("leader"), "{line}: {text}");
     }
-    // The command that the message gives is enough.
+    // Running the command that the error message suggests grants enough permission.
     let text = as_bob("cluster status").1;
     cluster.done(&text.rsplit_once("chronik-server ").unwrap().1.replace("NAME", "bob"));
     assert_eq!(as_bob("cluster status").0, Some(0));

@@ -1,4 +1,5 @@
-//! The security page is correct: from nothing to three secured nodes, a user and his rights, by its own commands.
+//! Checks the security page by running its commands, which set up three secured nodes, a user and that user's
+//! ACLs from scratch.
 
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -8,9 +9,9 @@ use chronik_tests::documents::Page;
 use chronik_tests::process::{Process, eventually};
 use chronik_tests::{lock, paths};
 
-/// Three nodes on a busy machine form within this.
+/// Time limit for three nodes to form a cluster on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// A server that is still there after this hangs.
+/// Time after which a stopping server is considered hung.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
@@ -52,6 +53,6 @@ fn three_secured_nodes_start_as_the_page_shows() {
     running.iter_mut().for_each(|node| node.signal(libc::SIGTERM));
     for node in &mut running {
         let status = node.wait(STOP_TIMEOUT).expect("it ends");
-        assert!(status.success(), "it leaves with {status}");
+        assert!(status.success(), "the node exited with {status}");
     }
 }

@@ -1,19 +1,19 @@
-//! Clients that must log in again every few seconds do so on the connection that they have, while they send, and
-//! lose nothing.
+//! Clients that must re-authenticate every few seconds do so on their existing connection while producing,
+//! and lose nothing.
 
 use std::time::{Duration, Instant};
 
 use chronik_tests::lock;
 use chronik_tests::secured::{Load, Options, RENEWING, Secured};
 
-/// How long a login is good; clients renew it a little earlier.
+/// SASL session lifetime in milliseconds. Clients re-authenticate slightly earlier.
 const LIFETIME: &str = "4000";
-/// Time for two renewals, and for a machine that is late.
+/// Duration of the test, enough for two re-authentications on a slow machine.
 const DURATION: Duration = Duration::from_secs(12);
 const USER: (&str, &str) = ("sender", "secret-of-the-sender");
 
 #[test]
-fn clients_log_in_again_while_they_send() {
+fn clients_reauthenticate_while_producing() {
     let _machine = lock::alone();
     let options = Options::nodes(1).kafka("connections.max.reauth.ms", LIFETIME);
     let cluster = Secured::start("secured-renewal", &options);
@@ -36,7 +36,7 @@ fn clients_log_in_again_while_they_send() {
     loads.into_iter().for_each(|load| load.finish(&cluster));
 }
 
-/// How often somebody has logged in.
+/// Returns the number of successful authentications.
 fn logins(cluster: &Secured) -> usize {
     let metrics = cluster.admin_page(1, "/metrics");
     let wanted = "chronik_logins_total{mechanism=\"SCRAM-SHA-512\",outcome=\"succeeded\"} ";

@@ -1,5 +1,5 @@
-//! Every API with no right, one right and rights to something else: chronik and Apache Kafka refuse the same, in the
-//! same fields of their answers.
+//! Sends every API with no permission, with one permission, and with permissions for another resource.
+//! chronik and Apache Kafka must deny the same requests, in the same response fields.
 
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::program::{java, run};

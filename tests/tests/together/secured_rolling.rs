@@ -1,5 +1,5 @@
-//! A plain cluster becomes a secured one while clients write and read: the links between its nodes, then a second
-//! listener, node by node, as the security page describes it. Nothing that was acknowledged is lost.
+//! Secures a plaintext cluster while clients produce and consume, one node at a time, as the security page
+//! describes: first the peer connections, then a second listener. No acknowledged record may be lost.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -16,7 +16,7 @@ use chronik_tests::{lock, paths};
 
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the node file says of the links, restart by restart.
+/// The value of the node file's `links` key in each rolling restart.
 const STEPS: [&str; 3] = ["accept", "dial", "require"];
 
 #[test]
@@ -51,7 +51,8 @@ fn a_plain_cluster_becomes_secured_under_load() {
     load.finish(&addresses).assert_clean(1000);
 }
 
-/// What is added to a node file. The last step brings the listener, and says what rights are missing.
+/// Returns the lines to add to a node file. The last step also adds the secured listener, and enables
+/// authorization in the mode that only logs missing permissions.
 fn secured(files: &Path, links: &str, port: u16) -> String {
     let files = files.display();
     let mut text = format!(
@@ -67,7 +68,8 @@ fn secured(files: &Path, links: &str, port: u16) -> String {
     text
 }
 
-/// The administrator is made through the plain listener, and then sees the topic through the secured one.
+/// Creates the administrator through the plaintext listener, then lists the topic as that user through the
+/// secured listener.
 fn comes_by_the_new_listener(cluster: &Cluster, files: &Path) {
     let properties = files.join("admin.properties");
     let password = files.join("password");
@@ -77,7 +79,7 @@ fn comes_by_the_new_listener(cluster: &Cluster, files: &Path) {
     run("user add", user.arg(password).stdin(Stdio::null()));
     let mut list = Command::new(server_binary());
     list.args(["topic", "list", "--command-config"]).arg(properties);
-    // The node that answers may not have the new user yet.
+    // The responding node may not know the new user yet.
     chronik_tests::process::eventually("the administrator sees the topic", FORM_TIMEOUT, || {
         let output = list.output().expect("chronik-server starts");
         output.status.success() && String::from_utf8_lossy(&output.stdout).contains("kept ")

@@ -1,5 +1,5 @@
-//! Whoever does not say who he is costs a secured node little: a thousand connections that say nothing, or half of a
-//! handshake, or what belongs to another kind of port, are closed, and nobody else notices.
+//! Unauthenticated clients must cost a secured node little. A thousand connections that send nothing, half a
+//! handshake, or the protocol of another kind of port are closed without affecting other clients.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -14,12 +14,14 @@ use chronik_tests::process::free_port;
 use chronik_tests::secured::{Listener, Options, Secured};
 use chronik_tests::wire::Connection;
 
-/// Connections that do not go on.
+/// Number of connections that stall.
 const SILENT: usize = 1_000;
-/// Ten seconds are allowed; the rest is for a machine that is busy.
+/// Time limit for a stalled connection to be closed. The node allows ten seconds; the rest is margin for a
+/// busy machine.
 const CLOSED_WITHIN: Duration = Duration::from_secs(90);
 
-/// The first bytes of a TLS handshake: a record that announces 512 bytes, and few of them.
+/// The first bytes of a TLS handshake: a record header that announces 512 bytes, followed by only a few of
+/// them.
 const HALF_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3, 1, 2, 3, 4, 5];
 /// ApiVersions, version 0, without a client id.
 const PLAIN_REQUEST: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff];
@@ -30,7 +32,7 @@ fn connect(address: &str) -> TcpStream {
     stream
 }
 
-/// Whether the node closes the connection, whatever it says before.
+/// Returns whether the node closes the connection, ignoring any bytes that it sends first.
 fn is_closed(stream: &mut TcpStream) -> bool {
     let mut buffer = [0; 1_024];
     loop {
@@ -52,7 +54,8 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
         stream.write_all(HALF_HELLO).expect("half a hello is sent");
     }
 
-    // Plain text on a port for TLS, and the reverse: told apart by the first bytes, and closed at once.
+    // Plaintext on a TLS port, and TLS on a plaintext port, are detected from the first bytes and closed
+    // immediately.
     for (listener, bytes) in [(Listener::Clients, PLAIN_REQUEST), (Listener::Inside, HALF_HELLO)] {
         let mut mistaken = connect(&cluster.address(1, listener));
         mistaken.write_all(bytes).expect("the bytes are sent");
@@ -66,13 +69,14 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
     let begun = Instant::now();
     cluster.done("topic create while-others-are-silent");
     assert!(cluster.done("topic list").contains("while-others-are-silent"));
-    assert!(begun.elapsed() < CLOSED_WITHIN, "clients wait for strangers");
+    assert!(begun.elapsed() < CLOSED_WITHIN, "unauthenticated connections delayed other clients");
 
-    assert!(silent.iter_mut().all(is_closed), "a connection that says nothing stays open");
+    assert!(silent.iter_mut().all(is_closed), "a silent connection stayed open");
     cluster.done("topic list");
 }
 
-/// A node of one shard with a second listener that takes PLAIN; its address. There is the user `alice`.
+/// Starts a single-shard node with a second listener that accepts PLAIN, and creates the user `alice`.
+/// Returns the node and that listener's address.
 fn with_passwords(name: &str, options: broker::Options) -> (Broker, String) {
     let address = format!("127.0.0.1:{}", free_port());
     let login = "security_protocol=SASL_PLAINTEXT,sasl_mechanisms=PLAIN,allow_plain_without_tls=true";
@@ -95,7 +99,7 @@ fn guess(address: &str, user: &str) -> Connection {
 }
 
 #[test]
-fn ten_thousand_wrong_passwords_take_their_time_and_few_lines() {
+fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
     let _machine = lock::beside_others();
     let (broker, address) = with_passwords("secured-guesses", broker::Options::default());
     for user in ["alice", "nobody"] {
@@ -120,7 +124,7 @@ fn ten_thousand_wrong_passwords_take_their_time_and_few_lines() {
 }
 
 #[test]
-fn frames_of_strangers_are_short_and_take_no_memory_of_the_others() {
+fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
     const LONGEST: i32 = 524_288;
     let _machine = lock::beside_others();
     let (broker, address) = with_passwords("secured-frames", broker::Options::default());
@@ -130,7 +134,7 @@ fn frames_of_strangers_are_short_and_take_no_memory_of_the_others() {
         stream
     };
     assert!(is_closed(&mut announce(LONGEST + 1)));
-    // More than all requests of a shard may hold.
+    // Together these exceed a shard's memory budget for requests.
     let mut begun: Vec<TcpStream> = (0..600).map(|_| announce(LONGEST)).collect();
     assert!(is_closed(&mut begun[599]));
     broker.connect().metadata_all().unwrap();
@@ -140,7 +144,7 @@ fn frames_of_strangers_are_short_and_take_no_memory_of_the_others() {
 }
 
 #[test]
-fn a_listener_takes_so_many_connections_and_others_go_on() {
+fn listener_connection_limit_does_not_affect_other_listeners() {
     let _machine = lock::beside_others();
     let options = broker::Options::default().kafka("listener.name.in.max.connections", "2");
     let (broker, address) = with_passwords("secured-limit", options);
@@ -151,5 +155,5 @@ fn a_listener_takes_so_many_connections_and_others_go_on() {
     assert_eq!(streams.each_mut().map(is_answered), [true, true, false]);
     broker.connect().metadata_all().unwrap();
     drop(streams);
-    eventually("places are given back", CLOSED_WITHIN, || is_answered(&mut connect(&address)));
+    eventually("a new connection is accepted again", CLOSED_WITHIN, || is_answered(&mut connect(&address)));
 }

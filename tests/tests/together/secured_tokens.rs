@@ -1,5 +1,5 @@
-//! Java's client logs in to three nodes by tokens: those that a provider has signed, and delegation tokens. Our own
-//! commands take a delegation token too.
+//! The Java client authenticates to three nodes with OAuth bearer tokens signed by a provider, and with
+//! delegation tokens. Our own commands also accept a delegation token.
 
 use chronik_tests::broker::bench_binary;
 use chronik_tests::program::{java, run};
@@ -10,7 +10,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 
 #[test]
-fn tokens_let_their_bearers_in_and_show_in_no_log() {
+fn tokens_authenticate_clients_and_are_never_logged() {
     if !Toolchain::Java.ready() {
         return;
     }
@@ -97,7 +97,7 @@ fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
         assert!(output.status.success(), "{output:?}");
     };
     list_as("alice", json!("g".repeat(77_000)));
-    // `topic list` also asks for the quorum, which is denied and logged.
+    // `topic list` also requests the quorum's state, which is denied and logged.
     list_as("eve\u{202e}", Value::Null);
     let log = cluster.log(1);
     assert!(log.contains(r"User:eve\u{202e}") && !log.contains('\u{202e}'), "{log}");

@@ -1,5 +1,5 @@
-//! Kafka's own tools as administrators of a secured node, with the properties that `security init` wrote; and who
-//! must not get in, told by Java's exceptions.
+//! Kafka's own tools administer a secured node with the properties that `security init` wrote. Clients that
+//! must be rejected are checked by the exceptions that Java throws.
 
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::certificates::{Time, authority, issue};
@@ -7,7 +7,7 @@ use chronik_tests::secured::{Listener, Options, Secured, WAYS};
 use chronik_tests::{lock, toolchain::Toolchain};
 
 #[test]
-fn kafkas_tools_administer_and_strangers_are_refused() {
+fn kafka_tools_administer_the_node_and_untrusted_clients_are_rejected() {
     if !Toolchain::Java.ready() {
         return;
     }
@@ -37,6 +37,6 @@ fn refusals(cluster: &Secured) {
     for files in [stranger, expired] {
         command.arg(files.certificate).arg(files.key);
     }
-    // It logs in as many; what it is told here is whom to trust.
+    // The program authenticates as several users of its own. It uses these settings only for the CA to trust.
     run("refusals", WAYS[0].tell(&mut command, cluster, ("nobody", "nothing"), None));
 }

@@ -1,5 +1,5 @@
-//! Reused segment files and backlog reads on real disks and sockets: deleted records never come back, for a
-//! consumer or for `kafka-dump-log`.
+//! Tests reused segment files and backlog reads on real disks and sockets. Deleted records must never
+//! reappear, for a consumer or for `kafka-dump-log`.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use crate::client_java::dump;
 
 const REUSED: &str = "chronik_segments_reused_total";
 const VALUE_BYTES: usize = 300_000;
-/// Together more than the shortest file that the pool takes.
+/// Number of values to delete. Together they exceed the smallest file size that the segment pool accepts.
 const DELETED_COUNT: usize = 70;
 
-/// All values have one length, so each deleted batch lies where a new one is expected.
+/// All values have the same length, so each deleted batch starts exactly where a new one would be expected.
 fn value(word: &str, number: usize) -> Vec<u8> {
     format!("{word}{number:05}").into_bytes().repeat(VALUE_BYTES / 8)
 }
@@ -55,7 +55,7 @@ fn with_deleted_topic(options: broker::Options) -> Broker {
     delete_and_settle(&mut connection, "old");
     create(&mut connection, "new", 1, &[]);
     produce(&mut connection, "new", 0..20);
-    // Long enough for the last batch to reach the file whole.
+    // Wait long enough for the last batch to be completely written to the file.
     std::thread::sleep(Duration::from_millis(2_500));
     broker
 }
@@ -114,7 +114,7 @@ fn reused_files_survive_kills_and_are_read_on_every_runtime() {
         eventually("the replica has all records", FORM_TIMEOUT, || {
             connection.fetch("new", 0, 49, 0).is_ok_and(|answer| answer.high_watermark == 50)
         });
-        // The third reader fills the page cache, and is sent the bytes from there.
+        // The third read fills the page cache and is served from it.
         (0..4).for_each(|_| assert_holds(&mut connection, "new", 50));
     }
 }

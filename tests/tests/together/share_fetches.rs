@@ -1,4 +1,5 @@
-//! When a share fetch is answered, and with how much: its limits of time, bytes and records, over several shards.
+//! Tests when a share fetch completes and how much it returns: its time, byte and record limits, across
+//! several shards.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{lock, records};
 
 const PARTITIONS: i32 = 4;
-/// Longer than a connection waits for an answer: a fetch that waits its time out fails the test.
+/// A maximum wait that exceeds the test client's timeout, so a fetch that waits this long fails the test.
 const FOR_EVER_MS: i32 = 600_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -31,7 +32,7 @@ impl Member {
         Self { connection: broker.connect(), request }
     }
 
-    /// Asks once: the partition of each record that it gets.
+    /// Sends one fetch and returns the partition of each acquired record.
     fn fetch(&mut self) -> Vec<i32> {
         let answer = self.connection.ask_modern(&ModernRequest::ShareFetch(self.request.clone()));
         let ModernResponse::ShareFetch(answer) = answer else { panic!("{answer:?}") };
@@ -52,7 +53,7 @@ fn send(broker: &Broker, partition: i32, count: usize) {
     });
 }
 
-/// A group that has had a record of each partition.
+/// Starts a broker with a share group that has consumed one record from each partition.
 fn start(name: &str) -> (Broker, Member) {
     let broker = Broker::start_with(name, Options::default().quick_groups().shards(2));
     create(&mut broker.connect(), "jobs", PARTITIONS, &[]);
@@ -66,7 +67,8 @@ fn start(name: &str) -> (Broker, Member) {
     (broker, member)
 }
 
-/// What a fetch gets that waits while batches of so many records come.
+/// Returns the result of a fetch that is waiting while `batches` are produced, each given as partition and
+/// record count.
 fn waiting(broker: &Broker, member: &mut Member, batches: &[(i32, usize)]) -> Vec<i32> {
     std::thread::scope(|scope| {
         let answer = scope.spawn(|| member.fetch());
@@ -79,7 +81,7 @@ fn waiting(broker: &Broker, member: &mut Member, batches: &[(i32, usize)]) -> Ve
 }
 
 #[test]
-fn a_fetch_waits_for_its_bytes_or_its_time_and_no_longer() {
+fn share_fetch_waits_only_until_min_bytes_or_max_wait() {
     let _machine = lock::beside_others();
     let (broker, mut member) = start("share-waits");
     for partition in 0..PARTITIONS {
@@ -91,17 +93,17 @@ fn a_fetch_waits_for_its_bytes_or_its_time_and_no_longer() {
     let asked = Instant::now();
     send(&broker, 2, 1);
     assert_eq!(member.fetch(), [2]);
-    assert!(asked.elapsed() >= Duration::from_millis(290), "too few bytes, before the time was over");
+    assert!(asked.elapsed() >= Duration::from_millis(290), "the fetch returned fewer than min_bytes before max_wait");
     (member.request.min_bytes, member.request.max_wait_ms) = (0, FOR_EVER_MS);
     assert!(member.fetch().is_empty());
 }
 
 #[test]
-fn limits_hold_for_all_shards_together_and_partitions_take_turns() {
+fn limits_apply_across_shards_and_partitions_are_served_round_robin() {
     let _machine = lock::beside_others();
     let (broker, mut member) = start("share-limits");
     (0..PARTITIONS * 5).for_each(|number| send(&broker, number % PARTITIONS, 10));
-    // A first batch is sent however large it is.
+    // The first batch is returned regardless of its size.
     for (max_records, max_bytes, min_bytes, due) in [(100, 1, 1, 10), (7, 1 << 20, 1, 7), (7, 1 << 20, 2, 7)]
     {
         member.request = ShareFetch { max_records, max_bytes, min_bytes, ..member.request };
@@ -115,13 +117,13 @@ fn limits_hold_for_all_shards_together_and_partitions_take_turns() {
 }
 
 #[test]
-fn what_an_abandoned_session_still_waits_for_goes_to_its_successor() {
+fn new_session_gets_the_records_that_an_abandoned_fetch_was_waiting_for() {
     let _machine = lock::beside_others();
     let (broker, mut old) = start("share-successor");
     old.connection.send_modern(&ModernRequest::ShareFetch(old.request));
     let mut new = Member::new(&broker);
     new.request.max_wait_ms = 100;
-    // It may get again what the old one had.
+    // The new session may be redelivered the old session's records.
     eventually("there is no more", TIMEOUT, || new.fetch().is_empty());
     new.request.max_wait_ms = FOR_EVER_MS;
     for partition in 0..PARTITIONS {

@@ -1,4 +1,5 @@
-//! What a share group gets of a partition's log, request by request: locks, sessions, holes, starts, and nodes that fail.
+//! Checks request by request which records of a partition a share group receives. Covers record locks,
+//! sessions, offset gaps, start offsets and node failures.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ fn broker(name: &str) -> Broker {
     Broker::start_with(name, Options::default().quick_groups().kafka("log.cleaner.backoff.ms", "100"))
 }
 
-/// A topic with so many records, a group of its name with these configs, and a member of that.
+/// Creates a topic with `count` records and a share group of the same name with `configs`. Returns a member
+/// of the group.
 fn queue(broker: &Broker, name: &str, count: usize, configs: &[(&str, &str)]) -> Sharer {
     broker.connect().ensure_topic(name);
     if count > 0 {
@@ -55,7 +57,7 @@ fn send_keyed(broker: &Broker, topic: &str, key: &str, age_ms: i64) {
 }
 
 #[test]
-fn locks_end_with_their_time_or_their_session() {
+fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
     let _machine = lock::beside_others();
     let broker = broker("share-locks");
     let mut silent = queue(&broker, "timed", 10, &[FROM_START, SHORT_LOCKS]);
@@ -86,11 +88,11 @@ fn locks_end_with_their_time_or_their_session() {
     }
     let mut last = Sharer::new(&broker.address(), "ended", "last");
     last.request.max_wait_ms = 10_000;
-    assert_eq!(last.take_once(10), [(4, 9, 3)], "the end of a session releases, long before the lock would");
+    assert_eq!(last.take_once(10), [(4, 9, 3)], "closing a session releases its records long before their locks expire");
     assert_eq!(last.say(&[(8, 9, ACCEPT)]), 0);
 
     let shown = |path| http::get(&broker.admin_address(), path).expect("an answer").1;
-    eventually("the lag is what is not done", TIMEOUT, || {
+    eventually("the lag counts the unacknowledged records", TIMEOUT, || {
         shown("/metrics")
             .lines()
             .any(|line| line.contains("_lag") && line.contains("group=\"ended\"") && line.ends_with(" 4"))
@@ -113,7 +115,7 @@ fn a_member_that_connects_again_keeps_its_records_when_its_old_connection_ends()
 }
 
 #[test]
-fn a_group_begins_where_it_is_told_and_skips_nothing_after_that() {
+fn share_group_starts_at_its_configured_offset_and_then_skips_nothing() {
     let _machine = lock::beside_others();
     let mut broker = broker("share-starts");
     queue(&broker, "latest", 10, &[]).gets_nothing();
@@ -146,7 +148,7 @@ fn a_group_begins_where_it_is_told_and_skips_nothing_after_that() {
 }
 
 #[test]
-fn what_is_deleted_compacted_or_aborted_is_passed_over() {
+fn deleted_compacted_and_aborted_records_are_skipped() {
     let _machine = lock::beside_others();
     let mut broker = broker("share-holes");
     let mut member = queue(&broker, "trimmed", 20, &[FROM_START]);
@@ -175,7 +177,8 @@ fn what_is_deleted_compacted_or_aborted_is_passed_over() {
     ["a", "a", "b", "a", "a"].into_iter().for_each(|key| send_keyed(&broker, "keyed", key, 0));
     let mut member = queue(&broker, "keyed", 0, &[FROM_START]);
     assert_eq!((member.take(2), member.say(&[(0, 1, RELEASE)])), (vec![(0, 1, 1)], 0));
-    // Not earlier: compaction could remove offsets 0 and 1 before they are delivered.
+    // Enable compaction only now, because it could otherwise remove offsets 0 and 1 before they are
+    // delivered.
     alter(&mut broker.connect(), "keyed", &[("cleanup.policy", "compact")]);
     eventually("the topic is compacted", TIMEOUT, || {
         send_keyed(&broker, "keyed", "later", 0);
@@ -190,7 +193,7 @@ fn what_is_deleted_compacted_or_aborted_is_passed_over() {
 }
 
 #[test]
-fn retention_takes_records_that_are_held_released_or_unread() {
+fn retention_deletes_acquired_released_and_unread_records() {
     let _machine = lock::beside_others();
     let options = Options::default().quick_groups().kafka("log.retention.check.interval.ms", "100");
     let broker = Broker::start_with("share-retention", options);
@@ -206,9 +209,10 @@ fn retention_takes_records_that_are_held_released_or_unread() {
     assert_eq!((member.say(&[(2, 3, RELEASE)]), member.take(100)), (0, vec![(6, 7, 1)]));
 }
 
-/// Each round has ten records: four are accepted, two released, and four are held when a node fails.
+/// Each round has ten records. Four are accepted, two are released, and four are still acquired when a node
+/// fails.
 #[test]
-fn what_is_accepted_never_returns_and_all_else_does_whichever_node_fails() {
+fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
     let _machine = lock::beside_others();
     let options = cluster::Options::default().quick_groups().cuts().fixed_leaders();
     let mut cluster = Cluster::start_with("share-failover", options);

@@ -1,4 +1,5 @@
-//! Consumer, share and streams groups that an earlier version stored go on in every later one; `chronik-server group` shows them.
+//! Consumer, share and streams groups stored by an earlier version must keep working in every later version,
+//! and `chronik-server group` must show them.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +12,7 @@ use chronik_tests::{lock, paths, records, stored};
 
 use crate::group_records::{CONFIGS, make_groups, make_topics};
 
-/// The first version that has them.
+/// The first version that supports these groups.
 const COMMIT: &str = "04d62b0";
 
 fn broker(data_dir: &Path) -> Broker {
@@ -37,7 +38,7 @@ fn store() {
 }
 
 #[test]
-fn groups_of_an_earlier_version_go_on() {
+fn groups_stored_by_an_earlier_version_keep_working() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("stored-groups");
     let broker = broker(&stored::unpack(COMMIT, directory.path()));

@@ -1,8 +1,8 @@
-//! What earlier versions stored opens whole: producer state in the WAL after DeleteRecords, transactions that span
-//! the log start, and a compacted log with empty batches.
+//! Data stored by earlier versions must open without loss: producer state in the WAL after DeleteRecords,
+//! transactions that span the log start offset, and a compacted partition log with empty batches.
 //!
-//! To write the newest archive again, with `CHRONIK_SERVER` naming a build of its commit:
-//! `cargo test -p chronik-tests --test together writes_the_producers -- --ignored`.
+//! To regenerate the newest archive, set `CHRONIK_SERVER` to a build of its commit and run:
+//! `cargo test -p chronik-tests --test together writes_the_producers -- --ignored`
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
@@ -32,7 +32,7 @@ fn shape(bytes: &[u8]) -> Vec<(i64, i64)> {
 }
 
 #[test]
-fn stored_producers_and_compacted_logs_open_whole() {
+fn stored_producers_and_compacted_logs_open_intact() {
     let _machine = lock::beside_others();
     COMMITS.into_iter().for_each(opens_whole);
 }
@@ -66,7 +66,8 @@ fn writes_the_producers() {
     let mut connection = broker.connect();
     create(&mut connection, "orders", 1, &[]);
     let mut writer = Writer::start(&broker, "writer");
-    // 0 and 4 are idempotent; 1 and 2 are aborted at 3; 5 is committed at 6.
+    // Offsets 0 and 4 are from idempotent producers. Offsets 1 and 2 are aborted by the marker at 3, and
+    // offset 5 is committed by the marker at 6.
     first_batch(&mut connection, 1_000);
     assert_eq!([writer.write("orders", "1"), writer.write("orders", "2"), writer.end(false)], [0; 3]);
     eventually("the marker is there", TIMEOUT, || end_offset(&mut connection, "orders", COMMITTED) == 4);

@@ -1,4 +1,4 @@
-//! Users, access control lists and quotas that an earlier version stored hold in every later one.
+//! Users, ACLs and quotas stored by an earlier version must remain in effect in every later version.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,16 +7,16 @@ use chronik_tests::broker::{Broker, server_binary};
 use chronik_tests::program::run;
 use chronik_tests::{lock, paths, stored};
 
-/// The first version whose metadata log has them.
+/// The first version that stores users, ACLs and quotas in its metadata log.
 const COMMIT: &str = "ad2e8c4";
 
-/// A broker that asks the lists, and lets everybody in as the administrator.
+/// Starts a broker with authorization enabled and the anonymous user as a super user.
 fn broker(name: &str, data_dir: &Path) -> Broker {
     let options = stored::options().argument("--super-users").argument("User:ANONYMOUS");
     Broker::start_with(name, options.data_dir(data_dir))
 }
 
-/// What a command prints.
+/// Runs a command that must succeed, and returns its output.
 fn done(broker: &Broker, line: &str) -> String {
     let mut command = Command::new(server_binary());
     run(line, command.args(line.split_whitespace()).arg("--bootstrap").arg(broker.address()))
@@ -41,7 +41,7 @@ fn store() {
 }
 
 #[test]
-fn users_and_lists_of_an_earlier_version_hold() {
+fn users_and_acls_stored_by_an_earlier_version_are_kept() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("stored-security");
     let mut broker = broker(COMMIT, &stored::unpack(COMMIT, directory.path()));

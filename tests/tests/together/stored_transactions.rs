@@ -1,7 +1,9 @@
-//! What the first version with transactions stored opens whole, and goes on: transactions that were committed,
-//! aborted and open when it was killed, one of them with a group's position.
+//! Data stored by the first version with transactions must open without loss and remain usable. The fixture
+//! has a committed transaction, an aborted one, and one that was open when the broker was killed and that
+//! includes a group's offset commit.
 //!
-//! `cargo test -p chronik-tests --test together writes_the_transactions -- --ignored` writes the archive anew.
+//! To regenerate the archive, run:
+//! `cargo test -p chronik-tests --test together writes_the_transactions -- --ignored`
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
@@ -16,7 +18,7 @@ use std::collections::HashMap;
 const COMMIT: &str = "981331b";
 const ID: &str = "writer";
 
-/// The producer that the transactional id has.
+/// Returns a writer with the transactional id's current producer id and epoch.
 fn resume(broker: &Broker) -> Writer {
     let mut found = None;
     eventually("the transactional id is loaded", TIMEOUT, || {
@@ -39,7 +41,7 @@ fn resume(broker: &Broker) -> Writer {
 }
 
 #[test]
-fn stored_transactions_open_whole_and_go_on() {
+fn stored_transactions_open_intact_and_can_be_completed() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("stored-transactions");
     let mut broker = stored::open(COMMIT, directory.path());
@@ -60,7 +62,7 @@ fn stored_transactions_open_whole_and_go_on() {
         reader.ensure_topic("orders");
         eventually("it is committed", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 6);
         assert_eq!(fetch(&mut reader, "orders", 0, 0), (6, true, vec![2]));
-        eventually("the position counts", TIMEOUT, || {
+        eventually("the offset commit is visible", TIMEOUT, || {
             position(&mut reader, "readers", "orders", true) == (0, 2)
         });
         broker.kill();
@@ -78,7 +80,7 @@ fn writes_the_transactions() {
     create(&mut reader, "orders", 1, &[]);
     find_coordinator(&mut reader, GROUP, "readers");
     let mut writer = Writer::start(&broker, ID);
-    // Offsets 0 and 2 with their markers behind them, and 4, which stays open.
+    // Write offsets 0 and 2, each followed by its marker, and offset 4, whose transaction stays open.
     for (offset, end) in [(1, Some(true)), (9, Some(false)), (2, None)] {
         eventually("the position is taken", TIMEOUT, || {
             writer.commit_offset("readers", "orders", offset) == 0
@@ -92,7 +94,7 @@ fn writes_the_transactions() {
             });
         }
     }
-    // A part of it is in the partitions' files by then.
+    // Wait until some of the data has reached the partition files.
     std::thread::sleep(std::time::Duration::from_secs(3));
     stored::keep(COMMIT, broker);
 }

@@ -1,4 +1,5 @@
-//! The coordinator of a streams group is killed while it has the group's internal topics made: each is made once.
+//! Kills the coordinator of a streams group while the group's internal topics are being created. Each topic
+//! must be created exactly once.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,7 @@ fn joining(group: &str) -> ModernRequest {
     })
 }
 
-/// The group's topics as a node knows them: by their ids, how many partitions they have.
+/// Returns the partition count of each of the group's topics, by topic id, as `node` reports them.
 fn made(cluster: &Cluster, node: i32, group: &str) -> BTreeMap<Uuid, usize> {
     let all = cluster.connect(node).metadata_all().expect("an answer").topics;
     let own = all.iter().filter(|topic| topic.name.as_ref().is_some_and(|name| name.starts_with(group)));
@@ -41,18 +42,19 @@ fn made(cluster: &Cluster, node: i32, group: &str) -> BTreeMap<Uuid, usize> {
 }
 
 #[test]
-fn internal_topics_are_made_once_whenever_the_coordinator_is_killed() {
+fn internal_topics_are_created_once_whenever_the_coordinator_is_killed() {
     let _machine = lock::beside_others();
     let options = Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1");
     let mut cluster = Cluster::start_with("streams-topics", options.fixed_leaders());
     create_replicated(&mut cluster.connect(1), "words", PARTITIONS as i32, &[]);
     find_coordinator(&mut cluster.connect(1), 0, "any");
-    // After so many milliseconds, or as soon as another node knows one of the topics.
+    // Kill the coordinator after `delay_ms`, or without a delay as soon as another node knows one of the
+    // topics.
     for (group, delay_ms) in [("late", None), ("early", Some(3)), ("midway", Some(15))] {
         cluster.wait_healthy(FORM_TIMEOUT);
         let (victim, request) = (cluster.leader("__consumer_offsets", 0), joining(group));
         let (other, mut member) = (victim % 3 + 1, cluster.connect(victim));
-        eventually("topics are being made", FORM_TIMEOUT, || {
+        eventually("topics are being created", FORM_TIMEOUT, || {
             member.send_modern(&request);
             std::thread::sleep(std::time::Duration::from_millis(delay_ms.unwrap_or(0)));
             delay_ms.is_some() || !made(&cluster, other, group).is_empty()

@@ -1,5 +1,5 @@
-//! What readers and zombies see at the edges of a transaction, asked with requests that no client library
-//! sends in this order.
+//! Tests what consumers and zombie producers see at transaction boundaries, using request orders that no
+//! client library sends.
 
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::Broker;
@@ -29,7 +29,7 @@ fn a_reader_waits_at_the_oldest_open_transaction() {
     assert_eq!(end_offset(&mut reader, "orders", COMMITTED), 0);
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (0, false, vec![]));
 
-    // A reader that waits there is woken by the marker.
+    // A fetch that is waiting at the last stable offset is woken by the marker.
     let mut waiting = broker.connect();
     let (started, woken) =
         (Instant::now(), std::thread::spawn(move || fetch(&mut waiting, "orders", 0, 15_000)));
@@ -38,7 +38,7 @@ fn a_reader_waits_at_the_oldest_open_transaction() {
     assert_eq!(woken.join().expect("the reader ends"), (1, true, vec![]));
     assert!(started.elapsed() < Duration::from_secs(10), "the marker woke no reader");
 
-    // 3 is the marker of the first, 4 that of the second.
+    // Offset 3 is the first transaction's marker, and offset 4 the second's.
     assert_eq!(other.end(false), 0);
     eventually("all is stable", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 5);
     assert_eq!(other.write("orders", "5"), 0);
@@ -61,11 +61,11 @@ fn a_zombie_writes_nothing() {
     assert_eq!((new.producer, new.epoch > old.epoch), (old.producer, true));
     assert_eq!(old.write("orders", "late"), ErrorCode::InvalidProducerEpoch as i16);
     assert_eq!(old.end(true), ErrorCode::ProducerFenced as i16);
-    // What it had written is aborted.
+    // The old producer's records are aborted.
     eventually("all is stable", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (2, true, vec![0]));
 
-    // A record that was delayed until its transaction had ended, and until the next one had begun.
+    // Send a delayed record after its transaction has ended, and again after the next one has begun.
     assert_eq!(new.write("orders", "1"), 0);
     let ended = (new.epoch, new.sequences.clone());
     assert_eq!(new.end(true), 0);
@@ -85,7 +85,7 @@ fn a_zombie_writes_nothing() {
 }
 
 #[test]
-fn positions_count_when_their_transaction_is_committed() {
+fn transactional_offset_commits_take_effect_only_on_commit() {
     let _machine = lock::beside_others();
     let broker = Broker::start("transaction-edges-positions");
     let mut reader = broker.connect();
@@ -109,7 +109,7 @@ fn positions_count_when_their_transaction_is_committed() {
 }
 
 #[test]
-fn a_topic_that_goes_ends_no_transaction_and_its_successor_gets_no_marker() {
+fn deleting_a_topic_keeps_the_transaction_open_and_the_recreated_topic_gets_no_marker() {
     let _machine = lock::beside_others();
     let broker = Broker::start("transaction-edges-topics");
     let mut reader = broker.connect();
@@ -122,12 +122,12 @@ fn a_topic_that_goes_ends_no_transaction_and_its_successor_gets_no_marker() {
     create(&mut reader, "gone", 1, &[]);
     assert_eq!(writer.end(true), 0);
     eventually("the rest is committed", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
-    assert_eq!(writer.write("orders", "1"), 0, "the producer goes on");
+    assert_eq!(writer.write("orders", "1"), 0, "the producer can continue");
     assert_eq!(end_offset(&mut reader, "gone", UNCOMMITTED), 0);
 }
 
 #[test]
-fn deleted_records_end_no_transaction() {
+fn delete_records_keeps_the_transaction_open() {
     let _machine = lock::beside_others();
     let broker = Broker::start("transaction-edges-deleted");
     let mut reader = broker.connect();
@@ -144,7 +144,7 @@ fn deleted_records_end_no_transaction() {
     let answer: DeleteRecordsResponse = reader.ask(ApiKey::DeleteRecords, 2, &request).expect("an answer");
     let deleted = &answer.topics[0].partitions[0];
     assert_eq!((deleted.error_code, deleted.low_watermark), (0, 2));
-    // What is left of it is still open.
+    // The rest of the transaction is still open.
     assert_eq!(fetch(&mut reader, "orders", 2, 0), (2, false, vec![]));
     assert_eq!(writer.end(false), 0);
     eventually("all is stable", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 4);
@@ -152,7 +152,7 @@ fn deleted_records_end_no_transaction() {
     assert!(records && aborted.len() == 1, "the rest of it is aborted: {aborted:?}");
 }
 
-/// As Flink does when it comes back from a checkpoint.
+/// Resumes an open transaction, as Flink does when it restores from a checkpoint.
 #[test]
 fn an_open_transaction_outlives_its_connection_and_the_broker() {
     let _machine = lock::beside_others();

@@ -1,5 +1,5 @@
-//! Transactions of every client beside each other on one topic: each moves records together with a group's
-//! offsets, aborts now and then, and finds each of its records once.
+//! Runs every client's transactions concurrently on one topic. Each client moves records together with a
+//! group's offsets, aborts occasionally, and must find each of its records exactly once.
 
 use chronik_tests::program::{go, java, node, python, run};
 use chronik_tests::topics::create;
@@ -20,11 +20,11 @@ pub(super) const MOVERS: [Mover; 7] = [
 ];
 
 #[test]
-fn transactions_of_every_client_beside_each_other() {
+fn every_client_runs_transactions_concurrently() {
     let _machine = lock::beside_others();
     let movers: Vec<&Mover> = MOVERS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
     let broker = Broker::start("transactions");
-    // kafkajs reads no other compression, and some clients compress by themselves.
+    // Use gzip, because kafkajs reads no other codec and some clients compress by default.
     create(&mut broker.connect(), "moved", 1, &[("compression.type", "gzip")]);
     std::thread::scope(|scope| {
         for (_, scenario, program) in movers {

@@ -1,6 +1,6 @@
-//! Transactions while the brokers restart one after the other and `transaction.version` goes up: the Java client
-//! changes from one kind of transaction to the other under way, librdkafka knows the old one only. Each number
-//! is there once, in its order.
+//! Runs transactions during a rolling restart and an upgrade of `transaction.version`. The Java client
+//! switches to the new transaction protocol while running, whereas librdkafka supports only the old one. Each
+//! number must be stored exactly once and in order.
 
 use chronik_net::codec::ApiKey;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
@@ -16,9 +16,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const PARTITIONS: usize = 3;
-/// Transactions of each client between two restarts.
+/// Number of transactions per client between two restarts.
 const BETWEEN: usize = 30;
-/// How long they may take on a busy machine.
+/// Time limit for those transactions on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn begin(cluster: &Cluster, name: &str, mut program: Command) -> Process {
@@ -36,7 +36,7 @@ fn sent(cluster: &Cluster, name: &str) -> usize {
     counts.next_back().unwrap_or(0)
 }
 
-/// Waits until each client has committed some more.
+/// Waits until each client has committed `BETWEEN` more transactions.
 fn wait_for_more(cluster: &Cluster, names: [&str; 2]) {
     let wanted = names.map(|name| sent(cluster, name) + BETWEEN);
     eventually("each client commits transactions", TIMEOUT, || {
@@ -56,7 +56,7 @@ fn set_transaction_version(cluster: &Cluster, level: i16, upgrade: i8) {
 }
 
 #[test]
-fn transactions_go_on_through_a_rolling_restart_and_an_upgrade() {
+fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
     let clients = [(Toolchain::Java, "java"), (Toolchain::Python, "confluent")];
     if !clients.iter().all(|(toolchain, _)| toolchain.ready()) {
         return;
@@ -88,7 +88,7 @@ fn transactions_go_on_through_a_rolling_restart_and_an_upgrade() {
     for (writer, (_, name)) in std::iter::zip(&mut writers, clients) {
         let status = writer.wait(Duration::from_secs(60)).expect("the program stops when told to");
         let printed = std::fs::read_to_string(cluster.directory().join(name)).expect("what it printed");
-        assert!(status.success(), "{name} left with {status}:\n{printed}");
+        assert!(status.success(), "{name} exited with {status}:\n{printed}");
     }
     // EndTxn is answered before the markers are written. The assertions below report what is missing.
     let total = clients.iter().map(|(_, name)| sent(&cluster, name)).sum::<usize>() * PARTITIONS;

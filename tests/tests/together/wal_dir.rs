@@ -1,4 +1,5 @@
-//! The write-ahead log on a disk of its own: a node finds it again, moves with it, and begins no second one.
+//! Tests a WAL on a separate disk. A node must find its WAL again after a restart, allow it to be moved, and
+//! never create a second one.
 
 use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::program::{committed_lines, run};
@@ -8,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// The first version whose data directory can have its log elsewhere.
+/// The first version that supports a WAL outside the data directory.
 const COMMIT: &str = "c56e9d7";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -27,7 +28,7 @@ fn add(broker: &Broker, value: &str) {
 }
 
 #[test]
-fn a_log_on_another_disk_is_found_again_and_moves_with_its_node() {
+fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     let _machine = lock::beside_others();
     let places = paths::scratch("wal-dir");
     let [data, wal] = ["data", "fast disk"].map(|name| places.path().join(name));
@@ -38,7 +39,7 @@ fn a_log_on_another_disk_is_found_again_and_moves_with_its_node() {
     broker.kill();
     assert!(wal.join("wal").exists() && !data.join("wal").exists());
 
-    // The data directory knows where it is, also for a repair and when the number of shards changes.
+    // The data directory records the WAL's location, which repairs and shard count changes also use.
     let mut repair = Command::new(server_binary());
     run("log repair", repair.args(["log", "repair", "--data-dir"]).arg(&data));
     let mut broker = Broker::start_with("wal-dir-known", options(&data, None).shards(2));
@@ -55,7 +56,7 @@ fn a_log_on_another_disk_is_found_again_and_moves_with_its_node() {
     let mut broker = Broker::start_with("wal-dir-moved", options(&data, Some(&data)));
     assert_eq!(committed_lines(&broker.address(), "kept"), ["one", "two"]);
 
-    // Another node cannot have the directory of one that runs.
+    // A node cannot use the WAL directory of another running node.
     let mut other = Broker::prepare("wal-dir-other", options(&places.path().join("other"), Some(&data)));
     other.spawn();
     let (status, text) = other.wait_for_refusal(TIMEOUT);
@@ -63,9 +64,9 @@ fn a_log_on_another_disk_is_found_again_and_moves_with_its_node() {
     broker.stop_cleanly();
 }
 
-/// The log lies in the directory `apart` of the archive, under a path that is no more.
+/// The WAL is in the archive's directory `apart`, and its recorded path does not exist.
 #[test]
-fn a_stored_directory_with_its_log_elsewhere_opens_whole() {
+fn stored_directory_with_a_separate_wal_opens_intact() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("stored-wal-dir");
     let data = stored::unpack(COMMIT, directory.path());

@@ -1,4 +1,5 @@
-//! `write.caching` on the real disk: `kill -9` of one node and of all loses no acknowledged record.
+//! Tests `write.caching` on the real disk. `kill -9` of one node or of all nodes must lose no acknowledged
+//! record.
 
 use std::process::Command;
 use std::time::Duration;
@@ -24,7 +25,7 @@ const EARLY_ACKS: &str = "chronik_write_cache_acks_total";
 const STORED_COUNT: i64 = 23;
 const RESTORED: &str = "restoring the write cache";
 
-/// A kill finds a batch only in the cache within this many tries.
+/// Maximum number of kills needed to catch a batch that is only in the write cache.
 const KILLS_MAX: usize = 60;
 
 #[test]
@@ -39,7 +40,7 @@ fn kills_of_one_node_and_of_all_under_load_lose_nothing() {
             || (1..=3).map(|id| http::metric(&cluster.admin_address(id), EARLY_ACKS)).sum::<f64>();
         let before = early_acks();
         eventually("batches are acknowledged early", FORM_TIMEOUT, || early_acks() > before + 10.0);
-        // All stop within the same moment.
+        // Pause the nodes first, so that they all stop at the same moment.
         killed.iter().for_each(|id| cluster.pause(*id));
         killed.iter().for_each(|id| cluster.kill(*id));
         killed.iter().for_each(|id| cluster.spawn(*id));
@@ -94,7 +95,7 @@ fn one_node_keeps_its_cache_through_kills_and_removes_it_at_a_clean_stop() {
 }
 
 #[test]
-fn the_commands_of_the_manual_turn_it_on() {
+fn documented_commands_enable_write_caching() {
     if !Toolchain::Java.ready() {
         return;
     }
@@ -117,7 +118,7 @@ fn the_commands_of_the_manual_turn_it_on() {
 }
 
 #[test]
-fn a_stored_directory_with_batches_only_in_its_write_cache_opens_whole() {
+fn stored_directory_with_batches_only_in_its_write_cache_opens_intact() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("stored-cache");
     let cache = stored::unpack(COMMIT, directory.path()).join("wal/0/write-cache");
