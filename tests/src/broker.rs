@@ -157,6 +157,13 @@ impl Broker {
         self.restart()
     }
 
+    /// Gives this broker the Kafka port of `other`.
+    #[must_use]
+    pub fn on_port_of(mut self, other: &Self) -> Self {
+        self.kafka_port = other.kafka_port;
+        self
+    }
+
     /// Starts the process without waiting for it to respond.
     pub fn spawn(&mut self) {
         assert!(self.process.is_none(), "the broker is already running");

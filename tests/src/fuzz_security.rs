@@ -54,7 +54,9 @@ pub fn login(data: &[u8]) {
     for token in rest.split(|byte| *byte == CUT) {
         match exchange.step(token, &OneUser, 0) {
             Step::Continue(_) => {}
-            Step::Done { .. } => panic!("{mechanism} authenticated a client that never saw the server's nonce"),
+            Step::Done { .. } => {
+                panic!("{mechanism} authenticated a client that never saw the server's nonce")
+            }
             Step::CheckPassword(_) | Step::Refused(_) => return,
         }
     }

@@ -34,7 +34,8 @@ pub fn beside_others() -> Guard {
 
 fn hold(name: &str, lock: impl FnOnce(&File) -> std::io::Result<()>) -> Guard {
     let path = paths::clients().join(format!("{name}.lock"));
-    let file = File::create(&path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
+    let file =
+        File::create(&path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
     lock(&file).unwrap_or_else(|error| panic!("cannot lock {}: {error}", path.display()));
     Guard { _file: file }
 }

@@ -86,7 +86,7 @@ pub fn elsewhere() -> String {
         Support::Node(place) => Some([format!("`{}`", config.name), format!("`{place}`")]),
         _ => None,
     });
-    table(["Kafka broker config", "here"], rows)
+    table(["Kafka broker config", "node file key"], rows)
 }
 
 /// Every command of `chronik-server`, with its flags.
@@ -190,7 +190,9 @@ pub fn metrics() -> String {
                 false if name.ends_with("_total") => "counter",
                 false => "gauge",
             };
-            series.insert(name.to_owned(), [kind.to_owned(), help.to_owned()]);
+            // A long literal continues after a backslash, without the next line's indentation.
+            let help: String = help.split("\\\n").map(str::trim_start).collect();
+            series.insert(name.to_owned(), [kind.to_owned(), help]);
         }
     }
     table(

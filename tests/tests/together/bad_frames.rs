@@ -117,11 +117,8 @@ fn announced_frame_length_allocates_no_memory() {
 #[test]
 fn unknown_apis_and_versions_close_the_connection() {
     let mut witness = Witness::start("versions");
-    for (key, version) in [(0, 2), (999, 0), (1, 3), (1, 99), (3, 99), (-1, 0), (19, -1), (24, 0), (68, 1)] {
-        // Skip these two for Apache Kafka, which serves them (transactions and KIP-848).
-        if matches!(witness.subject, Subject::Kafka(_)) && matches!(key, 24 | 68) {
-            continue;
-        }
+    for (key, version) in [(0, 2), (999, 0), (1, 3), (1, 99), (3, 99), (-1, 0), (19, -1), (24, 99), (68, 99)]
+    {
         let mut connection = witness.connect();
         let mut frame = i16::to_be_bytes(key).to_vec();
         frame.extend(i16::to_be_bytes(version));

@@ -256,7 +256,11 @@ fn refusals(shell: &Shell) {
 fn groups(shell: &Shell) {
     assert_eq!(shell.done("group list"), "");
     assert_eq!(shell.done("consume mixed --group readers --count 3 --format %o"), "0\n1\n2\n");
-    assert_eq!(shell.done("consume mixed --group readers --count 2 --format %o"), "3\n4\n", "the group resumes from its committed offset");
+    assert_eq!(
+        shell.done("consume mixed --group readers --count 2 --format %o"),
+        "3\n4\n",
+        "the group resumes from its committed offset"
+    );
     let list = "GROUP    STATE  TYPE\nreaders  Empty  classic\n";
     assert_eq!(shell.done("group list"), list);
     let told = &shell.json("group describe readers")["groups"][0]["partitions"][0];

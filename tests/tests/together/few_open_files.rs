@@ -85,7 +85,10 @@ fn clients_beyond_the_limit_are_refused_and_the_others_served() {
     broker.wait_for_file("served", 0, value(0, 0).as_bytes());
     let log = broker.log();
     assert!(log.contains("connection refused") && log.contains("LimitNOFILE"), "the remedy is named:\n{log}");
-    assert!(log.matches("connection refused").count() < 5, "the rejection is not logged for every client:\n{log}");
+    assert!(
+        log.matches("connection refused").count() < 5,
+        "the rejection is not logged for every client:\n{log}"
+    );
     drop(clients);
     eventually("a new connection is accepted again", PATIENCE, || broker.connect().metadata_all().is_ok());
 }

@@ -151,13 +151,10 @@ fn a_kill_while_the_shards_change_is_harmless() {
 #[test]
 fn a_busy_port_is_refused() {
     let first = Broker::start("port-first");
-    let busy = first.address();
-    let mut second = Broker::prepare("port-second", Options::default().argument("--kafka").argument(&busy));
-    // Either the last `--kafka` wins or clap rejects the duplicate. In both cases there is one error line and
-    // no second server.
+    let mut second = Broker::prepare("port-second", Options::default()).on_port_of(&first);
     second.spawn();
     let (status, log) = second.wait_for_refusal(Duration::from_secs(10));
-    assert!(!status.success(), "a refusal is a failure:\n{log}");
+    assert!(!status.success() && log.contains(&first.address()), "the error names the address:\n{log}");
     check_alive(&first);
 }
 

@@ -93,7 +93,10 @@ fn share_fetch_waits_only_until_min_bytes_or_max_wait() {
     let asked = Instant::now();
     send(&broker, 2, 1);
     assert_eq!(member.fetch(), [2]);
-    assert!(asked.elapsed() >= Duration::from_millis(290), "the fetch returned fewer than min_bytes before max_wait");
+    assert!(
+        asked.elapsed() >= Duration::from_millis(290),
+        "the fetch returned fewer than min_bytes before max_wait"
+    );
     (member.request.min_bytes, member.request.max_wait_ms) = (0, FOR_EVER_MS);
     assert!(member.fetch().is_empty());
 }

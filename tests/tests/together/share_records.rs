@@ -88,7 +88,11 @@ fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
     }
     let mut last = Sharer::new(&broker.address(), "ended", "last");
     last.request.max_wait_ms = 10_000;
-    assert_eq!(last.take_once(10), [(4, 9, 3)], "closing a session releases its records long before their locks expire");
+    assert_eq!(
+        last.take_once(10),
+        [(4, 9, 3)],
+        "closing a session releases its records long before their locks expire"
+    );
     assert_eq!(last.say(&[(8, 9, ACCEPT)]), 0);
 
     let shown = |path| http::get(&broker.admin_address(), path).expect("an answer").1;

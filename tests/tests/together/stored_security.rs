@@ -1,4 +1,4 @@
-//! Users, ACLs and quotas stored by an earlier version must remain in effect in every later version.
+//! Users and ACLs stored by an earlier version must remain in effect in every later version.
 
 use std::path::Path;
 use std::process::Command;
