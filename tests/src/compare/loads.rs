@@ -164,6 +164,8 @@ impl Load {
         scenario: &'static str,
     ) -> Self {
         (self.time, self.topic, self.scenario) = (Some(time), name, scenario);
+        // The disk is still busy deleting the gigabytes of such a run when it would be measured.
+        self.message_bytes = None;
         self
     }
 
