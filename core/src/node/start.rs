@@ -486,7 +486,8 @@ mod tests {
         let opened = super::open(&config).unwrap();
         let trusted = Some(folder.path().join("ca.pem"));
         let client = client(&ClientSettings { trusted, ..ClientSettings::default() }).unwrap();
-        for (path, told) in [("/health/ready", "the certificate for admin expires in"), ("/metrics", "starting")]
+        for (path, told) in
+            [("/health/ready", "the certificate for admin expires in"), ("/metrics", "starting")]
         {
             let tls = ClientConnection::new(client.clone(), "127.0.0.1".try_into().unwrap()).unwrap();
             let mut stream = StreamOwned::new(tls, TcpStream::connect(opened.admin.address()).unwrap());
