@@ -7,8 +7,8 @@
 //! - A length is validated before any memory is allocated for it.
 //! - The buffer of a complete frame is exactly as large as the frame, so slices of the frame keep no other
 //!   memory alive.
-//! - A client that sends only a length prefix causes an allocation of at most [`FIRST_STEP_BYTES`], which is
-//!   not touched. The buffer doubles only as bytes arrive.
+//! - A client that sends only a length prefix causes an allocation of at most [`FIRST_STEP_BYTES`], and that
+//!   memory is not written to. The buffer doubles only as bytes arrive.
 
 use std::mem::MaybeUninit;
 
@@ -18,8 +18,8 @@ use bytes::{Bytes, BytesMut};
 pub const FRAME_BYTES_MAX: usize = 104_857_600;
 /// Maximum initial allocation for a frame, before its body has arrived.
 pub const FIRST_STEP_BYTES: usize = 1 << 20;
-/// Minimum number of missing bytes for receiving directly into the frame's buffer. Below this, reading
-/// several frames with one system call saves more than the copy costs.
+/// The rest of a frame is received directly into the frame's buffer if at least this many bytes are missing.
+/// With fewer bytes, it is cheaper to read several frames in one system call and copy them.
 pub const DIRECT_BYTES_MIN: usize = 16 << 10;
 const PREFIX_BYTES: usize = 4;
 

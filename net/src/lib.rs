@@ -10,14 +10,15 @@
 //! 2. [`acceptor`]: binds ports and distributes accepted sockets to the shards round-robin. [`frame_reader`],
 //!    [`connection`]: read frames from a socket, pass them to a [`connection::Service`], and send the
 //!    responses in order.
-//! 3. [`peer`]: connections between nodes: shard-to-shard frames, handshakes, reconnection, liveness.
-//! 4. [`codec`]: decodes a frame into a request, and encodes a response into the slices of a frame.
+//! 3. [`peer`]: connections between nodes, with their shard-to-shard frames, handshakes, reconnection and
+//!    liveness checks.
+//! 4. [`codec`]: decodes a frame into a request, and encodes a response as a list of byte slices.
 //!
 //! # Invariants
 //! - A connection sends responses in the order of its requests.
 //! - No length read from the network is trusted. Memory for requests is bounded per connection and per shard.
 //! - Record bytes are not copied between the socket buffer and the WAL, or when they are sent.
-//! - A cross-shard message is never lost and wakes its receiver. Senders never block.
+//! - A cross-shard message is never lost, and it always wakes its receiver. Senders never block.
 
 pub mod acceptor;
 pub mod codec;

@@ -20,7 +20,7 @@ use chronik_net::rt::safety;
 
 /// No wake-up may be later than this on an idle machine.
 const LATE_NS: u64 = 20_000_000;
-/// Without progress for this long the run has hung.
+/// The run counts as hung if it makes no progress for this long.
 const HANG: Duration = Duration::from_secs(20);
 
 /// The time at which the ping was sent, echoed by the other shard.
@@ -43,7 +43,7 @@ struct Seat {
     peer: Sender<Ping>,
 }
 
-/// Only one test at a time may have the two cores.
+/// Lock that lets only one test at a time use the two cores.
 static MACHINE: Mutex<()> = Mutex::new(());
 
 /// Sends `trips` pings, with at most `window` in flight, and measures each.
@@ -145,8 +145,8 @@ fn watch(done: &AtomicU64, trips: u64) {
 
 fn tell(runtime: Runtime, name: &str, report: Report) {
     eprintln!(
-        "{runtime:?}, {name}: {} round trips, mean {:.1} us, worst {:.2} ms, {} over 20 ms, \
-         {} ended by the safety timer, which itself was late by {:.2} ms at worst",
+        "{runtime:?}, {name}: {} round trips, mean {:.1} us, worst {:.2} ms, {} over 20 ms, {} woken by the \
+         safety timer, worst timer delay {:.2} ms",
         report.trips,
         report.total_ns as f64 / report.trips as f64 / 1e3,
         report.worst_ns as f64 / 1e6,
@@ -169,7 +169,7 @@ fn two_million_round_trips_none_lost() {
         let parallel = soak(runtime, together / share, 64);
         tell(runtime, "64 at a time", parallel);
         if strict {
-            assert_eq!(single.late + parallel.late, 0, "round trips later than 20 ms on an idle machine");
+            assert_eq!(single.late + parallel.late, 0, "round trips took longer than 20 ms on an idle machine");
         }
     }
 }

@@ -19,8 +19,9 @@ pub trait Arrivals: Send {
     /// Returns how many milliseconds this listener must pause before it accepts a connection.
     fn rest_ms(&mut self, listener: &str, now_ms: u64) -> u64;
 
-    /// Records a new connection from this address. Returns zero to accept it, or the number of milliseconds
-    /// to hold it before closing it. Closing it sooner would only make the client reconnect sooner.
+    /// Records a new connection from this address. Returns zero to accept the connection, or the number of
+    /// milliseconds to hold it open before closing it. An immediate close would only cause the client to
+    /// reconnect sooner.
     fn hold_ms(&mut self, listener: &str, from: IpAddr, now_ms: u64) -> u64;
 
     /// Returns the maximum number of open connections for this listener.

@@ -33,7 +33,7 @@ mod port;
 pub use arrivals::{Arrivals, Unlimited};
 pub use port::{BindError, BoundListener, ListenerConfig, ReservedPort, bind, reserve};
 
-/// Pause when the process is out of file descriptors, or every shard's mailbox is full.
+/// Time to pause when the process is out of file descriptors, or when every shard's mailbox is full.
 const BACK_OFF: Duration = Duration::from_millis(50);
 /// Maximum number of connections accepted from each listener before the thread checks whether it should stop.
 const ACCEPTS_PER_ROUND: usize = 64;
@@ -293,7 +293,7 @@ impl AcceptLoop {
                 ready.retain(|index| self.rest_ms(*index) == 0 && self.accept_from(*index));
             }
         }
-        // Closing the port resets the connections that wait in its backlog, so they are accepted first.
+        // Closing a port resets the connections that wait in its backlog, so accept them before closing it.
         let mut left: Vec<usize> = (0..self.listeners.len()).collect();
         for _ in 0..ACCEPTS_PER_ROUND {
             left.retain(|index| self.accept_from(*index));

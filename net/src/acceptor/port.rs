@@ -1,11 +1,12 @@
-//! Ports are reserved when the process starts, and opened when it is ready for clients.
+//! Reserves ports when the process starts, and starts listening on them when the process is ready for
+//! clients.
 //!
 //! ```text
 //! reserve ─▶ [`ReservedPort`]: the port is bound, connections are refused ─▶ listen ─▶ [`BoundListener`]
 //! ```
-//! A port that another process listens on is therefore reported immediately, however long start-up takes.
-//! Ports are bound here rather than by glommio, which sets SO_REUSEPORT and would let two servers silently
-//! share a port.
+//! If another process already listens on a port, the conflict is therefore reported immediately, however long
+//! start-up takes. Ports are bound here rather than by glommio, which sets SO_REUSEPORT and would let two
+//! servers silently share a port.
 
 use std::io;
 use std::net::SocketAddr;
@@ -85,8 +86,8 @@ impl ReservedPort {
     /// [`BindError`] if another process has started listening on the port despite the reservation.
     pub fn listen(self) -> Result<BoundListener, BindError> {
         let Self { name, address, socket } = self;
-        // Accepted sockets inherit SO_REUSEADDR, so their lingering state does not stop a restarted process
-        // from binding the port.
+        // Accepted sockets inherit SO_REUSEADDR, so if they linger (in TIME_WAIT) they do not prevent a
+        // restarted process from binding the port.
         let listening = socket.set_reuse_address(true).and_then(|()| socket.listen(BACKLOG));
         match listening.and_then(|()| socket.set_nonblocking(true)) {
             Ok(()) => Ok(BoundListener { name, address, socket }),
@@ -123,22 +124,20 @@ impl AsFd for BoundListener {
     }
 }
 
-/// Binds a port without listening on it. A restarted process gets its port immediately. A port that another
-/// process listens on or has reserved is refused.
-///
-/// # Errors
-/// [`BindError`], which includes the fix.
+/// Binds a port without listening on it. A restarted process can bind its previous port immediately. Fails if
+/// another process listens on the port or has reserved it.
 pub fn reserve(config: &ListenerConfig) -> Result<ReservedPort, BindError> {
     let address = config.address;
     let reserved = match bind_socket(address, false) {
-        // Lingering sockets from the previous run only block a bind without SO_REUSEADDR.
+        // Sockets that linger from the previous run block a bind only if SO_REUSEADDR is off, so retry with
+        // it on.
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => bind_socket(address, true),
         bound => bound,
     };
     reserved
         .and_then(|socket| {
-            // Until the socket listens, only clearing SO_REUSEADDR stops other processes that set the option
-            // from binding the port.
+            // While the socket is not listening, another process that sets SO_REUSEADDR could bind the same
+            // port. Clearing the option on this socket prevents that.
             socket.set_reuse_address(false)?;
             let bound = socket.local_addr()?.as_socket().unwrap_or(address);
             Ok(ReservedPort { name: config.name.as_str().into(), address: bound, socket })

@@ -16,8 +16,8 @@ fn local(port: u16) -> ListenerConfig {
     ListenerConfig { name: "PLAINTEXT".to_owned(), address: SocketAddr::from(([127, 0, 0, 1], port)) }
 }
 
-/// Returns a free port below Linux's ephemeral port range, so that no other test takes it while it is unbound
-/// between two steps of a test.
+/// Returns a free port below Linux's ephemeral port range. No other test can then be assigned the port while
+/// this test leaves it unbound between two steps.
 fn port_to_take_again() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(30_000);
     let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed)).take(2_000);
@@ -222,7 +222,7 @@ fn a_shortage_of_descriptors_passes() {
     setrlimit(Resource::Nofile, Rlimit { current: Some(lowest_free), maximum: before.maximum }).unwrap();
     waiting.connect(&address.into()).unwrap();
     thread::sleep(BACK_OFF * 3);
-    assert!(shards[0].try_recv().is_none(), "accepted without a descriptor");
+    assert!(shards[0].try_recv().is_none(), "a connection was accepted although no file descriptor was available");
     setrlimit(Resource::Nofile, before).unwrap();
     take(&shards[0]);
     drop((client, open));

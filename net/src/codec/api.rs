@@ -2,9 +2,10 @@
 //!
 //! This is the only version table. It defines the versions that ApiVersions advertises, the versions that are
 //! served, and the first flexible version. Every maximum version equals that of Kafka 4.3.1
-//! (`tests/versions.rs`), because some clients infer the broker's release from the set. Two minimum versions
-//! differ from what Kafka serves. Produce is advertised from 0, because librdkafka before 2.11.1 otherwise
-//! assumes that compression is unsupported (KAFKA-18659). CreateTopics is advertised and served from 0.
+//! (`tests/versions.rs`), because some clients infer the broker's release from the advertised versions. Two
+//! minimum versions differ from what Kafka serves. Produce is advertised from version 0, because librdkafka
+//! before 2.11.1 otherwise assumes that compression is unsupported (KAFKA-18659). CreateTopics is advertised
+//! and served from version 0.
 
 /// The versions of one API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,7 +14,8 @@ pub struct ApiVersionRange {
     pub api: ApiKey,
     /// Lowest version that ApiVersions advertises.
     pub advertised_min: i16,
-    /// Lowest version that is served. A request with a lower advertised version closes the connection.
+    /// Lowest version that is served. A request with a lower version closes the connection, even if that
+    /// version is advertised.
     pub served_min: i16,
     /// Highest version, advertised and served.
     pub max: i16,

@@ -1,9 +1,10 @@
 //! ApiVersions, versions 0 to 4: the first request of every connection.
 //!
 //! The response header is always version 0. A request with an unsupported version gets a version 0 response
-//! with UNSUPPORTED_VERSION and only the version range of ApiVersions, which the client needs in order to
-//! retry (KIP-511). Features whose minimum is 0 are omitted below version 4, because older clients cannot
-//! read them (KAFKA-17011). The caller decides which features are finalised (core/docs/safety.md, rule 26).
+//! with UNSUPPORTED_VERSION. That response lists only the version range of ApiVersions itself, which the
+//! client needs in order to retry (KIP-511). Below version 4, features with a minimum level of 0 are omitted,
+//! because older clients cannot read them (KAFKA-17011). The caller decides which features are finalised
+//! (core/docs/safety.md, rule 26).
 
 use super::api::{ApiKey, ApiVersionRange, SUPPORTED};
 use super::error::ErrorCode;
@@ -47,8 +48,8 @@ impl ApiVersionsRequest {
         Self::decode(&mut FrameReader::new(bytes.into(), ApiKey::ApiVersions.flexible(version)), version)
     }
 
-    /// Whether the software name and version are well formed. If not, the response is INVALID_REQUEST in the
-    /// requested version.
+    /// Whether the software name and version are well formed. If they are not, the broker returns
+    /// INVALID_REQUEST, encoded in the API version of the request.
     #[must_use]
     pub fn is_valid(&self, version: i16) -> bool {
         version < FLEXIBLE_FROM

@@ -1,5 +1,5 @@
-//! CreateTopics, versions 0 and 1, which `kafka_protocol` lacks and older clients send (kafka-python, field
-//! report 004).
+//! CreateTopics, versions 0 and 1. Older clients send these versions (kafka-python, field report 004), but
+//! `kafka_protocol` does not support them.
 //!
 //! A version 1 request has the same layout as version 2. Version 0 lacks the trailing "validate only" flag. A
 //! version 0 response lists names and error codes, version 1 adds error messages, and version 2 adds the

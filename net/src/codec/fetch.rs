@@ -51,8 +51,8 @@ pub struct FetchRequest {
     pub isolation_level: i8,
     /// The fetch session, 0 for none; from version 7.
     pub session_id: i32,
-    /// Sequence number of this request in its session: 0 creates a session, −1 uses no session. From version
-    /// 7.
+    /// Sequence number of this request in its session; from version 7. The value 0 creates a session, and −1
+    /// means that no session is used.
     pub session_epoch: i32,
     /// The topics to fetch, in the order to serve them.
     pub topics: Vec<FetchTopic>,

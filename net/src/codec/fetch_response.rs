@@ -35,7 +35,7 @@ pub struct FetchResponse {
     pub session_id: i32,
     /// The records, by topic.
     pub topics: Vec<FetchTopicResponse>,
-    /// Endpoints of the leaders that the partition entries refer to; written from version 16.
+    /// Endpoints of the leaders named in the partition entries; written from version 16.
     pub node_endpoints: Vec<NodeEndpoint>,
 }
 
@@ -87,9 +87,9 @@ pub struct EpochEndOffset {
 /// A transaction whose records the reader must skip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AbortedTransaction {
-    /// Its producer.
+    /// The id of the transaction's producer.
     pub producer_id: i64,
-    /// Its first offset in the partition.
+    /// The transaction's first offset in the partition.
     pub first_offset: i64,
 }
 

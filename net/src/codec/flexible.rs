@@ -44,7 +44,7 @@ pub trait Wire: Sized {
 }
 
 /// Declares structs and their encoding. `[since N]` follows a field that was added in version N. Tagged
-/// fields come last, with their tags. They are `Option`s and are omitted when `None`.
+/// fields come last, with their tags. A tagged field is an `Option`, and is not encoded when it is `None`.
 #[macro_export]
 macro_rules! flexible {
     ($(
@@ -150,7 +150,7 @@ impl<T: Wire> Wire for Vec<T> {
         self.iter().for_each(|element| element.write(writer, version));
     }
 
-    /// Allocates as elements are decoded, not for the declared length.
+    /// Allocates memory as elements are decoded, instead of reserving it for the declared length.
     fn read_nullable(reader: &mut Reader<'_>, version: i16) -> Result<Option<Self>, WireError> {
         let count = reader.nullable_array_length(1)?;
         count.map(|count| (0..count).map(|_| T::read(reader, version)).collect()).transpose()
@@ -191,7 +191,7 @@ impl Wire for Batches {
     }
 }
 
-/// A field that is passed within a node but never encoded.
+/// A field that is used only inside a node and is never encoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Unsent<T>(pub T);
 

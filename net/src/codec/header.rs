@@ -15,11 +15,11 @@ use kafka_protocol::protocol::StrBytes;
 pub struct RequestHeader {
     /// The requested API.
     pub api: ApiKey,
-    /// The version of its request and response.
+    /// The API version of the request and of its response.
     pub api_version: i16,
     /// Chosen by the client and echoed in the response.
     pub correlation_id: i32,
-    /// The client id, if any. It shares the request frame's memory, so copy it to keep it.
+    /// The client id, if any. It shares the request frame's memory, so copy it before storing it.
     pub client_id: Option<StrBytes>,
 }
 
@@ -35,7 +35,7 @@ pub struct RequestPrefix {
 }
 
 impl RequestPrefix {
-    /// Reads the prefix; what follows depends on the header's version.
+    /// Reads the prefix. The layout of the rest of the header depends on the header version.
     pub fn decode(frame: &mut FrameReader) -> Result<Self, WireError> {
         frame.read(|reader| {
             Ok(Self { api_key: reader.i16()?, api_version: reader.i16()?, correlation_id: reader.i32()? })
@@ -60,7 +60,8 @@ pub fn decode_header_rest(
 }
 
 impl RequestHeader {
-    /// Writes the header as a client does, and leaves `writer` in the encoding of the body.
+    /// Writes the header as a client does, and switches `writer` to the encoding of the body (flexible or
+    /// not).
     pub fn encode(&self, writer: &mut Writer) {
         writer.set_flexible(false);
         writer.i16(self.api.key());
@@ -82,8 +83,8 @@ impl RequestHeader {
         writer
     }
 
-    /// Reads the header of the response to this request, as a client does, and leaves `frame` at the body.
-    /// Returns the correlation id.
+    /// Reads the header of the response to this request, as a client does, and leaves `frame` positioned at
+    /// the body. Returns the correlation id.
     pub fn decode_response_header(&self, frame: &mut FrameReader) -> Result<i32, WireError> {
         frame.set_flexible(self.api.response_header_version(self.api_version) >= 1);
         let correlation_id = frame.read(|reader| {

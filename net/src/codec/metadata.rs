@@ -12,8 +12,8 @@ use super::writer::{EncodeError, ResponseFrame, Writer};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-/// First version where a null list of topics, not an empty one, means all of them. Also adds rack, controller
-/// id and "is internal".
+/// First version in which a null topic list, rather than an empty one, requests all topics. This version also
+/// adds the rack, the controller id and the "is internal" flag.
 pub(super) const NULL_MEANS_ALL_FROM: i16 = 1;
 pub(super) const CLUSTER_ID_FROM: i16 = 2;
 pub(super) const THROTTLE_FROM: i16 = 3;
@@ -32,7 +32,7 @@ pub const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
 /// A Metadata request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetadataRequest {
-    /// The topics to describe. `None` means all topics, however the version encodes that.
+    /// The topics to describe. `None` means all topics, regardless of how the version encodes that.
     pub topics: Option<Vec<MetadataRequestTopic>>,
     /// Whether topics that do not exist may be created; true before version 4.
     pub allow_auto_topic_creation: bool,
@@ -181,9 +181,9 @@ pub struct MetadataHead<'a> {
 pub struct MetadataTopic<'a> {
     /// The error of the topic, or none.
     pub error: ErrorCode,
-    /// Its name; null only for an id that is unknown, and only from version 12.
+    /// The topic name. It may be null only from version 12, and only if the requested topic id is unknown.
     pub name: Option<&'a str>,
-    /// Its id, zero for a name that is unknown; from version 10.
+    /// The topic id, or zero if the requested topic name is unknown; from version 10.
     pub topic_id: Uuid,
     /// Whether this is an internal topic; from version 1.
     pub is_internal: bool,
@@ -307,7 +307,8 @@ impl MetadataWriter {
         writer.end_struct();
     }
 
-    /// Ends the response. `cluster_operations` is written in versions 8 to 10, `error` from 13.
+    /// Finishes the response. `cluster_operations` is written in versions 8 to 10, and `error` from version
+    /// 13.
     pub fn finish(mut self, cluster_operations: i32, error: ErrorCode) -> Result<ResponseFrame, EncodeError> {
         self.end_topic();
         assert_eq!(self.topics_left, 0, "fewer topics written than were announced");

@@ -11,7 +11,7 @@ use super::wire::{FrameReader, Reader, WireError};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-/// A Metadata response, owned.
+/// A decoded Metadata response that owns its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetadataResponse {
     /// How long to wait before the next request, in milliseconds.

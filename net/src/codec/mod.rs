@@ -1,4 +1,5 @@
-//! Kafka's wire format: decodes a frame into a request, and encodes a response into the slices of a frame.
+//! Kafka's wire format: decodes a frame into a request, and encodes a response as a list of byte slices that
+//! together form a frame.
 //!
 //! Pure and stateless: every function runs on the shard of the connection (or client) that calls it.
 //!
@@ -9,17 +10,17 @@
 //! - The hand-written messages: `produce`, `fetch`, `fetch_response`, `metadata`, `metadata_response`,
 //!   `api_versions`, `create_topics` (versions 0 and 1), `newer` and `offsets_by_id` (versions newer than
 //!   `kafka_protocol` supports), `modern` (declared with `flexible`).
-//! - `shape` and its tables in `shapes`: validation that runs before `kafka_protocol`, the crate that handles
-//!   all other messages.
+//! - `shape` and its tables in `shapes`: all other messages are handled by the `kafka_protocol` crate. These
+//!   modules validate a message's layout before that crate decodes it.
 //!
 //! Invariants:
-//! - No length read from the network is trusted: memory is allocated for it only after it is known to fit in
-//!   its frame. A frame holds at most [`ELEMENTS_MAX`] array elements and [`UNKNOWN_TAGS_MAX`] unknown tagged
+//! - No length read from the network is trusted: memory is allocated only after the length is known to fit in
+//!   the frame. A frame holds at most [`ELEMENTS_MAX`] array elements and [`UNKNOWN_TAGS_MAX`] unknown tagged
 //!   fields.
 //! - Record bytes are never copied: they are split off an incoming frame, and become slices of an outgoing
 //!   frame.
-//! - A request either decodes completely or the connection is closed. Only ApiVersions responds to
-//!   unsupported versions.
+//! - A request either decodes completely or the connection is closed. ApiVersions is the only API for which a
+//!   request with an unsupported version gets a response.
 
 mod api;
 mod api_versions;

@@ -1,9 +1,10 @@
 //! Kafka 4.3 API versions that `kafka_protocol` lacks. Each is handled as the last version that the crate
 //! supports, plus the added fields.
 //!
-//! - ListOffsets 11 has the layout of version 10. It only allows one more special timestamp.
+//! - ListOffsets 11 has the layout of version 10. The only change is that it allows one more special
+//!   timestamp.
 //! - The DescribeLogDirs 5 request is the same as version 4. The response reports whether each directory is
-//!   cordoned, which chronik's never is.
+//!   cordoned. chronik never cordons its directory.
 //! - The WriteTxnMarkers 2 response is the same as version 1. The request is in `txn_markers`.
 //! - The AddRaftVoter 1 request specifies whether the response may be sent before the new voter set is
 //!   committed. The response is the same as version 0.
@@ -35,8 +36,8 @@ pub(super) fn general_version(api: ApiKey, version: i16) -> i16 {
     }
 }
 
-/// Reads a body of version 1. The flag that allows an early response is discarded: the response is always
-/// sent once the requested change is in the metadata log, which never waits for the new voter.
+/// Reads a body of version 1. The flag that allows an early response is ignored. chronik always responds once
+/// the requested change is in the metadata log, and that write never waits for the new voter.
 pub(super) fn decode_add_raft_voter(body: BytesMut) -> Result<AddRaftVoterRequest, WireError> {
     let mut frame = FrameReader::new(body, true);
     let cluster_id = frame.nullable_string()?;

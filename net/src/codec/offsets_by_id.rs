@@ -1,8 +1,7 @@
-//! OffsetCommit and OffsetFetch requests from version 10, which identify topics by id (KIP-848) and which
-//! `kafka_protocol` lacks.
+//! OffsetCommit and OffsetFetch requests from version 10, which identify topics by id (KIP-848).
+//! `kafka_protocol` cannot decode these requests, but it does handle their responses.
 //!
-//! The layout is that of version 9, with the topic id in place of the name. `kafka_protocol` handles the
-//! responses.
+//! The layout is that of version 9, with the topic id in place of the name.
 
 use super::wire::{FrameReader, WireError};
 use kafka_protocol::messages::offset_commit_request::{

@@ -126,8 +126,8 @@ pub struct ProduceResponse {
     pub topics: Vec<ProduceTopicResponse>,
     /// How long the client should wait before its next request, in milliseconds.
     pub throttle_time_ms: i32,
-    /// Endpoints of the leaders that the partition entries refer to; written from version 10, empty
-    /// otherwise.
+    /// Endpoints of the leaders named in the partition entries; written from version 10, and empty in earlier
+    /// versions.
     pub node_endpoints: Vec<NodeEndpoint>,
 }
 
@@ -147,7 +147,7 @@ pub struct ProducePartitionResponse {
     pub index: i32,
     /// The error that the batch was rejected with, if any.
     pub error: ErrorCode,
-    /// Offset of the first record, −1 with an error.
+    /// Offset of the first record, or −1 on error.
     pub base_offset: i64,
     /// The broker's append time in Unix milliseconds, or −1 unless the topic uses LogAppendTime.
     pub log_append_time_ms: i64,

@@ -244,7 +244,7 @@ pub fn decode_request(frame: BytesMut) -> Result<(RequestHeader, Request), Decod
     Ok((header, request))
 }
 
-/// [`decode_request`] from plain bytes; an entry point for fuzzing.
+/// Like [`decode_request`], but reads from a byte slice; an entry point for fuzzing.
 pub fn decode_request_slice(frame: &[u8]) -> Result<(RequestHeader, Request), DecodeError> {
     decode_request(BytesMut::from(frame))
 }
@@ -256,8 +256,8 @@ fn decode_header(frame: &mut FrameReader) -> Result<RequestHeader, DecodeError> 
         return Err(DecodeError::UnknownApi { api_key, api_version });
     };
     if !api.serves(api_version) {
-        // The rest of a header of a newer version may have any layout. The response needs only the
-        // correlation id.
+        // In a newer version, the rest of the header may have any layout, so it is not read. The response
+        // needs only the correlation id.
         return Err(match api {
             ApiKey::ApiVersions => {
                 DecodeError::UnsupportedApiVersions { version: api_version, correlation_id }

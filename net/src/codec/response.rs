@@ -1,8 +1,8 @@
-//! Encodes a response into the slices of its frame, including the header and length prefix.
+//! Encodes a response as a list of byte slices that form its frame, including the header and length prefix.
 //!
 //! Pure; runs on the connection's shard. Hot-path responses are hand-written, and the others use
-//! `kafka_protocol`. An [`EncodeError`] is a bug in the handler, such as setting a field that the version
-//! lacks: log it and close the connection.
+//! `kafka_protocol`. An [`EncodeError`] indicates a bug in the handler, such as setting a field that the
+//! version lacks. The caller should log the error and close the connection.
 
 use super::api::ApiKey;
 use super::api_versions::ApiVersionsResponse;
@@ -159,7 +159,7 @@ responses! {
     }
 }
 
-/// Writes the frame of `response` to the request of `header`.
+/// Encodes `response` as the response frame for the request with `header`.
 pub fn encode_response(header: &RequestHeader, response: Response) -> Result<ResponseFrame, EncodeError> {
     if response.api() != header.api {
         return Err(EncodeError::WrongApi { request: header.api.name(), response: response.api().name() });

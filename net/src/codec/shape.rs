@@ -1,10 +1,10 @@
 //! Validates a request before `kafka_protocol` decodes it: walks the request according to its shape (its
-//! field layout) and rejects it unless every length fits.
+//! field layout) and rejects it unless every length fits in the frame.
 //!
-//! `kafka_protocol` allocates memory for as many array elements as a frame declares, so eight bytes could
-//! abort the process. The walk allocates nothing. Each array must fit in the frame at the minimum size of its
-//! elements, and [`Reader`]'s limits on elements and tagged fields bound the memory of the decoded structs.
-//! The shapes are defined in `shapes`.
+//! `kafka_protocol` allocates memory for as many array elements as a frame declares, so an eight-byte request
+//! could abort the process. The walk allocates nothing. It checks that each array would fit in the frame if
+//! all its elements had their minimum size. In addition, [`Reader`] limits the number of elements and tagged
+//! fields, which bounds the memory of the decoded structs. The shapes are defined in `shapes`.
 
 use super::api::ApiKey;
 use super::modern::modern_api;
@@ -43,7 +43,7 @@ pub(super) enum Kind {
 }
 
 impl Field {
-    /// A field of versions `from` to `to` that is never null.
+    /// Creates a non-nullable field that exists in versions `from` to `to`.
     pub(super) const fn new(name: &'static str, from: i16, to: i16, kind: Kind) -> Self {
         Self { name, kind, from, to, nullable_from: 1, nullable_to: 0 }
     }

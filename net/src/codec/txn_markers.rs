@@ -1,8 +1,8 @@
-//! WriteTxnMarkers, versions 1 and 2: writes a transaction's commit or abort marker to the partitions that it
-//! wrote to.
+//! WriteTxnMarkers, versions 1 and 2: writes a commit or abort marker to the partitions of a transaction.
 //!
-//! Admin tools send it to abort a hanging transaction. Hand-written, because `kafka_protocol` lacks version
-//! 2, which adds the transaction version that determines how the producer epoch is validated.
+//! Admin tools send this request to abort a hanging transaction. The codec is hand-written because
+//! `kafka_protocol` lacks version 2. That version adds the transaction version, which determines how the
+//! producer epoch is validated.
 
 use super::wire::{FrameReader, WireError};
 use kafka_protocol::protocol::StrBytes;
@@ -34,7 +34,7 @@ pub struct TxnMarker {
     pub topics: Vec<(StrBytes, Vec<i32>)>,
     /// Epoch of the coordinator that ends the transaction.
     pub coordinator_epoch: i32,
-    /// The transaction's version; 0 below request version 2.
+    /// The transaction version; 0 if the request version is below 2.
     pub transaction_version: i8,
 }
 

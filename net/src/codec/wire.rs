@@ -23,13 +23,13 @@ pub const UNKNOWN_TAGS_MAX: usize = 1024;
 /// Maximum string length in bytes. Kafka uses this limit for both encodings.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
-/// Bytes of the longest unsigned varint that holds 32 bits.
+/// Maximum encoded size of a 32-bit unsigned varint, in bytes.
 const VARINT_BYTES_MAX: usize = 5;
 
-/// Bytes of the longest unsigned varint that holds 64 bits.
+/// Maximum encoded size of a 64-bit unsigned varint, in bytes.
 const VARLONG_BYTES_MAX: usize = 10;
 
-/// Why bytes from the wire could not be read.
+/// An error decoding bytes from the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// A value or a declared length extends beyond the end of the frame.
@@ -66,8 +66,8 @@ pub enum WireError {
     },
 }
 
-/// A checked cursor over bytes from the wire. In a flexible version strings, arrays and structs take their
-/// compact form.
+/// A bounds-checked cursor over bytes from the wire. In a flexible version, it reads strings, arrays and
+/// structs in their compact form.
 #[derive(Debug, Clone)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
@@ -93,8 +93,8 @@ impl<'a> Reader<'a> {
         Self { bytes, flexible, limits: Limits::FULL }
     }
 
-    /// Creates a reader for a record that a node wrote. Unlike a request, a record may have as many elements
-    /// as fit in its bytes.
+    /// Creates a reader for a record that a node wrote. The element limit for requests does not apply: a
+    /// record may have as many elements as fit in its bytes.
     #[must_use]
     pub fn of_record(bytes: &'a [u8]) -> Self {
         Self { bytes, flexible: true, limits: Limits { elements_left: bytes.len(), ..Limits::FULL } }
@@ -242,8 +242,7 @@ impl<'a> Reader<'a> {
         length.map(|bytes| self.fits(bytes, 1)).transpose()
     }
 
-    /// The length of an array that may not be null, whose elements take at least `element_bytes_min` bytes
-    /// each.
+    /// Reads the length of a non-nullable array. Each element must occupy at least `element_bytes_min` bytes.
     #[inline]
     pub fn array_length(&mut self, element_bytes_min: usize) -> Result<usize, WireError> {
         self.nullable_array_length(element_bytes_min)?.ok_or(WireError::UnexpectedNull)
@@ -406,7 +405,7 @@ impl FrameReader {
         Ok(length.map(|bytes| self.frame.split_to(bytes)))
     }
 
-    /// An array that may not be null, whose elements take at least `element_bytes_min` bytes each.
+    /// Reads a non-nullable array. Each element must occupy at least `element_bytes_min` bytes.
     #[inline]
     pub fn array<T>(
         &mut self,
@@ -421,7 +420,7 @@ impl FrameReader {
         Ok(elements)
     }
 
-    /// An array or null, as [`FrameReader::array`].
+    /// Like [`FrameReader::array`], but returns `None` for null.
     pub fn nullable_array<T>(
         &mut self,
         element_bytes_min: usize,

@@ -42,7 +42,7 @@ pub enum EncodeError {
     },
 }
 
-/// One whole frame to send, its 4-byte length included, in slices for a vectored write.
+/// A complete outgoing frame, including its 4-byte length prefix, held as slices for a vectored write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResponseFrame {
     slices: Vec<Bytes>,
@@ -65,7 +65,7 @@ impl ResponseFrame {
         &self.slices
     }
 
-    /// The slices in order, to be owned by a write.
+    /// Consumes the frame and returns its slices in order.
     #[must_use]
     pub fn into_slices(self) -> Vec<Bytes> {
         self.slices
@@ -247,7 +247,7 @@ impl Writer {
         }
     }
 
-    /// A tagged field whose value, written by `value`, is small.
+    /// Writes a tagged field. The closure `value` writes the field's value, which should be small.
     pub fn tagged_field(&mut self, tag: u32, value: impl FnOnce(&mut Writer)) {
         let mut field = Writer {
             own: BytesMut::with_capacity(64),

@@ -1,10 +1,13 @@
 //! The memory budget for the requests of one shard: frames being received and requests in flight.
 //!
 //! Shared by the shard's connections. When the budget is exhausted, a connection stops reading, which applies
-//! backpressure to its client, and resumes when a completed request frees memory. The limit is soft: it can
-//! be exceeded by one growth step of one frame's buffer. Partially received frames alone could exhaust the
-//! budget, so in that case one connection at a time may overdraw it until its frame is complete. The shard
-//! therefore never holds more than the limit plus one frame and one growth step.
+//! backpressure to its client. It resumes when a completed request frees memory.
+//!
+//! The limit is soft: a frame's buffer grows in steps, and one such step may exceed the limit. Also,
+//! partially received frames alone could exhaust the budget, and then no request would complete and free
+//! memory. In that case, one connection at a time may exceed the budget until its frame is complete. This
+//! permission is called the overdraft. The shard therefore never holds more than the limit plus one frame and
+//! one growth step.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -38,8 +41,8 @@ impl Budget {
             return true;
         }
         if self.answering_bytes.get() == 0 && self.overdraft.get().is_none() {
-            // Only a connection that is partway through a frame takes the overdraft. Between frames a client
-            // may stay idle for a long time, and would block the other connections from using it.
+            // Only a connection that is partway through a frame gets the overdraft. Between frames, a client
+            // may stay idle for a long time, and no other connection could use the overdraft in the meantime.
             self.overdraft.set(is_within_frame.then_some(connection));
             return true;
         }

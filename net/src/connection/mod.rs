@@ -1,10 +1,10 @@
 //! Client connections: read frames from a socket, pass them to a [`Service`], and send the responses in
 //! order.
 //!
-//! Each connection lives on one shard at a time, as a single task that both reads and writes. The requests
-//! from one read are dispatched, and the responses that are ready immediately are sent in one vectored write,
-//! without involving a second task. Between two requests, a connection may move to another shard if its
-//! service requests that ([`Slot::move_to`]).
+//! Each connection lives on one shard at a time, as a single task that both reads and writes. That task
+//! dispatches the requests from one read, and then sends all responses that are already complete in one
+//! vectored write. No second task is involved. Between two requests, the service may move a connection to
+//! another shard ([`Slot::move_to`]).
 //!
 //! Measured with `examples/echo.rs` on 2 cores shared with a blocking client:
 //! - A single 128-byte request: 61 µs round trip and 17 µs of shard CPU.
@@ -13,17 +13,19 @@
 //!
 //! Reading order: this file (the interface for services), `pipeline` (ordering), `budget` and `responses`
 //! (memory), `shared` (state and request completion), `rt::socket`, `reader`, `writer`, `set` (all
-//! connections of a shard: adoption, idle clients, shutdown), `moving` (moves between shards).
+//! connections of a shard: new sockets, idle clients, shutdown), `moving` (moves between shards).
 //!
 //! A listener may use TLS. The bytes then pass through the TLS state kept next to the socket ([`Transport`]),
 //! and the service receives the client's certificates before the first frame. Until a client has
 //! authenticated, it has a smaller frame size limit and a short timeout.
 //!
 //! Invariants:
-//! - Requests start in arrival order. A request that is not pipelined runs alone.
+//! - Requests start in arrival order. Pipelined requests ([`Service::pipelines`]) may run concurrently. Any
+//!   other request runs only while no other request of its connection is in flight.
 //! - Responses are sent in request order.
-//! - The number of requests, request bytes and unsent response bytes are bounded per connection, and request
-//!   bytes also per shard. A connection that exceeds a bound is not read from.
+//! - Each connection has limits on the number of requests, on request bytes and on unsent response bytes.
+//!   Request bytes are also limited per shard. The shard stops reading from a connection that exceeds a
+//!   limit.
 
 use std::fmt;
 use std::future::Future;
@@ -73,7 +75,7 @@ pub struct ConnectionInfo {
 pub enum ResponseFrame {
     /// One slice.
     One(Bytes),
-    /// Several, in order.
+    /// Several slices, in order.
     Many(Vec<Bytes>),
 }
 
@@ -140,7 +142,8 @@ pub enum Call {
     /// The request completes with this future. The future runs as its own task and is not cancelled when the
     /// client disconnects.
     Later(Pin<Box<dyn Future<Output = Outcome>>>),
-    /// The request completes when the [`Responder`] taken from the slot is used. No task is spawned.
+    /// The request completes when the service takes a [`Responder`] from the slot and calls it. No task is
+    /// spawned.
     Deferred,
 }
 
@@ -212,14 +215,14 @@ pub trait Service: 'static {
         let _ = connection;
     }
 
-    /// Called when a connection arrives from another shard. [`Service::connected`] was called on its first
-    /// shard.
+    /// Called when a connection arrives from another shard. [`Service::connected`] is not called again,
+    /// because it ran on the connection's first shard.
     fn arrives(&self, connection: &mut Self::Connection) {
         let _ = connection;
     }
 }
 
-/// The reason that a connection was closed.
+/// The reason why a connection was closed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CloseReason {
     /// The client closed it.
@@ -243,11 +246,12 @@ pub enum CloseReason {
     /// The connection was idle for `connections.max.idle.ms`.
     #[error("idle for too long")]
     Idle,
-    /// A stalled, partially received frame held memory that other connections were waiting for.
+    /// The client stalled partway through a frame, and other connections were waiting for the memory that the
+    /// frame held.
     #[error("the client stalled partway through a request, and other connections need its memory")]
     Stalled,
-    /// The client did not read its responses, whose memory other clients need.
-    #[error("the client does not read its responses, and others need their memory")]
+    /// The client did not read its responses, and other clients needed the memory that those responses held.
+    #[error("the client is not reading its responses, and other connections need the memory")]
     NotReading,
     /// The service closed the connection.
     #[error("{0}")]
@@ -287,7 +291,7 @@ impl Default for ConnectionConfig {
             frame_bytes_max: crate::frame_reader::FRAME_BYTES_MAX,
             stranger_frame_bytes_max: 512 << 10,
             stranger_ms: 10_000,
-            // Clients pipeline 5 (Java) to a few hundred (librdkafka) requests.
+            // Clients keep between 5 (Java) and a few hundred (librdkafka) requests in flight.
             requests_max: 1_024,
             request_bytes_max: 32 << 20,
             shard_request_bytes_max: 256 << 20,

@@ -1,5 +1,5 @@
-//! Moves a connection from one shard of the node to another: the state that is transferred, and how the
-//! target shard adopts it.
+//! Moves a connection from one shard of the node to another. Defines the state that is transferred, and how
+//! the target shard takes over the connection.
 //!
 //! ```text
 //! service requests a move ─▶ receiving stops ─▶ all responses are sent ─▶ mailbox ─▶ target shard resumes reading
@@ -9,11 +9,11 @@
 //! the socket, so bytes that the client sends wait in the kernel.
 //!
 //! Invariants:
-//! - A request that has started is never transferred, so none is lost or answered out of order.
-//! - The unprocessed bytes that are transferred are at most one receive (64 KiB), because the service
-//!   requests the move during its call and nothing is received after that.
-//! - The target shard charges their memory to its budget on arrival, even if the budget is exhausted. This is
-//!   at most one growth step of a frame buffer per connection.
+//! - A request that has started is never transferred, so no request is lost or answered out of order.
+//! - The unprocessed bytes that move with the connection come from at most one socket read (64 KiB). This
+//!   holds because the service requests the move while it handles a request, and nothing is read after that.
+//! - On arrival, the target shard charges the memory of those bytes to its budget, even if the budget is
+//!   exhausted. For each connection, the charge is at most one growth step of a frame buffer.
 
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
@@ -29,7 +29,7 @@ use crate::rt::mailbox::{Full, Receiver, Sender};
 use crate::rt::socket::Socket;
 use crate::rt::transport::{TlsParcel, Transport};
 
-/// Received bytes that have not yet started as a request.
+/// Bytes that have been received but not yet dispatched as a request.
 #[derive(Debug)]
 pub(super) struct Unread {
     /// The frame that is being received.

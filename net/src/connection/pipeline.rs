@@ -1,9 +1,9 @@
-//! Tracks the requests of one connection from arrival to response: which may start, and which response is
-//! sent next.
+//! Tracks the requests of one connection from arrival to response. Decides which requests may start, and
+//! which response is sent next.
 //!
 //! Pure; owned by one connection. Each request gets a slot (`Place`) in arrival order. Responses fill the
-//! slots in any order, but are taken only from the front, so they are sent in request order. Invariant: a
-//! request that is not pipelined runs alone from its start to its response.
+//! slots in any order, but are taken only from the front, so they are sent in request order. Invariant: while
+//! a request that is not pipelined is in flight, no other request is.
 
 use std::collections::VecDeque;
 
@@ -62,8 +62,8 @@ impl Pipeline {
         self.request_bytes
     }
 
-    /// Returns the total bytes of queued responses, whether blocked behind a missing response or ready to be
-    /// taken.
+    /// Returns the total bytes of queued responses, including those that wait for an earlier request to
+    /// complete.
     pub(super) fn answer_bytes(&self) -> usize {
         self.answer_bytes
     }

@@ -29,12 +29,14 @@ const READS_PER_TURN: usize = 16;
 /// than a consumer's fetch wait (half a second by default), but short enough that clients do not notice.
 const LEAVE_WAIT: Duration = Duration::from_secs(2);
 
-/// Per-shard memory budget for unauthenticated clients. It is separate so that they cannot block other
-/// clients. Above the limit they are closed. Above half of it, those that hold more than a typical
-/// authentication needs are closed.
+/// Per-shard memory budget for unauthenticated clients. It is separate from the request budget, so that they
+/// cannot block other clients. If the budget is exceeded, an unauthenticated connection that needs more
+/// memory is closed. A connection that holds more than a typical authentication needs (`LOGIN_BYTES_USUAL`)
+/// is already closed when half of the budget is exceeded.
 const STRANGERS_BYTES_MAX: usize = 64 << 20;
 const LOGIN_BYTES_USUAL: usize = 32 << 10;
-/// Minimum charge for an unauthenticated client, which also bounds their number.
+/// Minimum number of bytes charged for an unauthenticated client. This also limits the number of such
+/// clients.
 const STRANGER_BYTES_MIN: usize = 4 << 10;
 
 /// Reads one connection until it closes.
@@ -84,14 +86,15 @@ impl<'a, S: Service> Reader<'a, S> {
         reader
     }
 
-    /// Returns the received bytes that have not started as a request, for a reader on another shard.
+    /// Returns the bytes that have been received but not yet dispatched as a request, for a reader on another
+    /// shard.
     pub(super) fn into_unread(mut self) -> Unread {
         let frame_bytes_max = self.shared.config.frame_bytes_max;
         std::mem::replace(&mut self.unread, Unread::new(frame_bytes_max))
     }
 
-    /// Reads until the connection must close. On return, the close has been requested. During a move, the
-    /// future may be dropped and the method called again.
+    /// Reads until the connection must close. When this method returns, the close has already been requested.
+    /// During a move, the future may be dropped and the method called again.
     pub(super) async fn run(&mut self) {
         if let Err(reason) = self.read_on().await {
             self.shared.end(Ending::Flush, reason);
@@ -210,8 +213,8 @@ impl<'a, S: Service> Reader<'a, S> {
         self.unread.frames.set_limit(frame_bytes_max);
     }
 
-    /// Splits `input` into frames and starts them until one has to wait. Returns the number of bytes
-    /// consumed.
+    /// Splits `input` into frames and starts a request for each, until one request has to wait. Returns the
+    /// number of bytes consumed.
     fn absorb(&mut self, input: &[u8]) -> Result<usize, CloseReason> {
         let mut left = input;
         while self.unread.held.is_none() && !left.is_empty() && self.shared.ending().is_none() {
@@ -223,7 +226,7 @@ impl<'a, S: Service> Reader<'a, S> {
         Ok(input.len() - left.len())
     }
 
-    /// Starts a frame, or holds it until it may start.
+    /// Starts the request in `frame`, or holds the frame until the request may start.
     fn take_frame(&mut self, frame: BytesMut) {
         self.shared.within_frame.set(false);
         let pipelined = self.service.pipelines(self.connection, &frame);

@@ -1,20 +1,22 @@
 //! The memory budget for the unsent responses of one shard. Shared by the shard's connections and its
 //! service.
 //!
-//! A response counts from its completion until it has been written to the socket. The service queries how
-//! large a response may be. When the budget runs low, connections whose clients do not read are closed.
+//! A response counts against the budget from its completion until it has been written to the socket. Before
+//! it builds a response, the service asks the budget how large the response may be. When the budget runs low,
+//! connections whose clients do not read are closed.
 //!
-//! Invariant: if the service stays within [`ResponseBudget::allowance`], apart from one record batch per
-//! response, the total stays below one and a half times the limit plus one response.
+//! Invariant: the total stays below one and a half times the limit plus one response, provided that no
+//! response exceeds [`ResponseBudget::allowance`] by more than one record batch.
 
 use std::cell::Cell;
 use std::os::fd::{AsFd, AsRawFd};
 
-/// The allowance while the limit is reached, so that clients which read still make progress.
+/// Minimum allowance per response. It also applies once the limit is reached, so that clients that do read
+/// their responses still make progress.
 const ALLOWANCE_MIN: usize = 64 << 10;
 
-/// Time that a client may leave a response unread, when usage is at three quarters of the limit and at the
-/// limit.
+/// Time for which a client may leave a response unread. The first value applies once three quarters of the
+/// budget are used, and the second once the whole budget is used.
 const UNREAD_MS: (u64, u64) = (30_000, 5_000);
 
 /// With a budget of at least this size, the kernel's send queue for a socket is not capped.
@@ -34,7 +36,8 @@ impl ResponseBudget {
         Self { limit_bytes, used_bytes: Cell::new(0) }
     }
 
-    /// Returns how many bytes of records the next response may carry. With 0 it must carry none.
+    /// Returns how many bytes of records the next response may contain. If the result is 0, the response must
+    /// contain no records.
     #[must_use]
     pub fn allowance(&self) -> usize {
         match self.used_bytes.get() {
@@ -49,9 +52,9 @@ impl ResponseBudget {
         self.used_bytes.get()
     }
 
-    /// If the budget is small, limits the unsent bytes that the kernel queues for a socket. Otherwise the
-    /// kernel queues megabytes for each client that does not read, which count against the cgroup's memory
-    /// limit.
+    /// If the budget is small, limits the unsent bytes that the kernel queues for a socket. Without this
+    /// limit, the kernel queues megabytes for each client that does not read, and that memory counts against
+    /// the cgroup's memory limit.
     pub(super) fn cap_socket(&self, socket: &impl AsFd) {
         if self.limit_bytes >= UNCAPPED_FROM_BYTES {
             return;

@@ -31,8 +31,8 @@ const STILL_MS: u64 = 100;
 const RESTLESS: Duration = Duration::from_millis(500);
 /// Interval between checks for idle connections at shutdown.
 const LOOK: Duration = Duration::from_millis(10);
-/// Time after which a connection that has stalled partway through a frame is closed, if other connections are
-/// waiting for memory.
+/// If other connections are waiting for memory, a connection that stalls partway through a frame is closed
+/// after this time.
 const STALL_MS: u64 = 30_000;
 
 /// Counters of a shard's connections.
@@ -85,7 +85,8 @@ impl Counters {
 enum Stage {
     /// Shutdown has not begun.
     Serving,
-    /// Each connection is closed once it is idle. New connections are served until they are idle too.
+    /// Each connection is closed once it is idle. New connections are still served, and are also closed once
+    /// they are idle.
     Closing,
     /// All connections are closed, and new ones are closed immediately.
     Closed,
@@ -217,8 +218,8 @@ impl<S: Service> Connections<S> {
         self.stage.get() == Stage::Closed
     }
 
-    /// Closes each connection once it has been idle briefly. Requests that have arrived by then get a
-    /// response. Connections still open after `grace` are aborted. Returns true if none had to be aborted.
+    /// Closes each connection once it has been idle for a short time. Requests that have arrived by then get
+    /// a response. Connections still open after `grace` are aborted. Returns true if none had to be aborted.
     pub async fn drain(&self, grace: Duration) -> bool {
         self.stage.set(Stage::Closing);
         let begun_ms = clock::monotonic_ms();
@@ -279,8 +280,8 @@ impl<S: Service> Connections<S> {
         }
     }
 
-    /// While the response budget is low, closes connections that leave responses unread, starting with the
-    /// one that holds the most.
+    /// While the response budget is nearly exhausted, closes connections that leave responses unread,
+    /// starting with the connection that has the most unsent bytes.
     fn close_not_reading(&self, now_ms: u64) {
         let mut used_bytes = self.responses.used_bytes();
         if self.responses.patience_ms(used_bytes).is_none() {

@@ -29,7 +29,7 @@ pub(super) struct Shared {
     pub(super) config: ConnectionConfig,
     pub(super) budget: Rc<Budget>,
     responses: Rc<ResponseBudget>,
-    /// Bytes of this connection that `responses` counts.
+    /// Number of bytes that this connection has charged to `responses`.
     unsent_bytes: Cell<usize>,
     pub(super) pipeline: RefCell<Pipeline>,
     pub(super) out: RefCell<OutQueue>,
@@ -37,8 +37,8 @@ pub(super) struct Shared {
     pub(super) progress: Rc<Event>,
     /// Wakes the write side when a response may be ready to send.
     pub(super) answered: Event,
-    /// Signal that a close was requested. They wake the read side from a receive, and the write side from
-    /// waiting on a full socket.
+    /// Two events that signal a requested close. The first wakes the read side while it waits for data. The
+    /// second wakes the write side while it waits on a full socket.
     pub(super) ending_asked: Event,
     pub(super) ending_asked_of_writer: Event,
     ending: Cell<Option<Ending>>,
@@ -240,10 +240,12 @@ impl Slot {
         &self.shared.info
     }
 
-    /// Requests that the connection move to another shard of the node. It moves once the responses to this
-    /// request and all earlier ones have been sent. The move is cancelled if that takes too long or the
-    /// target shard cannot accept the connection. Call this only within [`super::Service::call`], where the
-    /// move cannot lose a request that is waiting to start.
+    /// Requests that the connection move to another shard of the node. The connection moves once the
+    /// responses to this request and all earlier ones have been sent. The move is cancelled if that takes too
+    /// long or the target shard cannot accept the connection.
+    ///
+    /// Call this only within [`super::Service::call`]. At any other time, the move could lose a request that
+    /// is waiting to start.
     pub fn move_to(&self, shard: usize) {
         self.shared.leave(shard);
     }
@@ -284,7 +286,8 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        // Completing twice has no effect, so this concerns only a responder that was never used.
+        // A second completion has no effect, so this closes the connection only if the responder was never
+        // used.
         self.shared.complete(self.number, Outcome::Close(CloseReason::Abandoned));
     }
 }

@@ -16,12 +16,13 @@ use super::shared::{Ending, Shared};
 use crate::rt::executor::{sleep, yield_now};
 use crate::rt::transport::{Sent, Transport};
 
-/// Time to keep waiting for responses after the client has closed its side, because it may have shut down
-/// only its sending half.
+/// Time for which in-flight requests may still complete after the client has closed its side. The client may
+/// have shut down only its sending half, and may still read the responses.
 const CLIENT_GONE_GRACE: Duration = Duration::from_millis(500);
 
-/// After a client has read nothing for this long, its unsent responses are copied out of larger buffers, in steps
-/// of `DETACH_STEP_BYTES`. The response budget then counts all the memory that they hold.
+/// Unsent responses may be slices that keep larger buffers alive. If a client has read nothing for this long,
+/// its responses are copied out of those buffers, in steps of `DETACH_STEP_BYTES`. After that, the response
+/// budget accounts for all the memory that the responses hold.
 const DETACH_AFTER: Duration = Duration::from_millis(20);
 const DETACH_STEP_BYTES: usize = 1 << 20;
 
@@ -103,7 +104,8 @@ async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::
         std::future::pending().await
     };
     let sending = poll_fn(|context| {
-        // Poll until pending, to register the waker. The requested close itself is read from `ending`.
+        // Poll the event until it is pending, only to register the waker. Whether a close was requested is
+        // read from `ending`.
         while pin!(shared.ending_asked_of_writer.wait()).poll(context).is_ready() {}
         if shared.ending() == Some(Ending::Now) {
             return Poll::Ready(Ok(0));

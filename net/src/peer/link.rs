@@ -38,7 +38,7 @@ use crate::rt::executor::{sleep, spawn, yield_now};
 use crate::rt::scratch::Scratch;
 use crate::rt::socket::Socket;
 
-/// Frames are encoded and checksummed in portions of this size, so that a long queue does not hold up the
+/// Frames are encoded and checksummed in batches of this many bytes, so that a long queue does not block the
 /// shard.
 const GATHER_BYTES: usize = 1 << 20;
 /// Interval between checks of whether the previous connection has closed.
@@ -83,7 +83,7 @@ struct Core {
     registry: Arc<Registry>,
     config: PeerConfig,
     queue: RefCell<SendQueue>,
-    /// The session that is up; its sender is woken by [`Link::try_send`].
+    /// The current session, while the connection is up. [`Link::try_send`] wakes its sending task.
     up: RefCell<Option<(PeerInfo, Rc<Session>)>>,
     stats: Cell<LinkStats>,
     hurry: Event,
@@ -143,7 +143,7 @@ impl Link {
     /// shard step. Never blocks.
     ///
     /// # Errors
-    /// Returns the frame and the reason that it was not queued.
+    /// Returns the frame and the reason why it was not queued.
     pub fn try_send(&self, mut frame: Frame) -> Result<(), NotSent> {
         frame.source_shard = self.core.source_shard;
         let up = self.core.up.borrow();
@@ -205,7 +205,8 @@ impl Link {
         self.core.targets.borrow_mut().alternative = Some(address.to_owned());
     }
 
-    /// Cuts the current backoff short. Call this when there is another sign that the node is up.
+    /// Ends the current backoff delay, so that the next connection attempt starts immediately. Call this when
+    /// something else indicates that the node is up.
     pub fn hurry(&self) {
         self.core.hurry.notify();
     }
@@ -217,10 +218,10 @@ impl Link {
     }
 }
 
-/// Time for which a node must keep aborting TLS handshakes before that is logged. A node that is shutting
-/// down aborts them too, so only persistent aborts indicate that it uses plaintext.
+/// Aborted TLS handshakes are logged only if the other node keeps aborting them for this long. A node that is
+/// shutting down also aborts handshakes, so only persistent aborts indicate that the node uses plaintext.
 const BROKEN_OFF_AFTER_MS: u64 = 10_000;
-/// Refers to the remote node in a log message about a refused connection.
+/// The name used for the remote node in log messages about refused connections.
 const THE_OTHER: &str = "the other node";
 
 impl Core {
@@ -237,7 +238,7 @@ impl Core {
 
     fn log_refusal(&self, address: &str, refusal: &Refusal, by: &'static str) {
         if by == THE_OTHER && refusal.code == RefusalCode::Removed {
-            // Logged once, by the receiver of the event, not once for each node.
+            // The receiver of the `Down` event logs this refusal once, rather than once for each node.
             return;
         }
         if self.registry.is_news(self.node, Direction::Out, refusal.code, clock::monotonic_ms()) {
@@ -265,11 +266,12 @@ impl Core {
         }
     }
 
-    /// Periodically warns that no address works. Every shard has a connection to the node, but only one of
-    /// them logs.
+    /// Periodically warns that the node cannot be reached at any address. Every shard has a connection to the
+    /// node, but only one shard logs the warning.
     fn log_unreachable(&self, failures: &[Failure]) {
         use DownReason::{RefusedByPeer, RefusedByUs, Security};
-        // A node that responds and is rejected has its own log line.
+        // A refused handshake or a TLS failure means that the node did respond. Those cases have their own
+        // log lines.
         if failures
             .iter()
             .all(|failure| matches!(failure.reason, RefusedByPeer(_) | RefusedByUs(_) | Security(_)))
@@ -307,8 +309,8 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
             DownReason::Stopped
         };
         let reason = or(connect_and_serve(&core, &scratch), stopping).await;
-        // Only a connection that stayed up for a while resets the backoff. Otherwise one that breaks
-        // immediately would be retried in a tight loop.
+        // Only a connection that stayed up for a while resets the backoff. Otherwise, a connection that
+        // always breaks immediately would be retried in a tight loop.
         let up_ms = clock::monotonic_ms().saturating_sub(began_ms);
         let ended = core.up.borrow_mut().take();
         let was_up = ended.is_some();
@@ -328,13 +330,14 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
             }
             return;
         }
-        // Redial immediately: the port of a killed process refuses the connection, so its death is detected
-        // without waiting for the backoff.
+        // Reconnect immediately. If the other process was killed, its port refuses the connection, so the
+        // failure is detected without waiting for the backoff.
         let redial = was_up && reason == DownReason::Closed && up_ms >= core.config.liveness.timeout_ms;
         core.ended(was_up, reason);
         let pause_ms = backoff.fail(random());
         if was_up {
-            // Discard `hurry` calls made while connecting, since that connection already satisfied them.
+            // Discard `hurry` calls that were made before this connection closed, because the connection
+            // already satisfied them.
             core.hurry.take();
         }
         if !redial {
@@ -357,7 +360,7 @@ async fn connect_and_serve(core: &Rc<Core>, scratch: &Scratch) -> DownReason {
     }
 }
 
-/// Releases a claim when the connection ends, for any reason.
+/// Guard that releases the connection's claim in the registry when the connection closes for any reason.
 pub(super) struct Held {
     pub(super) registry: Arc<Registry>,
     pub(super) claim: Claim,
@@ -372,8 +375,9 @@ impl Drop for Held {
 /// A connection that is up: its session, claim, receiver and protocol version.
 type Connected = (Rc<Session>, Claim, FrameReceiver, u16);
 
-/// Tries every address of every name of the node. On failure, returns the reason for the first address, where
-/// the node was last reached. A refused connection at another address does not prove that the node is down.
+/// Tries every address of every host name of the node. If all fail, returns the error for the first address,
+/// which is the one where the node was last reached. A refused connection at another address does not prove
+/// that the node is down.
 async fn connect_anywhere(core: &Rc<Core>, scratch: &Scratch) -> Result<Connected, DownReason> {
     let mut failures: Vec<Failure> = Vec::new();
     let mut failed = |name: &str, address, reason: DownReason| {
@@ -470,7 +474,8 @@ async fn greet(
     scratch: &Scratch,
 ) -> Result<Greeting, DownReason> {
     session.enqueue_control(core.greeting().to_frame(KIND_HELLO));
-    // Ignore a send error: whatever the peer sent before it closed is more informative.
+    // Ignore a send error. If the peer closed the connection, the data that it sent first explains the
+    // failure better.
     let _ = session.flush().await;
     let frame = receiver.next(session, scratch).await?;
     match frame.kind {
@@ -501,8 +506,8 @@ async fn send_frames(core: &Core, session: &Session, version: u16) -> DownReason
     }
 }
 
-/// Moves up to one portion of frames from the queue to the send buffer. For a large frame, moves one piece,
-/// along with frames of other groups.
+/// Moves up to one batch of frames from the queue to the send buffer. While a large frame is being sent,
+/// moves one of its pieces, along with frames of other Raft groups.
 fn gather(core: &Core, session: &Session, version: u16, long: &mut Option<Pieces>) {
     let mut queue = core.queue.borrow_mut();
     let mut count = 0;

@@ -2,9 +2,10 @@
 //! their frames to the shard.
 //!
 //! An [`Acceptor`] distributes sockets to the shards round-robin. After its first frame, a connection moves
-//! to the shard with the same number as the sending shard, which owns the same Raft groups if both nodes have
-//! the same number of shards. A frame may still target any shard of the node, and the [`FrameSink`] forwards
-//! it. While the sink is full, the connection is not read from, so the sending node's queue fills.
+//! to the shard that has the same number as the sending shard. If both nodes have the same number of shards,
+//! these two shards own the same Raft groups. A frame may still target any shard of the node, and the
+//! [`FrameSink`] forwards it. While the sink is full, the shard stops reading from the connection, so the
+//! sending node's queue fills.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -34,8 +35,8 @@ use crate::rt::scratch::Scratch;
 use crate::rt::socket::Socket;
 use crate::rt::transport::{BYTES_PER_TURN, TlsParcel, Transport};
 
-/// Maximum number of connections on the raft port: sixteen nodes of 256 shards. A connection that does not
-/// complete the handshake in time loses its slot.
+/// Maximum number of connections on the raft port, enough for sixteen nodes with 256 shards each. A
+/// connection that does not complete the handshake in time is closed and frees its slot.
 const CONNECTIONS_MAX: usize = 4_096;
 /// Interval after which a full sink is retried, even without a call to [`IncomingLinks::resume`].
 const SINK_RETRY: Duration = Duration::from_millis(10);
@@ -44,14 +45,16 @@ const FRAMES_PER_TURN: usize = 256;
 
 /// Receives the frames that arrive on a shard.
 pub trait FrameSink: 'static {
-    /// Accepts a frame from `from` for shard `frame.target_shard` of this node. Not async, so that order is
-    /// preserved.
+    /// Accepts a frame from `from` for shard `frame.target_shard` of this node. This method is not async, so
+    /// that frames stay in order.
     ///
     /// # Errors
-    /// Returns the frame if the sink is full. It is offered again before any other frame of its connection.
+    /// Returns the frame if the sink is full. That frame is offered again before any other frame of its
+    /// connection.
     fn deliver(&self, from: &PeerInfo, frame: Frame) -> Result<(), Frame>;
 
-    /// Sends a connection to the shard that will serve it, which passes it to [`IncomingLinks::take_in`].
+    /// Sends a connection to the shard that will serve it. That shard passes the connection to
+    /// [`IncomingLinks::take_in`].
     ///
     /// # Errors
     /// Returns the connection if it must stay on this shard.
@@ -350,8 +353,8 @@ async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, sto
     drop(permit);
 }
 
-/// Closes a connection whose handshake failed. Sends the reason to the peer if the peer can understand it,
-/// and otherwise logs it.
+/// Closes a connection whose handshake failed. If the peer speaks this protocol, sends it the reason.
+/// Otherwise logs the reason.
 fn turn_away<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: SocketAddr, reason: DownReason) {
     match reason {
         DownReason::RefusedByUs(refusal) => session.refuse(&refusal),
@@ -455,7 +458,7 @@ async fn receive<S: FrameSink>(
         }
         if frame.source_shard != from.source_shard {
             return DownReason::Protocol(
-                "a frame from a different source shard than the handshake specified",
+                "a frame's source shard differs from the shard named in the handshake",
             );
         }
         if frame.kind == KIND_PIECE {
@@ -485,8 +488,8 @@ async fn deliver<S: FrameSink>(
     room: &Event,
 ) -> Result<(), DownReason> {
     loop {
-        // ORDER: a superseded connection delivers nothing more, and its successor starts only after it has
-        // closed.
+        // ORDER: a superseded connection must deliver no more frames. The connection that replaces it starts
+        // only after this one has closed.
         if held.claim.is_superseded() {
             return Err(DownReason::Superseded);
         }

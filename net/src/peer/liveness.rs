@@ -1,11 +1,11 @@
 //! Decides when to send a keepalive, and when to consider the peer dead. Pure.
 //!
-//! Both sides of a connection send something at least every two keepalive intervals, regardless of what the
-//! other does. Both close the connection if nothing arrives within the timeout. A side that stops reading
-//! because its shard is busy still sends, so backpressure is never mistaken for a failure.
+//! Each side of a connection sends something at least every two keepalive intervals, regardless of what the
+//! other side does. Each side closes the connection if nothing arrives within the timeout. A side that stops
+//! reading because its shard is busy still sends keepalives, so backpressure is never mistaken for a failure.
 //!
-//! The connections of a shard tick together, at multiples of the interval, so all idle connections cause only
-//! one wake-up.
+//! All connections of a shard tick at the same times, at multiples of the interval, so together the idle
+//! connections cause only one wake-up per interval.
 
 /// Keepalive interval and timeout of a peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,9 +18,9 @@ pub struct LivenessConfig {
 
 impl Default for LivenessConfig {
     fn default() -> Self {
-        // Twice the election timeout of 300 ms. A killed process is detected immediately, because its sockets
-        // close. This timeout is for a frozen process or a network partition, and must not fire just because
-        // a busy machine stalls a shard.
+        // The timeout is twice the election timeout of 300 ms. A killed process is detected immediately,
+        // because its sockets close. The timeout therefore only has to detect a frozen process or a network
+        // partition. It must not expire just because a busy machine stalls a shard.
         Self { keepalive_ms: 100, timeout_ms: 600 }
     }
 }

@@ -1,10 +1,10 @@
-//! Peer connections (called links in the code). Each shard has one to every other node. A peer connection
-//! carries frames in one direction, and reconnects when its TCP connection breaks.
+//! Peer connections (called links in the code). Each shard has one peer connection to every other node. A
+//! peer connection carries frames in one direction, and reconnects when its TCP connection breaks.
 //!
-//! This module does not depend on Raft. A frame has a kind, a target shard, a group, a small fixed-size area
-//! and payload slices, none of which are interpreted here. Replies use the other node's own peer connections.
-//! When a peer connection breaks, the frames in flight are lost and the loss is reported. Frames are never
-//! duplicated or corrupted.
+//! This module does not depend on Raft. A frame has a kind, a target shard, a Raft group id, a small
+//! fixed-size area and payload slices, none of which are interpreted here. The other node sends its replies
+//! over its own peer connections. When a peer connection breaks, the frames in flight are lost and the loss
+//! is reported. Frames are never duplicated or corrupted.
 //!
 //! # Files, in reading order
 //! - Pure, and also used by the simulator: [`frame`] (wire format), [`handshake`] (which nodes may connect),
@@ -18,21 +18,24 @@
 //! Each node has one [`Registry`]. Each shard has one [`link::Link`] per other node, and one
 //! [`listener::IncomingLinks`], fed by [`listener::listen`]. The shard's pump calls [`link::Link::try_send`]
 //! for each message of a shard step, and the messages are sent in one vectored write when the pump yields.
-//! [`link::LinkEvent`] reports the state changes that Raft and quiescence depend on.
+//! [`link::LinkEvent`] reports when a connection goes up or down. The Raft groups, including the quiescent
+//! ones, rely on these events.
 //!
 //! # Measurements
-//! From `tests::throughput` (release build, both shards on one core of a machine with a load of 6):
+//! Cost per frame, from `tests::throughput` (release build, both shards on one core of a machine with a load
+//! average of 6):
 //! - A frame without payload: 0.65 µs.
 //! - 256 bytes: 1.0 µs (CPU time: 0.47 µs on the sending shard and 0.49 µs on the receiving shard).
 //! - 64 KiB: 45 µs, which is 1.45 GB/s.
 //!
 //! # Invariants
 //! - A peer connection delivers frames in the order they were sent, also across reconnects. The only
-//!   exception is that, while a large frame is sent in pieces, small frames of other groups are sent ahead
-//!   (`pieces.rs`). If a frame is lost, so are all frames in flight at that moment, and
-//!   [`link::LinkEvent::Down`] reports it.
-//! - No data from the network is trusted before its checksum is verified, and no length before its bound is
-//!   checked. Memory is bounded by the limits on queue size, frame size and number of connections.
+//!   exception is a large frame that is sent in pieces: small frames of other Raft groups may overtake it
+//!   (`pieces.rs`). If a frame is lost, all frames in flight at that moment are lost too, and
+//!   [`link::LinkEvent::Down`] reports the loss.
+//! - Data from the network is trusted only after its checksum is verified, and a length only after it is
+//!   checked against its limit. Memory is bounded by the limits on queue size, frame size and number of
+//!   connections.
 //! - No borrow is held across an await, and sending never blocks the pump.
 
 pub mod backoff;
@@ -86,7 +89,8 @@ pub struct PeerInfo {
 }
 
 impl PeerInfo {
-    /// Whether the peer runs an older chronik, which does not understand everything that this node may send.
+    /// Whether the peer runs an older version of chronik, and therefore does not understand everything that
+    /// this node may send.
     #[must_use]
     pub fn is_older(&self) -> bool {
         self.version < handshake::VERSION_MAX
@@ -110,8 +114,8 @@ pub struct PeerConfig {
     pub connect_ms: u64,
     /// Timeout for the handshake after connecting, including the TLS handshake.
     pub handshake_ms: u64,
-    /// Timeout for receiving the rest of a frame once it has begun, excluding time in which this node does
-    /// not read. Allows for 34 MiB at 1 MiB/s.
+    /// Timeout for receiving the rest of a frame after its first bytes have arrived. Time during which this
+    /// node does not read is excluded. The default is long enough to receive 34 MiB at 1 MiB/s.
     pub frame_ms: u64,
 }
 
@@ -129,7 +133,7 @@ impl Default for PeerConfig {
     }
 }
 
-/// The reason that a peer connection is down.
+/// The reason why a peer connection is down.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DownReason {
     /// No process listens at the address, so the node is down.
@@ -169,7 +173,7 @@ pub enum DownReason {
     #[error("refused: {0}")]
     RefusedByUs(Refusal),
     /// The node has a newer connection, or is no longer a cluster member.
-    #[error("superseded by a newer connection, or no longer a member")]
+    #[error("replaced by a newer connection, or the node is no longer a cluster member")]
     Superseded,
     /// This side was stopped.
     #[error("stopped")]

@@ -2,11 +2,11 @@
 //! it. Pure.
 //!
 //! ```text
-//! first piece   fields and group of the frame; one part: kind u8, zero u8, part count u16, body bytes u32 (little-endian)
-//! the others    the frame's body (see `frame.rs`), split at arbitrary positions
+//! first piece   the frame's fields and group; one part: kind u8, zero u8, part count u16, body bytes u32 (little-endian)
+//! later pieces  the frame's body (see `frame.rs`), split at arbitrary positions
 //! ```
-//! A peer connection sends one split frame at a time. Later frames of the same group wait, because an append
-//! that overtakes another would cause all of them to be sent again.
+//! A peer connection sends one split frame at a time. Later frames of the same Raft group wait for it,
+//! because if one append overtook another, the leader would have to send all of the appends again.
 
 use std::collections::VecDeque;
 
@@ -137,7 +137,7 @@ impl Partial {
             return Err(FrameError::Parts);
         }
         if filled > self.body.capacity() {
-            // Doubles only as bytes arrive.
+            // The buffer doubles only as bytes arrive.
             let wanted = (self.body.capacity() * 2).max(filled).min(self.body_bytes);
             self.body.reserve_exact(wanted - self.body.len());
         }
@@ -193,7 +193,7 @@ mod tests {
         for (kind, count, bytes) in
             [(0, 1, 8), (KIND_PIECE, 1, 8), (1, 1, 0), (1, 3, 8), (1, 1, BODY_BYTES_MAX as u32 + 1)]
         {
-            assert!(Joiner::default().take(head(kind, count, bytes)).is_err(), "{kind} {count} {bytes}");
+            assert!(Joiner::default().take(head(kind, count, bytes)).is_err(), "accepted a first piece with kind {kind}, {count} parts and a body of {bytes} bytes");
         }
         let mut joiner = Joiner::default();
         joiner.take(head(1, 1, 8)).unwrap();

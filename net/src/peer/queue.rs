@@ -15,7 +15,7 @@ pub struct NotSent {
     pub reason: NotSentReason,
 }
 
-/// The reason that a frame was not queued.
+/// The reason why a frame was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotSentReason {
     /// The send queue is full.
@@ -72,8 +72,8 @@ impl SendQueue {
         Some(frame)
     }
 
-    /// Takes the oldest frame that may be interleaved with a large frame of `group`: one that is not large
-    /// itself and belongs to another group.
+    /// Takes the oldest frame that may be interleaved with a large frame of `group`. Such a frame belongs to
+    /// another Raft group and is not large itself.
     pub fn pop_beside(&mut self, group: u64) -> Option<Frame> {
         let place = self.frames.iter().position(|frame| frame.group != group && !is_long(frame))?;
         let frame = self.frames.remove(place)?;

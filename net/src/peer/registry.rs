@@ -1,12 +1,12 @@
 //! The state that all peer connections of a node share: the node's identity, the cluster members, the open
 //! connections, and the refusals that have been logged.
 //!
-//! One per node, behind a mutex that is taken during handshakes (a few times per second at most), never per
-//! frame. [`Claims`] is pure, and [`Registry`] wraps it in the lock.
+//! There is one registry per node. Its mutex is taken during handshakes (a few times per second at most),
+//! never per frame. [`Claims`] is pure, and [`Registry`] wraps it in the mutex.
 //!
 //! Invariant: for each peer connection (node, source shard, direction), at most one TCP connection delivers
-//! frames. A newer one is admitted only after the previous one has closed, so that frames stay in order
-//! across a reconnect.
+//! frames. A newer TCP connection is admitted only after the previous one has closed, so that frames stay in
+//! order across a reconnect.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,16 +18,16 @@ use super::handshake::{ClusterId, Greeting, Members, Refusal, RefusalCode, VERSI
 use super::security::LinkSecurity;
 use crate::rt::transport::Transport;
 
-/// Maximum number of logged refusals to remember. Beyond this they are forgotten and may be logged again.
-/// Bounds the memory that unknown nodes can consume.
+/// Maximum number of logged refusals to remember, which limits the memory that unknown nodes can consume.
+/// When the limit is reached, all of them are forgotten and may be logged again.
 const SAID_MAX: usize = 256;
 
-/// Time for which a duplicate node id must persist before it is logged. Right after a restart, the apparent
-/// duplicate is the previous process, whose connections have not closed yet.
+/// A duplicate node id is logged only if it persists for this long. Right after a restart, the apparent
+/// duplicate is the node's previous process, whose connections have not closed yet.
 const DUPLICATE_AFTER_MS: u64 = 5_000;
 
-/// Time for which a connection must receive data to count as established. After that, earlier refusals for
-/// the node may be logged again.
+/// A connection counts as established once it has received data for this long. After such a connection,
+/// earlier refusals for the node may be logged again.
 const HELD_MS: u64 = 1_000;
 
 /// Which side dialled.
@@ -47,7 +47,8 @@ pub struct Claim {
     id: u64,
     directory: Uuid,
     incarnation: u64,
-    /// Whether the peer's handshake had no cluster id, in which case it may not have registered yet.
+    /// Whether the peer's handshake had no cluster id. Such a node may not have registered with the cluster
+    /// yet.
     was_fresh: bool,
     admitted_ms: u64,
     heard_ms: Arc<AtomicU64>,
@@ -60,14 +61,15 @@ impl Claim {
         self.heard_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Whether the connection must close, because the node has a newer one or is no longer a member.
+    /// Whether the connection must close, because the remote node has a newer connection or is no longer a
+    /// member.
     #[must_use]
     pub fn is_superseded(&self) -> bool {
         self.superseded.load(Ordering::Relaxed)
     }
 }
 
-/// The open connections of a node. Pure, except for the flags that it shares with them.
+/// The open connections of a node. Pure, except for the atomic values that it shares with those connections.
 #[derive(Debug, Default)]
 pub struct Claims {
     live: BTreeMap<(i32, Direction, u16), Claim>,
@@ -79,7 +81,7 @@ pub struct Claims {
 pub enum Admission {
     /// The connection is the active one for its node, direction and source shard.
     Admitted(Claim),
-    /// The previous connection has been signalled to close. Try again.
+    /// The previous connection has been signalled to close but is still open. The caller should try again.
     Wait,
     /// Another node claims the same id.
     Refused(Refusal),
@@ -103,8 +105,9 @@ impl Claims {
         });
         if let Some(rival) = rival {
             let text = format!(
-                "node {} with data directory {} is already connected as node {} with directory {}: give \
-                 each node its own id and directory (right after a restart, this resolves itself)",
+                "node {} with data directory {} conflicts with an open connection from node {} with \
+                 directory {}: give each node its own id and directory (right after a restart, this \
+                 resolves itself)",
                 theirs.node, theirs.directory, rival.key.0, rival.directory
             );
             return Admission::Refused(Refusal::new(RefusalCode::DuplicateNode, text));
@@ -136,7 +139,7 @@ impl Claims {
         }
     }
 
-    /// Signals the connections of nodes that are no longer allowed to close.
+    /// Signals a connection to close if the new member list does not allow its node.
     fn enforce(&self, before: &Members, members: &Members) {
         for claim in self.live.values() {
             let node = claim.key.0;
@@ -228,14 +231,14 @@ impl Registry {
         self.lock().ours.cluster = Some(cluster);
     }
 
-    /// Refuses, from now on, nodes that do not support this protocol version, because they could not read the
-    /// cluster's data.
+    /// Raises the minimum protocol version to `version`. Older nodes are then refused, because they could not
+    /// read the cluster's data.
     pub fn refuse_below(&self, version: u16) {
         self.lock().ours.versions.0 = version;
     }
 
-    /// Updates the cluster members. Connections close if their node is no longer a member or has a different
-    /// data directory.
+    /// Updates the cluster members. A connection is closed if its node is no longer a member, or is
+    /// registered with a different data directory.
     pub fn set_members(&self, members: Members) {
         let mut state = self.lock();
         state.claims.enforce(&state.members, &members);
@@ -296,8 +299,9 @@ impl Registry {
         }
     }
 
-    /// Whether to log this refusal, which is the case if it has not been logged since the last established
-    /// connection with the node. Each refusal is logged once, not once per attempt and shard.
+    /// Whether to log this refusal. Returns true if it has not been logged since the last established
+    /// connection with the node. Each refusal is therefore logged once, rather than by every shard at every
+    /// attempt.
     pub(super) fn is_news(&self, node: i32, direction: Direction, code: RefusalCode, now_ms: u64) -> bool {
         let wait_ms = if code == RefusalCode::DuplicateNode { DUPLICATE_AFTER_MS } else { 0 };
         self.is_news_after(wait_ms, node, direction, code, now_ms)
@@ -382,7 +386,7 @@ mod tests {
         let Admission::Admitted(first) = admit(&mut claims, 0, &node, 0) else { panic!() };
         assert!(
             matches!(admit(&mut claims, 1, &node, 0), Admission::Admitted(_)),
-            "a connection from another shard"
+            "a connection from another shard must be admitted too"
         );
         assert!(!first.is_superseded());
         assert!(matches!(admit(&mut claims, 0, &node, 10), Admission::Wait));

@@ -1,14 +1,16 @@
 //! Security of a node's peer connections: plaintext or TLS, and which certificate authenticates which node.
 //!
 //! Each node has one [`LinkSecurity`] in its [`super::Registry`], shared by all shards. Its lock is taken
-//! once per connection. A cluster migrates from plaintext to TLS node by node, through all [`LinkMode`]s in
-//! order. Adjacent modes are compatible.
+//! once per connection. A cluster migrates from plaintext to TLS one node at a time, through all
+//! [`LinkMode`]s in order. Nodes in adjacent modes can connect to each other.
 //!
 //! Invariants:
 //! - The dialling side never falls back to plaintext.
-//! - A certificate from the trusted CA is not enough, because clients and other nodes have one too. It must
-//!   be valid for the host of the node that the peer claims to be ([`LinkSecurity::judge`]).
-//! - A new node must be on a host where nodes are expected ([`LinkSecurity::judge_newcomer`]).
+//! - A certificate from the trusted CA is not enough, because clients and other nodes also have such
+//!   certificates. The certificate must also be valid for the host of the node that the peer claims to be
+//!   ([`LinkSecurity::judge`]).
+//! - A new node must be on the host of a known node, or on a host that is allowed to join
+//!   ([`LinkSecurity::judge_newcomer`]).
 
 use std::fmt;
 use std::io;
@@ -129,9 +131,9 @@ impl LinkSecurity {
         Ok(None)
     }
 
-    /// Verifies that the peer's certificate belongs to the node that its handshake claims. The certificate is
-    /// checked against `known`, the host that the cluster has for the node. Without that, the host in the
-    /// handshake is used, and otherwise the dialled host.
+    /// Verifies that the peer's certificate belongs to the node named in its handshake. The certificate is
+    /// checked against the first of these hosts that is available: `known` (the host that the cluster has
+    /// recorded for the node), the host in the handshake, and the dialled host.
     pub(super) fn judge(
         &self,
         shown: Option<&CertificateDer<'_>>,
@@ -155,12 +157,12 @@ impl LinkSecurity {
         }
         refuse(format!(
             "a peer claiming to be node {node} presented a certificate that is not for {host}, the host of \
-             that node: have one issued with -addext subjectAltName=DNS:{host}, or IP:{host}"
+             that node: issue its certificate with -addext subjectAltName=DNS:{host}, or IP:{host}"
         ))
     }
 
-    /// Checks that an unknown node, whose certificate is valid for its host, may join from that host. The CA
-    /// may also issue host certificates to applications, and a node has unrestricted access.
+    /// Checks that an unknown node may join from its host. A valid certificate for that host is not enough,
+    /// because the CA may also issue host certificates to applications, and a node has unrestricted access.
     pub(super) fn judge_newcomer<'a>(
         &self,
         theirs: &Greeting,

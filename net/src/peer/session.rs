@@ -1,8 +1,9 @@
 //! The logic that both ends of a peer connection share: receiving frames, sending bytes, keepalives and the
 //! liveness timeout.
 //!
-//! There is one session per TCP connection, owned by one task of one shard. Its parts run concurrently
-//! through `or` and share state in cells.
+//! There is one session per TCP connection, owned by one task of one shard. The task runs the session's parts
+//! (receiving, sending and timeouts) as concurrent futures, combined with `or`. They share their state in
+//! cells.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -26,7 +27,7 @@ use crate::rt::scratch::Scratch;
 use crate::rt::transport::{Sent, Transport};
 use crate::rt::writev::OutQueue;
 
-/// State of one connection that its parts share.
+/// The state of one connection, shared by its sending, receiving and timeout futures.
 pub(super) struct Session {
     pub(super) socket: Transport,
     pub(super) config: PeerConfig,
@@ -43,8 +44,8 @@ pub(super) struct Session {
     pub(super) wake_sender: Event,
     pub(super) sent_bytes: Cell<u64>,
     pub(super) received_bytes: Cell<u64>,
-    /// Probes that await a reply, by number. They are dropped with the session, which also ends the callers'
-    /// waits.
+    /// Probes that await a reply, with their numbers. They are dropped with the session, which wakes the
+    /// callers that wait for them.
     probes: RefCell<VecDeque<(u64, OneShotSender<()>)>>,
     last_probe: Cell<u64>,
 }
@@ -188,8 +189,8 @@ impl Session {
         }
     }
 
-    /// Schedules keepalives. Returns when the peer times out, stalls within a frame, or has a newer
-    /// connection.
+    /// Schedules keepalives. Returns when the peer times out or stalls partway through a frame, or when a
+    /// newer connection replaces this one.
     pub(super) async fn watch(&self, claim: &Claim) -> DownReason {
         loop {
             let pause_ms = self.liveness.borrow_mut().pause_ms(clock::monotonic_ms());
@@ -285,7 +286,7 @@ impl FrameReceiver {
     }
 }
 
-/// Converts a socket error into the reason that the connection is down.
+/// Converts a socket error into a [`DownReason`].
 pub(super) fn down(error: &io::Error) -> DownReason {
     if let Some(failure) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
         return failed(failure);

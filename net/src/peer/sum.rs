@@ -36,7 +36,8 @@ const fn product(a: u32, mut b: u32) -> u32 {
     sum
 }
 
-/// The CRC-32C of bytes with the checksum `front`, followed by `rest_bytes` bytes with the checksum `rest`.
+/// Returns the CRC-32C of two concatenated slices. `front` and `rest` are the checksums of the first and
+/// second slice, and `rest_bytes` is the length of the second.
 pub(super) fn joined(front: u32, rest: u32, rest_bytes: u32) -> u32 {
     let bits = (0..32).filter(|bit| rest_bytes >> bit & 1 == 1);
     bits.fold(front, |sum, bit| product(AFTER_BYTES[bit], sum)) ^ rest

@@ -1,8 +1,8 @@
 //! Orders the addresses that a peer connection tries, and decides when to warn that none of them works. Pure;
 //! owned by the peer connection.
 //!
-//! Invariant: the address that worked last is tried first, so its failure is known without waiting for
-//! others.
+//! Invariant: the address that worked most recently is tried first, so a failure at that address is detected
+//! without waiting for the other addresses.
 
 use std::net::SocketAddr;
 
@@ -22,7 +22,8 @@ pub(super) struct Targets {
     /// `host:port` from the node file.
     pub(super) alternative: Option<String>,
     worked: Option<(String, SocketAddr)>,
-    /// When the next warning is due, and whether one was logged; none while the node is reachable.
+    /// The time of the next warning, and whether a warning has been logged. `None` while the node is
+    /// reachable.
     outage: Option<(u64, bool)>,
 }
 

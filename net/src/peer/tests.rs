@@ -38,8 +38,8 @@ fn config() -> PeerConfig {
     }
 }
 
-/// Uses a long liveness timeout, so that a stalled machine, or a fake node that sends no keepalives, does not
-/// trigger it.
+/// Uses a long liveness timeout, so that the timeout is not triggered by a stalled machine or by a fake node
+/// that sends no keepalives.
 fn patient_config() -> PeerConfig {
     PeerConfig { liveness: LivenessConfig { keepalive_ms: 60, timeout_ms: 5_000 }, ..config() }
 }
@@ -176,7 +176,7 @@ impl Node {
     fn wait_for(&self, what: &str, condition: impl Fn(&mut OnShard) -> bool + Clone + Send + 'static) {
         let deadline = Instant::now() + PATIENCE;
         while !self.run(condition.clone()) {
-            assert!(Instant::now() < deadline, "never came true: {what}");
+            assert!(Instant::now() < deadline, "timed out waiting for this condition: {what}");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -194,7 +194,7 @@ impl Drop for Node {
 }
 
 fn next(events: &mpsc::Receiver<LinkEvent>) -> LinkEvent {
-    events.recv_timeout(PATIENCE).expect("an event of the link")
+    events.recv_timeout(PATIENCE).expect("an event of the peer connection")
 }
 
 fn up(events: &mpsc::Receiver<LinkEvent>) -> PeerInfo {
@@ -236,7 +236,7 @@ impl Fake {
 
     fn greet(&mut self, greeting: Greeting) -> Frame {
         self.send(greeting.to_frame(KIND_HELLO), 0);
-        self.receive().expect("an answer")
+        self.receive().expect("a response to the handshake")
     }
 
     /// Returns the next frame other than a keepalive, or `None` when the connection closes.
@@ -302,7 +302,8 @@ fn pattern(bytes: usize) -> Bytes {
 /// The number of the only frame that is sent in pieces.
 const LONG: u64 = 50_000;
 
-/// Mostly small, a few hundred up to 1 MiB, one of 32 MiB.
+/// Returns the payload length of a frame. Most frames are small, a few hundred are up to 1 MiB, and one is 32
+/// MiB.
 fn mixed_length(number: u64) -> usize {
     let random = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
     match number {
@@ -348,7 +349,7 @@ fn a_hundred_thousand_frames_in_order() {
     let result = all_there.recv_timeout(PATIENCE * 2);
     let event = events.try_recv();
     let stats = one.run(|shard| shard.link.as_ref().unwrap().stats());
-    assert!(result.is_ok() && event.is_err(), "{event:?} {stats:?} {:?}", two.stats());
+    assert!(result.is_ok() && event.is_err(), "frames are missing or the connection went down: event {event:?}, sender {stats:?}, receiver {:?}", two.stats());
     let stats = one.run(|shard| shard.link.as_ref().unwrap().stats());
     assert_eq!((stats.sent_frames, stats.lost_frames, stats.connections), (COUNT, 0, 1));
     assert_eq!(two.stats().received_frames, COUNT);
@@ -389,7 +390,7 @@ fn every_address_of_a_name_and_the_alternative_address_are_tried() {
     let events = one.dial(2, &format!("two-addresses.test:{}", two.address.port()));
     assert_eq!((down(&events), up(&events).node), (DownReason::ConnectionRefused, 2));
 
-    // Another node has the address that node 1 had.
+    // Node 1's previous address belongs to another node.
     let events = three.dial(1, &two.address.to_string());
     assert!(matches!(down(&events), DownReason::RefusedByPeer(_) | DownReason::RefusedByUs(_)));
     let moved = one.address.to_string();
@@ -466,7 +467,7 @@ fn dialling_side_can_refuse_and_sends_the_reason() {
     let events = one.dial(2, &two.address.to_string());
     let DownReason::RefusedByUs(refusal) = down(&events) else { panic!() };
     assert_eq!(refusal.code, RefusalCode::Directory);
-    two.wait_for("the other side is told", |shard| {
+    two.wait_for("the other side receives the refusal", |shard| {
         let ends = shard.sink.ends.borrow();
         matches!(ends.first(), Some((1, DownReason::RefusedByPeer(r))) if r.code == RefusalCode::Directory)
     });
@@ -498,9 +499,9 @@ fn a_second_node_with_an_id_in_use_is_refused_and_a_second_connection_replaces_t
     assert_eq!(Refusal::from_frame(&answer).code, RefusalCode::DuplicateNode);
     let mut second = Fake::dial(one.address);
     assert_eq!(second.greet(greeting(2)).kind, KIND_WELCOME);
-    assert!(first.receive().is_none(), "the first connection lives on");
+    assert!(first.receive().is_none(), "the first connection is still open");
     second.send(Frame { source_shard: 1, ..Frame::new(1, 0, 42) }, 1);
-    one.wait_for("its frame arrives", |shard| shard.sink.frames.borrow().len() == 1);
+    one.wait_for("the second connection's frame arrives", |shard| shard.sink.frames.borrow().len() == 1);
     assert_eq!(one.run(|shard| shard.sink.ends.borrow().clone()), [(2, DownReason::Superseded)]);
 }
 
@@ -512,7 +513,7 @@ fn a_connection_that_breaks_the_protocol_is_closed_and_others_are_not_harmed() {
     *damaged.last_mut().unwrap() ^= 1;
     let breaches: [(Vec<u8>, &str); 4] = [
         (damaged, "fails its checksum"),
-        (wire(Frame { source_shard: 0, ..good.clone() }, 1), "different source shard"),
+        (wire(Frame { source_shard: 0, ..good.clone() }, 1), "source shard differs"),
         (wire(good.clone(), 2), "version 2"),
         (wire(greeting(2).to_frame(KIND_HELLO), 0), "second handshake"),
     ];
@@ -554,7 +555,7 @@ fn garbage_and_incomplete_handshakes_are_closed_in_time() {
         let _ = fake.stream.read_to_end(&mut rest);
         assert!(rest.is_empty());
     }
-    one.wait_for("all are closed", |shard| shard.incoming.stats().open == 0);
+    one.wait_for("all connections are closed", |shard| shard.incoming.stats().open == 0);
     assert_eq!(one.stats().refused, inputs.len() as u64);
 }
 
@@ -607,7 +608,7 @@ fn dialled_node_that_stalls_or_falls_silent_times_out() {
 fn probe(node: &Node) -> mpsc::Receiver<Option<()>> {
     let (sender, receiver) = mpsc::channel();
     node.run(move |shard| {
-        let answer = shard.link.as_ref().unwrap().probe().expect("the link is up");
+        let answer = shard.link.as_ref().unwrap().probe().expect("the peer connection is up");
         spawn(async move { sender.send(answer.await).unwrap() });
     });
     receiver
@@ -632,7 +633,7 @@ fn live_node_answers_a_probe_and_disconnect_fails_it() {
     let events = one.dial(3, &address);
     let mut fake = Fake::new(port.accept().unwrap().0);
     fake.receive().unwrap();
-    assert!(one.run(|shard| shard.link.as_ref().unwrap().probe().is_none()), "the link is not up yet");
+    assert!(one.run(|shard| shard.link.as_ref().unwrap().probe().is_none()), "the peer connection is not up yet");
     fake.send(Greeting { source_shard: 0, dialled_node: 3, ..greeting(3) }.to_frame(KIND_WELCOME), 0);
     up(&events);
     let answer = probe(&one);

@@ -1,4 +1,4 @@
-//! Files that a shard on the event loop writes itself, bypassing the page cache.
+//! Files that a shard writes through its event loop, bypassing the page cache.
 //!
 //! An operation is submitted to the kernel immediately and awaited separately, so several files can be
 //! written and synced concurrently.
@@ -61,8 +61,8 @@ impl Begun {
     /// Waits for the operation to complete.
     ///
     /// # Errors
-    /// The I/O error, and whether the sync failed. After a failed sync, the state of the written data is
-    /// unknown.
+    /// The I/O error, and whether it came from the write or from the sync. After a failed sync, the state of
+    /// the written data is unknown.
     pub async fn end(self) -> Result<(), NotDurable> {
         match self.0 {
             Step::Write(writing) => writing.end().await,

@@ -39,7 +39,8 @@ impl Event {
         }
     }
 
-    /// Completes once notified, and takes the notification. Dropping the future loses nothing.
+    /// Completes once the event is notified, and consumes the notification. Dropping the future does not lose
+    /// a notification.
     pub fn wait(&self) -> Wait<'_> {
         Wait { event: self }
     }
@@ -157,7 +158,7 @@ pub fn oneshot<T>() -> (OneShotSender<T>, OneShotReceiver<T>) {
 }
 
 impl<T> OneShotSender<T> {
-    /// Sends the value and wakes the receiver. If the receiver has been dropped, so is the value.
+    /// Sends the value and wakes the receiver. If the receiver has been dropped, the value is discarded.
     pub fn send(self, value: T) {
         let before = self.cell.replace(OneShot::Full(value));
         if let OneShot::Waiting(waker) = before {

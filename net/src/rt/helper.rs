@@ -2,7 +2,8 @@
 //!
 //! Each shard owns a pool whose threads may run on any core. Jobs are submitted through a bounded queue, and
 //! results return through the shard's mailbox. With one thread, jobs run in submission order. With more
-//! threads, they only start in that order. A job that panics aborts the process, as a panic on a shard does.
+//! threads, they start in that order but may finish in any order. A job that panics aborts the process, as a
+//! panic on a shard does.
 
 use std::fmt;
 use std::io;
@@ -15,11 +16,11 @@ use super::executor::run_anywhere;
 use super::mailbox::{Full, Sender};
 use super::panics::AbortOnPanic;
 
-/// Work for a helper thread, and the result that goes back to the shard.
+/// A job for a helper thread. Its return value is sent back to the shard.
 pub type Job<R> = Box<dyn FnOnce() -> R + Send>;
 
-/// Delay before a helper retries sending a result to a full mailbox. The shard is then so busy that this
-/// millisecond does not matter.
+/// Delay before a helper thread retries sending a result to a full mailbox. A shard with a full mailbox is so
+/// busy that this delay does not matter.
 const RESULT_RETRY: Duration = Duration::from_millis(1);
 
 /// The helper threads of one shard.
@@ -151,7 +152,7 @@ mod tests {
                 }))
                 .is_err();
         }
-        assert!(refused, "three jobs fit a thread and a queue of one");
+        assert!(refused, "one thread with a queue of one job must not accept three jobs");
         drop(release);
         pool.join();
     }

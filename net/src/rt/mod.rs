@@ -4,7 +4,7 @@
 //! - [`executor`] starts the shards, and `event_loop` runs them.
 //! - [`disk`] performs their file writes.
 //! - [`mailbox`] is the only way to send a message to a shard.
-//! - [`safety`] bounds how late a wake-up can be.
+//! - [`safety`] limits the delay of a wake-up.
 //! - [`event`] wakes tasks within a shard.
 //! - [`helper`] runs blocking work on other threads.
 //! - [`writev`] sends without copying.

@@ -1,6 +1,7 @@
 //! Aborts the whole process on the first panic of any thread, so that a broken invariant never leaves a shard
-//! partly running. Release builds use `panic = "abort"`. Debug builds share their dependencies with the
-//! tests, which unwind, so they rely on this module.
+//! partly running. Release builds use `panic = "abort"`. Debug builds cannot use that setting, because they
+//! share their compiled dependencies with the tests, which need unwinding. Debug builds therefore rely on
+//! this module.
 
 /// Installs a panic hook that aborts the process with SIGABRT after writing the message and backtrace.
 pub fn end_the_process() {
@@ -11,7 +12,7 @@ pub fn end_the_process() {
     }));
 }
 
-/// Aborts the process if the thread that holds it panics, in any build profile and whether or not
+/// Guard that aborts the process if its thread panics. It works in any build profile, whether or not
 /// [`end_the_process`] was called.
 pub(super) struct AbortOnPanic;
 

@@ -1,8 +1,8 @@
 //! Decides how much memory each executor registers with its io_uring rings.
 //!
 //! The kernel pins the pages of an unregistered buffer again for each O_DIRECT write. For WAL writes, that
-//! took a twentieth of a busy node's CPU. Registered memory counts against the locked memory limit, so less
-//! is registered where that limit is low.
+//! took a twentieth of a busy node's CPU time. Registered memory counts against the locked memory limit, so
+//! less memory is registered if that limit is low.
 
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
@@ -22,14 +22,14 @@ pub(super) fn memory_bytes(executors: usize) -> usize {
 
 /// Like `memory_bytes`, for a locked memory limit of `may_lock_bytes` (`None` for unlimited).
 fn fitting(executors: usize, may_lock_bytes: Option<u64>) -> usize {
-    // Use at most half of the limit, because the rings themselves also count, as may other processes of the
-    // same user.
+    // Use at most half of the limit, because the rings themselves also count against it, and other processes
+    // of the same user may too.
     let wanted = 2 * RINGS * executors as u64 * BYTES as u64;
     if may_lock_bytes.is_none_or(|bytes| bytes >= wanted) { BYTES } else { BYTES_MIN }
 }
 
-/// Whether the process is exempt from the locked memory limit. Inside a user namespace (a rootless
-/// container), the capability has no effect.
+/// Whether the process is exempt from the locked memory limit because it has CAP_IPC_LOCK. Inside a user
+/// namespace (a rootless container), that capability has no effect.
 fn is_unlimited() -> bool {
     let is_capable = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();

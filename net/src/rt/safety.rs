@@ -1,10 +1,12 @@
-//! The safety timer of a shard on glommio, which ensures that no wake-up is delayed by more than its
-//! interval. The event loop needs no such timer, and only measures how late its own timers fire.
+//! The safety timer: a periodic timer that wakes a shard on glommio, so that no wake-up is delayed by more
+//! than the timer's interval. chronik's own event loop needs no such timer, and only measures how late its
+//! ordinary timers fire.
 //!
-//! glommio can park although tasks are runnable (core/docs/design.md, Runtime). This timer ends any such
-//! sleep. It fires every [`ACTIVE_INTERVAL_MS`] while work is outstanding or recently was, and every
-//! [`QUIET_INTERVAL_MS`] otherwise, so that an idle shard costs nothing but never hangs forever. It runs on
-//! each shard started by [`super::executor::run_shards`], and all its state is shard-local.
+//! glommio can put its thread to sleep (park) although tasks are runnable (core/docs/design.md, Runtime). The
+//! safety timer ends any such sleep. It fires every [`ACTIVE_INTERVAL_MS`] while the shard has outstanding
+//! work, and for a short time afterwards. Otherwise it fires every [`QUIET_INTERVAL_MS`], so that an idle
+//! shard uses almost no CPU but never hangs forever. [`super::executor::run_shards`] starts one timer on each
+//! glommio shard, and all of the timer's state is shard-local.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -21,11 +23,12 @@ use super::executor::{sleep, spawn};
 pub const ACTIVE_INTERVAL_MS: u64 = 10;
 /// Interval on an idle shard, as a backstop against unforeseen faults.
 pub const QUIET_INTERVAL_MS: u64 = 1_000;
-/// Number of active intervals without outstanding work before the timer slows down. Speeding it up again
-/// costs a task run, which a busy shard should not pay for each request.
+/// Number of consecutive short intervals without outstanding work after which the timer switches to the long
+/// interval. Switching back requires running a task, and a busy shard should not pay that cost for each
+/// request.
 const CALM_INTERVALS: u32 = 10;
-/// A mailbox wake-up counts as a rescue by the timer if it was signalled more than this long before a tick
-/// and delivered only after it.
+/// Threshold for `rescues`. A mailbox wake-up is counted if it was signalled more than this long before a
+/// tick, but was delivered only after that tick.
 const PROMPT_NS: u64 = 1_000_000;
 
 #[derive(Default)]
@@ -55,9 +58,9 @@ fn with<R>(act: impl FnOnce(&Rc<Timekeeper>) -> R) -> Option<R> {
 pub struct SafetyStats {
     /// Ticks of the timer.
     pub ticks: u64,
-    /// Mailbox wake-ups that were delivered only after a tick, although they were signalled more than a
-    /// millisecond before it. This is an upper bound on the wake-ups that the runtime lost, because it also
-    /// counts a shard that got no CPU.
+    /// Number of mailbox wake-ups that were delivered only after a tick, although they were signalled more
+    /// than a millisecond before it. This is an upper bound on the number of wake-ups that the runtime lost,
+    /// because it also includes wake-ups that were late because the shard got no CPU time.
     pub rescues: u64,
     /// Maximum delay of a tick in nanoseconds. It shows how long the shard's loop was blocked, by a task that
     /// did not yield or by lack of CPU.
@@ -84,8 +87,8 @@ pub struct Outstanding {
     _private: (),
 }
 
-/// Marks work as outstanding on this shard, such as a request, an I/O operation or a reply from another
-/// shard.
+/// Marks the shard as having outstanding work until the returned guard is dropped. Examples are a request in
+/// flight, an I/O operation, or an awaited reply from another shard.
 #[must_use]
 pub fn outstanding() -> Outstanding {
     with(|keeper| {

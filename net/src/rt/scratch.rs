@@ -12,7 +12,7 @@ pub(crate) struct Scratch(Cell<Vec<u8>>);
 impl Scratch {
     pub(crate) fn with<R>(&self, act: impl FnOnce(&mut [u8]) -> R) -> R {
         let mut buffer = self.0.take();
-        // Empty only the first time, or if a connection were polled from within a call.
+        // The buffer is empty only on first use, or if `with` were called again from within `act`.
         buffer.resize(SCRATCH_BYTES, 0);
         let result = act(&mut buffer);
         self.0.set(buffer);

@@ -17,7 +17,7 @@ pub struct Seldom {
 }
 
 impl Seldom {
-    /// Whether to log the warning now. A caller that gets true logs it.
+    /// Whether to log the warning now. If this returns true, the caller is expected to log it.
     pub fn is_due(&self) -> bool {
         self.is_due_at(clock::monotonic_ms())
     }

@@ -18,7 +18,8 @@ pub struct SignalThread {
     thread: Option<thread::JoinHandle<()>>,
 }
 
-/// Returns the exit code after a second signal, which matches how a shell reports death by that signal.
+/// Returns the exit code to use after a second signal. It is the code that a shell reports for a process
+/// killed by that signal.
 fn exit_code(signal: i32) -> i32 {
     128 + signal
 }

@@ -1,8 +1,8 @@
-//! A connected socket on its shard: a client connection or a peer connection, used by all parts of the task
-//! that owns it.
+//! A connected socket on its shard, for a client connection or a peer connection. All parts of the owning
+//! task share it.
 //!
-//! The socket closes with that task, even while in-flight requests keep the connection's other state alive. A
-//! cell is borrowed only for the duration of one call, never across an await.
+//! The socket is closed when that task ends, even if in-flight requests keep the connection's other state
+//! alive. A cell is borrowed only for the duration of one call, never across an await.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -23,8 +23,8 @@ use rustix::net::{
 use super::event_loop::ready::{Direction, Readiness};
 use super::executor::{Runtime, sleep};
 
-/// Maximum number of reads that discard unread input on close. They total 1 MiB, more than a socket usually
-/// holds, and the limit stops a client from delaying the close.
+/// Maximum number of reads that discard unread input on close. Together they read 1 MiB, which is more than a
+/// socket usually holds. The limit prevents a client from delaying the close.
 const FINISH_READS_MAX: usize = 64;
 const FINISH_READ_BYTES: usize = 16 << 10;
 
@@ -174,10 +174,12 @@ impl Socket {
         }
     }
 
-    /// Returns a duplicate descriptor that outlives this one, for another shard.
+    /// Returns a duplicate of the descriptor, for another shard. The duplicate stays open after this socket
+    /// is dropped.
     ///
-    /// glommio's stream cannot release its own descriptor. Dropping the stream only cancels its polls on this
-    /// shard's ring. Do not call [`Self::finish`] on it, because both descriptors refer to the same socket.
+    /// A duplicate is needed because glommio's stream cannot release its own descriptor. Dropping the stream
+    /// cancels its polls on this shard's ring, but does not affect the connection. Do not call
+    /// [`Self::finish`] on this socket afterwards, because both descriptors refer to the same connection.
     pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
         self.with_descriptor(|socket| Ok(rustix::io::fcntl_dupfd_cloexec(socket, 3)?))
     }

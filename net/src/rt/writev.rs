@@ -1,9 +1,10 @@
 //! Vectored writes to a socket, which glommio lacks: many slices in one system call, without copying.
 //!
 //! [`OutQueue`] holds the bytes that a connection still has to send, and [`send_some`] passes them to the
-//! kernel. The call never blocks the shard. It reports a full socket, and the caller then waits with the
-//! socket's `poll_write`. A long slice of a mapped file is sent with `sendfile`, which copies nothing. The
-//! slice stays in the queue, and therefore mapped, until the socket has accepted it.
+//! kernel. That call never blocks the shard. If the socket is full, the call returns, and the caller waits
+//! with the socket's `poll_write`. A long slice of a memory-mapped file is sent with `sendfile`, which copies
+//! nothing. The slice stays in the queue, and the file therefore stays mapped, until the socket has accepted
+//! the slice.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -20,13 +21,16 @@ use rustix::net::{SendAncillaryBuffer, SendFlags, send, sendmsg};
 /// hundred slices, copying dominates the cost of a call.
 pub const SLICES_PER_CALL: usize = 128;
 
-/// Longest slice that [`OutQueue::detach`] copies. The copy of a longer one would hold up the shard.
+/// Maximum length of a slice that [`OutQueue::detach`] copies. Copying a longer slice would block the shard
+/// for too long.
 const DETACH_BYTES_MAX: usize = 4 << 20;
 
-/// Shortest slice that is sent from its file. Copying a shorter one costs less than a system call of its own.
+/// Minimum length of a slice that is sent with `sendfile`. Copying a shorter slice costs less than a separate
+/// system call.
 pub const SENDFILE_BYTES_MIN: usize = 64 << 10;
 
-/// Bytes of such a slice that are copied to find out when a full socket takes more.
+/// Number of bytes of a `sendfile` slice that are sent with an ordinary write while the socket is full, to
+/// detect when the socket accepts data again.
 const PROBE_BYTES: usize = 1 << 10;
 
 /// Returns the file that a slice is mapped from and the slice's position in it, without blocking.
@@ -36,7 +40,7 @@ static FIND_ORIGIN: OnceLock<FindOrigin> = OnceLock::new();
 
 /// Enables `sendfile` for all plaintext connections of the process. Only the first call has an effect. The
 /// process must ignore SIGPIPE, as Rust programs do by default, because `sendfile` has no flag to suppress
-/// it.
+/// that signal.
 pub fn send_from_files(find: FindOrigin) {
     FIND_ORIGIN.get_or_init(|| find);
 }
@@ -61,8 +65,8 @@ impl OutQueue {
 
     /// Creates an empty queue for a connection between two addresses.
     ///
-    /// A client on the same host gets copies. There `sendfile` saves no work: the client's receive then reads the
-    /// cold pages, which lowers its rate.
+    /// `sendfile` is not used for a client on the same host, because it saves no work there. The client's
+    /// receive call would have to read the cold pages instead, which lowers the client's throughput.
     #[must_use]
     pub fn between(local: IpAddr, peer: IpAddr) -> Self {
         Self { always_copies: local == peer, ..Self::default() }
@@ -82,8 +86,9 @@ impl OutQueue {
         self.slices.push_back(slice);
     }
 
-    /// Replaces up to about `bytes_max` bytes of slices with copies. A slice keeps its whole parent buffer
-    /// alive, such as a produce request for many partitions. Returns whether slices remain to be copied.
+    /// Replaces queued slices with copies, up to about `bytes_max` bytes per call. This frees memory, because
+    /// a slice keeps its whole parent buffer alive, such as a produce request for many partitions. Returns
+    /// whether slices remain to be copied.
     pub fn detach(&mut self, bytes_max: usize) -> bool {
         let mut copied = 0;
         while let Some(slice) = self.slices.get_mut(self.detached).filter(|_| copied < bytes_max) {
@@ -114,8 +119,8 @@ impl OutQueue {
         self.slices.front().map_or(&[], |slice| slice)
     }
 
-    /// Returns the bytes to offer to a full socket: the oldest slice, or only its beginning if it would be
-    /// sent from its file.
+    /// Returns the bytes to offer to a full socket. This is the oldest slice, or only its beginning if the
+    /// slice would be sent with `sendfile`.
     pub(super) fn probe(&self) -> &[u8] {
         let first = self.first();
         if self.origin(first).is_some() { &first[..PROBE_BYTES] } else { first }
@@ -144,7 +149,7 @@ impl OutQueue {
     /// # Panics
     /// If `sent` exceeds the number of queued bytes.
     pub fn advance(&mut self, mut sent: usize) {
-        assert!(sent <= self.bytes, "{sent} bytes sent of {}", self.bytes);
+        assert!(sent <= self.bytes, "{sent} bytes sent, but only {} were queued", self.bytes);
         self.bytes -= sent;
         while let Some(first) = self.slices.front_mut() {
             if sent < first.len() {
@@ -159,7 +164,7 @@ impl OutQueue {
 }
 
 /// Sends as much of the queue as the socket accepts without blocking, in as few system calls as possible, and
-/// removes it from the queue.
+/// removes the sent bytes from the queue.
 ///
 /// Returns the number of bytes sent. If the socket is full, the queue is not empty afterwards.
 ///
@@ -191,8 +196,8 @@ fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result
     if let Some(outcome) = offer_from_file(socket, queue) {
         return (first.len(), outcome);
     }
-    // Most responses are a single small slice, for which a vectored write costs more than the bytes
-    // themselves.
+    // Most responses are a single small slice. For such a slice, the overhead of a vectored write exceeds the
+    // cost of sending the bytes.
     if queue.slices.len() == 1 {
         return (first.len(), send(socket, first, flags));
     }
@@ -210,14 +215,14 @@ fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result
     )
 }
 
-/// Sends the first slice from its file. Returns `None` if it has to be copied instead.
+/// Sends the first slice with `sendfile`. Returns `None` if the slice has to be copied instead.
 fn offer_from_file(socket: BorrowedFd<'_>, queue: &OutQueue) -> Option<rustix::io::Result<usize>> {
     let slice = queue.first();
     let (file, mut position) = queue.origin(slice)?;
     // `sendfile` has no non-blocking flag, so make the socket non-blocking.
     rustix::io::ioctl_fionbio(socket, true).ok()?;
     match rustix::fs::sendfile(socket, &file, Some(&mut position), slice.len()) {
-        // The file system does not support it, or a seccomp filter forbids it.
+        // The file system does not support `sendfile`, or a seccomp filter forbids it.
         Ok(0) | Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM) => None,
         outcome => Some(outcome),
     }
@@ -299,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "bytes sent of")]
+    #[should_panic(expected = "bytes sent, but only")]
     fn advancing_past_the_queued_bytes_panics() {
         let mut queue = OutQueue::new();
         queue.push(Bytes::from_static(b"ab"));

@@ -2,8 +2,8 @@
 //! scenarios.
 //!
 //! Invariant: a file has the same meaning with or without a byte order mark, in UTF-8 or UTF-16 (which
-//! Windows PowerShell writes), and with LF, CRLF or CR line endings. The encoding of other bytes is never
-//! guessed where that could change a value.
+//! Windows PowerShell writes), and with LF, CRLF or CR line endings. If a file is in neither encoding, the
+//! reader never guesses its encoding where a wrong guess could change a value.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -11,14 +11,14 @@ use std::path::Path;
 
 use crate::path::expand_home;
 
-/// Maximum file size. Revocation lists grow to a few megabytes, so a file above this limit must be the wrong
-/// file.
+/// Maximum file size. Even certificate revocation lists grow to only a few megabytes, so a larger file must
+/// have been specified by mistake.
 pub const BYTES_MAX: u64 = 64 << 20;
 
 /// The byte order mark in UTF-8.
 pub const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
 
-/// Where invalid UTF-8 is decoded as Latin-1.
+/// The parts of a file in which invalid UTF-8 is decoded as Latin-1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Latin1 {
     /// Everywhere: the encoding of Java properties.
@@ -71,7 +71,7 @@ pub fn decode(bytes: &[u8], latin1: Latin1) -> io::Result<String> {
             "it contains NUL bytes, so it is binary or UTF-16 without a byte order mark; save it as UTF-8",
         ));
     }
-    // `cat` of files with a byte order mark leaves one at the start of a line.
+    // Concatenating files that have a byte order mark (with `cat`) leaves a mark at the start of a line.
     Ok(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
 }
 

@@ -1,10 +1,11 @@
-//! Paths as users write them. A shell expands `~` only at the start of a word, so not in `--file=~/x`, and
-//! nothing expands it in a configuration file.
+//! Expands `~` in user-supplied paths. A shell expands `~` only at the start of a word, so it does not expand
+//! `--file=~/x`. In a configuration file, nothing else expands it at all.
 
 use std::path::{Path, PathBuf};
 
-/// Replaces a leading `~` with the home directory. A path that exists as written stays as it is: older versions
-/// created a directory named `~` for such a data directory.
+/// Replaces a leading `~` with the home directory. If a path that begins with a literal `~` exists, the `~`
+/// is not expanded. This is because older versions created a directory named `~` when the data directory
+/// began with `~`.
 #[must_use]
 pub fn expand_home(path: impl AsRef<Path>) -> PathBuf {
     expand(path.as_ref(), std::env::home_dir().as_deref())

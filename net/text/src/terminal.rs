@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-/// The text on one line, with control characters written as escapes such as `\n` and `\u{1b}`.
+/// Returns the text on one line, with control characters written as escapes such as `\n` and `\u{1b}`.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
     escape(text, is_control)
@@ -16,8 +16,8 @@ pub fn printable_lines(text: &str) -> Cow<'_, str> {
     escape(text, |c| c != '\n' && is_control(c))
 }
 
-/// Returns equivalent JSON in which the control characters that JSON allows in strings are escaped as
-/// `\uXXXX`.
+/// Escapes control characters in JSON as `\uXXXX`, without changing its meaning. This is needed because JSON
+/// allows some control characters to appear unescaped in strings.
 #[must_use]
 pub fn printable_json(json: &str) -> Cow<'_, str> {
     replace(json, |c| c > '~' && is_control(c), |c| format!("\\u{:04x}", u32::from(c)))

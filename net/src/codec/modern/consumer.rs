@@ -6,15 +6,15 @@ use crate::codec::{Fault, Uuid};
 use crate::flexible;
 
 flexible! {
-    /// Partitions of a topic, or tasks of a subtopology. Coordinator records also store the epoch at which
-    /// each was assigned.
+    /// Partitions of a topic, or tasks of a subtopology. In coordinator records, this also holds the epoch at
+    /// which each partition or task was assigned.
     struct Partitions<K> {
         of: K,
         partitions: Vec<i32>,
         0 => epochs: Option<Vec<i32>>,
     }
 
-    /// ConsumerGroupHeartbeat. Null, and a timeout of −1, mean "unchanged".
+    /// A ConsumerGroupHeartbeat request. A null field, or a timeout of −1, means that the value is unchanged.
     struct ConsumerHeartbeat {
         group_id: Name,
         member_id: Name,

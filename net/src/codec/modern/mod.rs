@@ -68,10 +68,10 @@ macro_rules! messages {
                 }
             }
 
-            /// Reads a body.
+            /// Reads the body of a message of `api`.
             ///
             /// # Panics
-            /// When the API is none of these.
+            /// If `api` is not one of the modern group APIs.
             pub fn read(api: ApiKey, reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
                 match api {
                     $(ApiKey::$api => Wire::read(reader, version).map(Self::$api),)*

@@ -35,7 +35,7 @@ flexible! {
         max_bytes: i32,
         max_records: i32,
         batch_size: i32,
-        /// 0: whole batches. 1: no more than `max_records`.
+        /// The acquire mode: 0 acquires whole batches, and 1 acquires no more than `max_records` records.
         acquire_mode: i8 [since 2],
         is_renewal: bool [since 2],
         topics: Vec<ShareTopic<Acknowledged>>,
@@ -132,7 +132,7 @@ flexible! {
         groups: Vec<AskedStarts>,
     }
 
-    /// A group in a DescribeShareGroupOffsets request. Null topics request all of the group's topics.
+    /// A group in a DescribeShareGroupOffsets request. A null topic list selects all of the group's topics.
     struct AskedStarts {
         group_id: Name,
         topics: Option<Vec<Partitions<Name>>>,
@@ -223,8 +223,8 @@ impl Delivery {
         Self { leader: PartitionLeader::UNKNOWN, ..Self::default() }
     }
 
-    /// Creates an entry that fails the partition's fetch and its acknowledgements, whichever of them were
-    /// requested.
+    /// Creates an entry that reports `error` for the fetch if `is_fetched` is set, and for the
+    /// acknowledgements if `acknowledges` is set.
     #[must_use]
     pub fn refused(error: ErrorCode, is_fetched: bool, acknowledges: bool) -> Self {
         let told = |is_asked: bool| if is_asked { error.into() } else { Fault::default() };

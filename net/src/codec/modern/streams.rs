@@ -8,7 +8,7 @@ use crate::flexible;
 pub type TaskIds = Vec<Partitions<Name>>;
 
 flexible! {
-    /// StreamsGroupHeartbeat. Null, and a timeout of −1, mean "unchanged".
+    /// A StreamsGroupHeartbeat request. A null field, or a timeout of −1, means that the value is unchanged.
     struct StreamsHeartbeat {
         group_id: Name,
         member_id: Name,
@@ -46,7 +46,8 @@ flexible! {
         copartitions: Vec<Copartition>,
     }
 
-    /// A topic that the broker creates for the application. A value of 0 lets the broker choose the number.
+    /// A topic that the broker creates for the application. If the partition count or replication factor is
+    /// 0, the broker chooses it.
     struct InternalTopic {
         name: Name,
         partitions: i32,

@@ -52,7 +52,8 @@ impl Generator {
     fn value(&mut self, kind: &Kind, nullable: bool) {
         let is_null = nullable && self.random.below(4) == 0;
         match kind {
-            // One-byte fields include booleans, for which any other value would be re-encoded as 1.
+            // One-byte fields include booleans, so use only 0 and 1. Any other value would be re-encoded as
+            // 1.
             Kind::Fixed(1) => self.out.put_u8(self.random.below(2) as u8),
             Kind::Fixed(bytes) => {
                 for _ in 0..*bytes {
@@ -125,7 +126,7 @@ macro_rules! encode_again {
         let mut out = BytesMut::new();
         match $request {
             $(Request::$name(message) => message.encode(&mut out, $version).unwrap(),)*
-            other => panic!("{:?} is not cold", other.api()),
+            other => panic!("{:?} is not decoded by kafka_protocol", other.api()),
         }
         out
     }};

@@ -57,7 +57,8 @@ fn other_unknown_versions_and_keys_close_the_connection() {
 
 #[test]
 fn request_headers_skip_tagged_fields_and_take_a_null_client_id() {
-    // Heartbeat 4 is flexible: header 2, here with two unknown tagged fields and no client id.
+    // Heartbeat version 4 is flexible, so it uses header version 2. This header has two unknown tagged fields
+    // and no client id.
     let frame = hex("000c 0004 00000009 ffff 02 05 02 aabb 07 00   02 67 00000001 02 6d 00 00");
     let (header, request) = decode_request_slice(&frame).unwrap();
     assert_eq!(header.client_id, None);

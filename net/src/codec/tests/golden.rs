@@ -15,7 +15,7 @@ fn topic(version: i16, by_id_from: i16) -> TopicRef {
     if version >= by_id_from { TopicRef::Id(ID) } else { TopicRef::Name(text("orders")) }
 }
 
-/// Returns `value` in the versions that have the field, and otherwise the default for an absent field.
+/// Returns `value` if `version` has the field, and otherwise `absent`.
 fn since<T>(from: i16, version: i16, value: T, absent: T) -> T {
     if version >= from { value } else { absent }
 }
@@ -299,5 +299,5 @@ fn every_message_and_version_matches_kafka_byte_for_byte() {
         assert_eq!(check_and_encode(message, version, &unhex(golden)), golden, "{message} v{version}");
         checked += 1;
     }
-    assert_eq!(checked, 2 * (11 + 15 + 14 + 5), "both directions of every version");
+    assert_eq!(checked, 2 * (11 + 15 + 14 + 5), "the request and response of every version must be checked");
 }

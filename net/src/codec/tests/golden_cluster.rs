@@ -1,6 +1,6 @@
 //! Golden tests of the cluster APIs, against bytes that `GoldenCluster.java` generated from Kafka's own
-//! classes. `kafka_protocol` must encode them byte for byte and decode them completely, and the requests must
-//! pass shape validation.
+//! classes. `kafka_protocol` must produce exactly these bytes and must decode them completely. The requests
+//! must also pass shape validation.
 
 use super::super::{SUPPORTED, check_request};
 use super::golden::unhex;
@@ -245,5 +245,5 @@ fn cluster_apis_match_kafka_byte_for_byte() {
         }
         checked += 1;
     }
-    assert_eq!(checked, 2 * (3 + 2 + 1 + 3 + 3 + 1 + 1 + 1), "both directions of every version");
+    assert_eq!(checked, 2 * (3 + 2 + 1 + 3 + 3 + 1 + 1 + 1), "the request and response of every version must be checked");
 }

@@ -41,7 +41,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// Returns the peak allocation while `work` ran, relative to the allocation before.
+/// Returns the peak number of bytes allocated while `work` ran, not counting what was allocated before.
 fn peak_bytes<T>(work: impl FnOnce() -> T) -> usize {
     let before = HELD.get();
     PEAK.set(before);
@@ -61,7 +61,7 @@ fn decode_within_bounds(frame: &[u8]) {
     let peak = peak_bytes(|| decode_request_slice(frame));
     assert!(
         peak <= allowed_bytes(frame.len()),
-        "{peak} bytes held for a frame of {}: {frame:x?}",
+        "{peak} bytes were allocated for a frame of {} bytes: {frame:x?}",
         frame.len()
     );
 }
@@ -206,7 +206,8 @@ fn random_responses() {
 /// Uses the densest possible frames: as many of the smallest elements as fit.
 #[test]
 fn elements_and_tags_are_limited_over_the_whole_frame() {
-    // ListGroups 5: one array of empty strings of a byte each, more than a frame may hold.
+    // ListGroups version 5: one array of empty strings, one byte each, with more elements than a frame may
+    // hold.
     let elements = ELEMENTS_MAX + 1;
     let mut body = BytesMut::new();
     let mut writer = Writer::new(true, 0);
@@ -234,8 +235,8 @@ fn elements_and_tags_are_limited_over_the_whole_frame() {
     assert_eq!(refused, Err(ShapeError { field: "Heartbeat", cause: WireError::TooManyElements }));
 }
 
-/// CreateTopics produces the largest structs from the fewest bytes. The memory for a full frame of them must
-/// be bounded.
+/// CreateTopics produces the largest structs from the fewest bytes. Even a request with the maximum number of
+/// topics must use bounded memory.
 #[test]
 fn worst_case_valid_request_stays_within_the_memory_bound() {
     let mut writer = Writer::new(true, 1 << 22);
@@ -254,5 +255,5 @@ fn worst_case_valid_request_stays_within_the_memory_bound() {
     let body = payload(&writer.finish().unwrap());
     let frame = frame_of(&header(ApiKey::CreateTopics, 7), &body);
     let peak = peak_bytes(|| decode_request_slice(&frame).unwrap());
-    assert!(peak < 48 << 20, "{peak} bytes");
+    assert!(peak < 48 << 20, "decoding allocated {peak} bytes");
 }

@@ -86,7 +86,7 @@ pub(super) fn oracle_decodes<M: Decodable>(header: &RequestHeader, frame: &Respo
     body
 }
 
-/// A short string.
+/// Generates a short string.
 pub(super) fn any_text() -> impl Strategy<Value = StrBytes> {
     prop::collection::vec(prop::char::range('a', 'ż'), 0..12)
         .prop_map(|letters| text(&letters.into_iter().collect::<String>()))

@@ -263,6 +263,6 @@ fn record_slices_are_sent_without_copying() {
     let response = FetchResponse { topics: vec![topic], ..FetchResponse::default() };
     let frame = response.encode(&header(ApiKey::Fetch, 16)).unwrap();
     let sent: Vec<_> = frame.slices().iter().map(|slice| slice.as_ptr()).collect();
-    assert_eq!(sent.len(), 4, "header, two slices of records, trailer");
+    assert_eq!(sent.len(), 4, "expected a header, two slices of records and a trailer");
     assert_eq!((sent[1], sent[2]), (slices[0].as_ptr(), slices[2].as_ptr()));
 }

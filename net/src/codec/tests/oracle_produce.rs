@@ -183,7 +183,7 @@ fn records_are_split_off_the_frame_uncopied() {
         let Request::Produce(decoded) = decode_request(frame).unwrap().1 else { panic!("a Produce request") };
         for partition in &decoded.topics[0].partitions {
             let records = partition.records.as_ref().unwrap();
-            assert!(memory.contains(&records.as_ptr()), "version {version} copies");
+            assert!(memory.contains(&records.as_ptr()), "decoding version {version} copied the records");
         }
     }
 }

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 const BATCHES: usize = 400;
 const CALLS_A_BATCH: usize = 500;
 
-/// Prints the nanoseconds per call of `work` on an input from `prepare`, including dropping the result.
+/// Prints the nanoseconds per call of `work` on an input from `prepare`. The time includes dropping the
+/// result.
 fn measure<I, O>(what: &str, mut prepare: impl FnMut() -> I, mut work: impl FnMut(I) -> O) {
     let mut spent = Duration::ZERO;
     for _ in 0..BATCHES {
@@ -55,7 +56,7 @@ fn fetch_response(version: i16, partitions: i32) -> FetchResponse {
 #[ignore = "measures"]
 fn figures() {
     let frame = produce_frame(13, 1, 300);
-    measure("drop of a frame of 300 bytes, for comparison", || BytesMut::from(&frame[..]), drop);
+    measure("baseline: dropping a frame of 300 bytes", || BytesMut::from(&frame[..]), drop);
     for (version, partitions) in [(9, 1), (13, 1), (13, 10), (13, 100)] {
         let frame = produce_frame(version, partitions, 300);
         let what = format!("Produce v{version} decode, {partitions} partitions");

@@ -1,5 +1,5 @@
-//! Compares the advertised API versions with those of Apache Kafka 4.3.1, so that a client that infers the
-//! broker's release from them detects that release.
+//! Compares the advertised API versions with those of Apache Kafka 4.3.1. Some clients infer the broker's
+//! release from these versions, and they must detect 4.3.1.
 
 use super::super::SUPPORTED;
 

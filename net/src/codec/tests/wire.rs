@@ -78,7 +78,7 @@ fn length_boundaries() {
 
 #[test]
 fn tagged_fields_are_read_whole_or_skipped() {
-    // Field 0 of four bytes, field 9 of two.
+    // Two tagged fields: tag 0 with four bytes, and tag 9 with two bytes.
     let bytes = [2, 0, 4, 0, 0, 0, 5, 9, 2, 0xaa, 0xbb, 0x77];
     let mut number = 0;
     let mut reader = Reader::new(&bytes, true);

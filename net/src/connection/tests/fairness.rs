@@ -6,7 +6,8 @@ use crate::rt::transport::BYTES_PER_TURN;
 
 const TOTAL_BYTES: usize = 64 << 20;
 
-/// Returns the most bytes that the shard received between two runs of this task, once all bytes have arrived.
+/// Waits until all bytes have arrived. Returns the largest number of bytes that the shard received between
+/// two runs of this task.
 pub(super) async fn longest_turn(stats: impl Fn() -> ConnectionStats) -> usize {
     let (mut received, mut longest) = (0, 0);
     while received < TOTAL_BYTES {
@@ -23,12 +24,12 @@ fn other_tasks_run_while_frames_of_any_length_pour_in() {
         let server = Server::start(ConnectionConfig::default());
         let (reply, longest) = mpsc::channel();
         server.commands[0].try_send(Command::LongestTurn(reply)).ok().unwrap();
-        server.wait_until("the shard watches", || server.has_taken_commands(0));
+        server.wait_until("the shard has started measuring", || server.has_taken_commands(0));
         let mut client = server.client();
         client.write_all(&response(&vec![kind::NO_REPLY; length]).repeat(TOTAL_BYTES / length)).unwrap();
         let longest = longest.recv_timeout(Duration::from_secs(60)).unwrap();
         // A task yields only after the receive that reaches its limit, and the order of the two tasks may
         // change.
-        assert!(longest < 4 * BYTES_PER_TURN, "{longest} bytes in a row, in frames of {length}");
+        assert!(longest < 4 * BYTES_PER_TURN, "{longest} bytes were received without yielding, in frames of {length} bytes");
     }
 }

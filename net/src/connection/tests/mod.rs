@@ -1,5 +1,5 @@
-//! Tests of connections over real sockets on a real shard. Each request tells the test service how to handle
-//! it.
+//! Tests of connections over real sockets on a real shard. The first byte of each request selects how the
+//! test service handles it.
 
 mod fairness;
 mod moving;
@@ -30,7 +30,7 @@ pub(super) mod kind {
     pub const LATER: u8 = b'l';
     /// Echo after N milliseconds, not pipelined.
     pub const ALONE: u8 = b'a';
-    /// Pipelined, answered by the next `RELEASE`, newest first.
+    /// Pipelined. The next `RELEASE` request completes all such requests, newest first.
     pub const DEFER: u8 = b'd';
     pub const RELEASE: u8 = b'r';
     /// Echo once the test releases it, whether or not the server still accepts requests; pipelined.
@@ -130,7 +130,7 @@ impl Service for TestService {
     }
 
     fn call(&self, visitor: &mut Visitor, frame: BytesMut, slot: &Slot) -> Call {
-        assert!(!visitor.packed, "a request of a connection that has left");
+        assert!(!visitor.packed, "a request was started on a shard that the connection has left");
         visitor.requests = visitor.requests.wrapping_add(1);
         match frame[0] {
             kind::MOVE => {
@@ -221,7 +221,8 @@ enum Command {
     Drain(Duration, mpsc::Sender<bool>),
     Stats(mpsc::Sender<ConnectionStats>),
     LongestTurn(mpsc::Sender<usize>),
-    /// Reports that it runs, then blocks the shard until the other end of the channel is dropped.
+    /// Signals that the command is running, then blocks the shard until the other end of the channel is
+    /// dropped.
     Block(mpsc::Sender<()>, mpsc::Receiver<()>),
 }
 
@@ -385,7 +386,7 @@ impl Server {
     pub(super) fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
         let deadline = Instant::now() + Duration::from_secs(20);
         while !condition() {
-            assert!(Instant::now() < deadline, "never came true: {what}");
+            assert!(Instant::now() < deadline, "timed out waiting for this condition: {what}");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -398,7 +399,7 @@ impl Drop for Server {
             if !self.commands[shard].is_closed() {
                 let drained = self.start_drain_of(shard, Duration::from_millis(100));
                 // A shard that was already drained may be exiting and no longer receive commands.
-                self.wait_until("the shard ends", || {
+                self.wait_until("the shard exits", || {
                     self.commands[shard].is_closed() || drained.try_recv().is_ok()
                 });
             }
@@ -570,7 +571,7 @@ fn garbage_and_frames_over_the_limit_close_the_connection() {
 fn a_client_that_does_not_read_is_not_read_from() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
-    // Each asks for 4 MiB: a thousand of them would be 4 GiB.
+    // Each request asks for a 4 MiB response, so a thousand responses would need 4 GiB.
     for _ in 0..1_000 {
         send(&mut client, &[kind::BIG, 64]);
     }
@@ -688,7 +689,7 @@ fn serves_a_client_alongside_a_thousand_idle_connections() {
     let server = Server::start(ConnectionConfig::default());
     crate::rt::preflight::raise_open_files();
     let clients: Vec<_> = (0..1_000).map(|_| server.client()).collect();
-    server.wait_for("all adopted", |stats| stats.open == 1_000);
+    server.wait_for("all connections are open", |stats| stats.open == 1_000);
     let mut next = server.client();
     for _ in 0..100 {
         send(&mut next, b"e");
@@ -698,7 +699,7 @@ fn serves_a_client_alongside_a_thousand_idle_connections() {
     last.write_all(&response(b"e awake")).unwrap();
     receive(&mut last.try_clone().unwrap());
     drop(clients);
-    server.wait_for("all gone", |stats| stats.open == 1);
+    server.wait_for("all idle connections are closed", |stats| stats.open == 1);
 }
 
 #[test]
@@ -714,7 +715,7 @@ fn a_reset_ends_only_its_own_connection() {
         send(&mut other, b"e");
         receive(&mut other);
     }
-    server.wait_for("resets noticed", |stats| stats.open == 1 && stats.request_bytes == 0);
+    server.wait_for("the reset connections are closed", |stats| stats.open == 1 && stats.request_bytes == 0);
 }
 
 #[test]
@@ -735,7 +736,7 @@ fn shutdown_answers_in_flight_requests() {
     for number in 0..5 {
         send(&mut busy, &[kind::LATER, 100 + number]);
     }
-    server.wait_for("under way", |stats| stats.requests == 5 && stats.open == 2);
+    server.wait_for("the requests are in flight", |stats| stats.requests == 5 && stats.open == 2);
     let drained = server.start_drain(Duration::from_secs(10));
     for number in 0..5 {
         assert_eq!(receive(&mut busy), [kind::LATER, 100 + number]);
@@ -745,8 +746,8 @@ fn shutdown_answers_in_flight_requests() {
     assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap());
 }
 
-/// Covers requests that the server has not read when shutdown begins, and one that waits behind an earlier
-/// request.
+/// Covers requests that the server has not yet read when shutdown begins, and a request that waits behind an
+/// earlier one.
 #[test]
 fn shutdown_answers_requests_that_have_already_arrived() {
     let server = Server::start(ConnectionConfig::default());
@@ -769,7 +770,8 @@ fn shutdown_answers_requests_that_have_already_arrived() {
     assert_eq!(server.reason(), "the server is shutting down");
 }
 
-/// A client that is never idle does not block shutdown. It gets its responses and is then closed.
+/// A client that is never idle does not block shutdown. It gets its responses, and its connection is then
+/// closed.
 #[test]
 fn shutdown_does_not_wait_for_a_client_that_is_never_idle() {
     let server = Server::start(ConnectionConfig::default());
@@ -778,7 +780,7 @@ fn shutdown_does_not_wait_for_a_client_that_is_never_idle() {
     // A request written while the server closes is lost, which cannot be avoided.
     let request = response(&[kind::ECHO, 7]);
     while client.write_all(&request).is_ok() && client.read_exact(&mut [0; 6]).is_ok() {}
-    assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap(), "nothing was cut off");
+    assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap(), "no connection should have been aborted");
 }
 
 #[test]
@@ -788,7 +790,7 @@ fn shutdown_aborts_connections_after_the_grace_period() {
     send(&mut stuck, &[kind::DEFER, 1]);
     // This client never reads, so the server waits on its full socket.
     send(&mut deaf, &[kind::BIG, 255]);
-    server.wait_for("under way", |stats| stats.requests == 2);
+    server.wait_for("the requests are in flight", |stats| stats.requests == 2);
     let drained = server.start_drain(Duration::from_millis(100));
     assert!(!drained.recv_timeout(Duration::from_secs(20)).unwrap());
     assert_closed(&mut stuck);

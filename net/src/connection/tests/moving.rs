@@ -37,7 +37,7 @@ fn wire(requests: &[&[u8]]) -> Vec<u8> {
 fn assert_nothing_left(server: &Server) {
     server.wait_for_on(0, "gone", |stats| stats.open == 0 && stats.request_bytes == 0);
     server.wait_for_on(1, "gone", |stats| stats.open == 0 && stats.request_bytes == 0);
-    server.wait_until("the permits are back", || server.acceptor.open_connections() == 0);
+    server.wait_until("the permits are released", || server.acceptor.open_connections() == 0);
 }
 
 #[test]
@@ -96,14 +96,14 @@ fn move_waits_for_in_flight_requests_and_starts_no_new_ones() {
     let (mut client, mut other) = (server.client(), server.client());
     let requests: [&[u8]; 4] = [&[kind::DEFER, 1], &[kind::DEFER, 2], &[kind::MOVE, 1], &[kind::DEFER, 3]];
     client.write_all(&wire(&requests)).unwrap();
-    server.wait_for("three started", |stats| stats.requests == 3);
+    server.wait_for("three requests have started", |stats| stats.requests == 3);
     assert_eq!(ask(&mut other, b"e others go on"), b"e others go on");
     assert_eq!((server.stats_of(0).requests, server.stats_of(0).open, server.stats_of(1).open), (4, 2, 0));
     ask(&mut other, &[kind::RELEASE]);
     assert_eq!(receive(&mut client), [kind::DEFER, 1]);
     assert_eq!(receive(&mut client), [kind::DEFER, 2]);
     assert_eq!(receive(&mut client), [kind::MOVE, 1]);
-    server.wait_for_on(1, "the fourth has started there", |stats| stats.requests == 1);
+    server.wait_for_on(1, "the fourth request has started on the target shard", |stats| stats.requests == 1);
     assert_eq!(ask(&mut client, &[kind::RELEASE]), [kind::DEFER, 3]);
     assert_eq!(receive(&mut client), [kind::RELEASE]);
     assert_eq!((shard_of(&mut client), shard_of(&mut other)), (1, 0));
@@ -133,7 +133,7 @@ fn move_is_cancelled_after_a_timeout() {
     }
     assert_eq!(ask(&mut client, &[kind::WHERE]), [0, 4, 0, 0]);
     ask(&mut client, &[kind::MOVE, 1]);
-    assert_eq!(shard_of(&mut client), 1, "the next time it moves");
+    assert_eq!(shard_of(&mut client), 1, "the second move must succeed");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_full_mailbox_leaves_a_connection_where_it_is() {
     let (mut first, mut second) = (server.client(), server.client());
     let unblock = server.block(1);
     ask(&mut first, &[kind::MOVE, 1]);
-    server.wait_for("the first has left", |stats| stats.open == 1);
+    server.wait_for("the first connection has left the shard", |stats| stats.open == 1);
     let long = [vec![kind::ECHO, 1], vec![7; 30_000]].concat();
     let requests: [&[u8]; 4] = [&[kind::MOVE, 1], b"e next", &long, &[kind::WHERE]];
     let bytes = wire(&requests);
@@ -170,7 +170,7 @@ fn move_to_a_missing_or_stopped_shard_is_cancelled() {
     ask(&mut client, &[kind::MOVE, 9]);
     assert_eq!(shard_of(&mut client), 0);
     assert!(server.start_drain_of(1, Duration::from_secs(1)).recv().unwrap());
-    server.wait_until("the other shard has ended", || server.ways[1].is_closed());
+    server.wait_until("the other shard has exited", || server.ways[1].is_closed());
     ask(&mut client, &[kind::MOVE, 1]);
     assert_eq!(shard_of(&mut client), 0);
     assert_eq!(server.acceptor.open_connections(), 1);
@@ -182,9 +182,9 @@ fn shutdown_during_a_pending_move_answers_all_received_requests() {
     let mut client = server.client();
     let requests: [&[u8]; 3] = [&[kind::HELD, 1], &[kind::MOVE, 1], b"e has come"];
     client.write_all(&wire(&requests)).unwrap();
-    server.wait_for("under way", |stats| stats.requests == 2);
+    server.wait_for("the requests are in flight", |stats| stats.requests == 2);
     let drained = server.start_drain(Duration::from_secs(10));
-    server.wait_until("it drains", || server.has_taken_commands(0));
+    server.wait_until("the shard is draining", || server.has_taken_commands(0));
     server.let_go();
     assert_eq!(receive(&mut client), requests[0]);
     assert_eq!(receive(&mut client), requests[1]);
@@ -192,7 +192,7 @@ fn shutdown_during_a_pending_move_answers_all_received_requests() {
     assert_closed(&mut client);
     assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap());
     assert_eq!(server.reason(), "the server is shutting down");
-    server.wait_until("the permit is back", || server.acceptor.open_connections() == 0);
+    server.wait_until("the permit is released", || server.acceptor.open_connections() == 0);
     assert_eq!(server.stats_of(1).arrivals, 0);
 }
 
@@ -202,10 +202,10 @@ fn connection_arriving_at_a_draining_shard_is_answered_and_closed() {
     let (mut stuck, mut late) = (server.client(), server.client());
     ask(&mut stuck, &[kind::MOVE, 1]);
     send(&mut stuck, &[kind::HELD, 1]);
-    server.wait_for_on(1, "under way", |stats| stats.requests == 1);
+    server.wait_for_on(1, "the request is in flight", |stats| stats.requests == 1);
     // The stuck request keeps the shard draining until it is released.
     let drained = server.start_drain_of(1, Duration::from_secs(15));
-    server.wait_until("it drains", || server.has_taken_commands(1));
+    server.wait_until("the shard is draining", || server.has_taken_commands(1));
     late.write_all(&wire(&[&[kind::MOVE, 1], b"e after the move"])).unwrap();
     assert_eq!(receive(&mut late), [kind::MOVE, 1]);
     assert_eq!(receive(&mut late), b"e after the move");
@@ -214,7 +214,7 @@ fn connection_arriving_at_a_draining_shard_is_answered_and_closed() {
     assert_eq!(receive(&mut stuck), [kind::HELD, 1]);
     assert_closed(&mut stuck);
     assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap());
-    server.wait_until("the permits are back", || server.acceptor.open_connections() == 0);
+    server.wait_until("the permits are released", || server.acceptor.open_connections() == 0);
     assert_eq!(
         (server.reason(), server.reason()),
         ("the server is shutting down".into(), "the server is shutting down".into())
@@ -257,7 +257,7 @@ fn client_disconnect_during_a_move_leaks_nothing() {
     for round in 0..20 {
         let mut client = server.client();
         client.write_all(&wire(&[&[kind::DEFER, 1], &[kind::MOVE, 1], b"e"])).unwrap();
-        server.wait_for("both have started", |stats| stats.requests == round * 3 + 2);
+        server.wait_for("both requests have started", |stats| stats.requests == round * 3 + 2);
         SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
         drop(client);
         ask(&mut other, &[kind::RELEASE]);
@@ -297,6 +297,6 @@ fn many_connections_move_to_and_fro_and_nothing_is_lost() {
         client.join().unwrap();
     }
     let arrivals = server.stats_of(0).arrivals + server.stats_of(1).arrivals;
-    assert!(arrivals >= 8 * 100, "{arrivals} arrivals");
+    assert!(arrivals >= 8 * 100, "only {arrivals} moves succeeded");
     assert_nothing_left(&server);
 }

@@ -89,7 +89,7 @@ fn large_frames_and_answers_come_through_whole_while_keys_change() {
             client.write_all(rest).unwrap();
             assert!(receive(&mut client) == payload, "a frame of {length} bytes came back changed");
         }
-        // Responses of 16 MiB each to a slow client. Other clients are served meanwhile.
+        // A slow client receives responses of 16 MiB each. Other clients must be served in the meantime.
         let mut other = connect(&server, &config);
         for _ in 0..3 {
             send(&mut client, &[kind::BIG, 255]);
@@ -212,7 +212,7 @@ fn close_notify_works_in_both_directions() {
     }
 }
 
-/// Sends the requests in windows, because this client does not read while it writes.
+/// Sends the requests in groups of 20, because this client does not read while it writes.
 #[test]
 fn connections_move_to_and_fro_under_load_and_nothing_is_lost() {
     for version in VERSIONS {
@@ -249,7 +249,7 @@ fn connections_move_to_and_fro_under_load_and_nothing_is_lost() {
             client.join().unwrap();
         }
         let arrivals = server.stats_of(0).arrivals + server.stats_of(1).arrivals;
-        assert!(arrivals >= 6 * 60, "{arrivals} arrivals");
+        assert!(arrivals >= 6 * 60, "only {arrivals} moves succeeded");
         for shard in 0..2 {
             server.wait_for_on(shard, "gone", |stats| stats.open == 0 && stats.request_bytes == 0);
         }

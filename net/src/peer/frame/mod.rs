@@ -1,7 +1,7 @@
 //! The frames of a peer connection: a fixed header, a table of part lengths, and the parts.
 //!
 //! Pure. The sender encodes the header and table into [`Bytes`] and passes the parts on without copying. The
-//! receiver allocates one buffer of the exact size per frame, and the parts are slices of it.
+//! receiver allocates one buffer of the exact size per frame, and the parts are slices of that buffer.
 //!
 //! ```text
 //!  0 magic u32   4 header crc u32   8 body crc u32   12 body bytes u32
@@ -11,16 +11,17 @@
 //! ```
 //!
 //! **Checksums** are CRC-32C. The header checksum covers bytes 8 to 63, which include the body's checksum and
-//! length. No length is trusted, and nothing is allocated, before it is verified. The body checksum covers
-//! the table and every part. That includes record batches, although they carry their own CRC, because Kafka's
-//! CRC does not cover the base offset, length, leader epoch or magic. The receiver of a verified frame need
-//! not check the batch again. The sender derives the body checksum from the batches' known checksums
-//! ([`KnownSum`]), so each batch is checksummed once per node.
+//! length. Until the header checksum is verified, no length is trusted and nothing is allocated.
+//!
+//! The body checksum covers the table and every part. This includes record batches, although they carry their
+//! own CRC, because Kafka's CRC does not cover the base offset, length, leader epoch or magic. The receiver
+//! of a verified frame need not check the batches again. The sender derives the body checksum from the
+//! batches' known checksums ([`KnownSum`]), so each batch is checksummed once per node.
 //!
 //! Invariants:
 //! - A length is validated before any memory is allocated for it.
-//! - A peer that sends only a header causes an allocation of at most [`FIRST_STEP_BYTES`], which doubles only
-//!   as bytes arrive.
+//! - A peer that sends only a header causes an allocation of at most [`FIRST_STEP_BYTES`]. The buffer doubles
+//!   only as bytes arrive.
 
 use std::mem::{MaybeUninit, offset_of, size_of};
 
@@ -36,12 +37,12 @@ pub const MAGIC: [u8; 4] = *b"CHRK";
 pub const HEADER_BYTES: usize = 64;
 /// Size of the header area that is reserved for the caller.
 pub const SMALL_BYTES: usize = 24;
-/// Maximum size of a frame's table and parts. It allows for a record batch as large as a client request,
-/// which is the largest that a topic may permit (core/docs/safety.md, rule 24), plus 2 MiB of metadata. Raft
-/// packs multiple entries only up to 1 MiB. Large frames are sent in pieces.
+/// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
+/// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft
+/// combines several entries in one message only up to 1 MiB. Large frames are sent in pieces.
 pub const BODY_BYTES_MAX: usize = 102 << 20;
-/// Maximum body size of a frame that is sent in one piece, and of every frame to a node that uses protocol
-/// version 1.
+/// Maximum body size of a frame that is not split into pieces. This limit applies to every frame sent to a
+/// node that uses protocol version 1.
 pub const PIECE_BODY_BYTES_MAX: usize = 34 << 20;
 /// First protocol version that supports sending frames in pieces.
 pub const PIECES_FROM: u16 = 2;
@@ -54,10 +55,10 @@ pub const KIND_MAX: u8 = 238;
 pub(super) const KIND_PIECE: u8 = 239;
 /// Maximum body size of a control frame: a handshake or a refusal.
 pub const CONTROL_BODY_BYTES_MAX: usize = 512;
-/// Maximum initial allocation for a frame. The memory is not touched until the body arrives. It equals the
-/// amount that Raft packs into one message, so that such a frame is never reallocated.
+/// Maximum initial allocation for a frame. The memory is not written to until the body arrives. The size
+/// equals the amount that Raft packs into one message, so the buffer for such a message is never reallocated.
 pub const FIRST_STEP_BYTES: usize = 1 << 20;
-/// Minimum number of missing bytes for receiving directly into the frame's buffer.
+/// The rest of a frame is received directly into the frame's buffer if at least this many bytes are missing.
 const DIRECT_BYTES_MIN: usize = 16 << 10;
 /// Size of the blocks that headers and tables are allocated from: one allocation per roughly 200 frames.
 const ARENA_BYTES: usize = 16 << 10;
@@ -105,7 +106,8 @@ pub struct Frame {
     pub target_shard: u16,
     /// The Raft group that the frame belongs to, if any.
     pub group: u64,
-    /// Small fixed-size fields for the caller, which need no payload slice.
+    /// A small fixed-size area in the header, in which the caller can send a few fields without a payload
+    /// slice.
     pub small: [u8; SMALL_BYTES],
     /// The payload. It is sent without copying, and received as slices of one buffer.
     pub parts: Vec<Bytes>,
@@ -113,7 +115,8 @@ pub struct Frame {
     pub sums: Vec<KnownSum>,
 }
 
-/// The known CRC-32C of a part, from a given byte to its end. If it is wrong, the receiver rejects the frame.
+/// The known CRC-32C of a part, from a given byte to the end of the part. If the checksum is wrong, the
+/// receiver rejects the frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KnownSum {
     /// Index of the part.
@@ -173,7 +176,7 @@ impl Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The other side is not a chronik node.
-    #[error("not chronik's protocol between nodes (is a client using the raft port?)")]
+    #[error("the other side does not use chronik's inter-node protocol (is a client using the raft port?)")]
     Magic,
     /// The header is corrupt.
     #[error("a frame header fails its checksum")]
@@ -226,7 +229,7 @@ impl Encoder {
     pub fn encode(&mut self, frame: Frame, version: u16, mut take: impl FnMut(Bytes)) {
         let part_count = u16::try_from(frame.parts.len()).expect("parts are bounded");
         let body_bytes = u32::try_from(frame.body_bytes()).expect("a body is bounded");
-        assert!(body_bytes as usize <= PIECE_BODY_BYTES_MAX, "a frame of {body_bytes} bytes");
+        assert!(body_bytes as usize <= PIECE_BODY_BYTES_MAX, "a frame body of {body_bytes} bytes is too large to send in one piece");
         let front_bytes = HEADER_BYTES + LENGTH_BYTES * frame.parts.len();
         if self.arena.capacity() < front_bytes {
             self.arena = BytesMut::with_capacity(front_bytes.max(ARENA_BYTES));
@@ -288,8 +291,8 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Sets the negotiated version that callers' frames must have. Until then, only control frames are
-    /// accepted.
+    /// Sets the negotiated version, which all frames except control frames must have. Until this is called,
+    /// only control frames are accepted.
     pub fn agree(&mut self, version: u16) {
         self.version = Some(version);
     }

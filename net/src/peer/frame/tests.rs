@@ -71,8 +71,8 @@ fn golden_bytes() {
     assert_eq!(hex(&bytes[4..12]), GOLDEN_CHECKSUMS);
 }
 
-/// Computed by an independent implementation (bit by bit, in Python), to detect a change in the bytes that
-/// either checksum covers.
+/// These checksums were computed by an independent implementation (bit by bit, in Python). They detect any
+/// change to the range of bytes that either checksum covers.
 const GOLDEN_CHECKSUMS: &str = "3416e540dcb7a9fd";
 
 #[test]
@@ -122,7 +122,7 @@ fn every_flipped_bit_is_noticed() {
     for bit in 0..bytes.len() * 8 {
         let mut bytes = bytes.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        read(&mut decoder(), &bytes).expect_err("a flipped bit went through");
+        read(&mut decoder(), &bytes).expect_err("a flipped bit was not detected");
     }
 }
 
@@ -143,7 +143,7 @@ fn lengths_out_of_bounds_are_refused_before_anything_is_allocated() {
             header.body_bytes = U32::new(bytes);
             header.part_count = U16::new(parts);
         });
-        assert_eq!(read(&mut decoder(), &header).unwrap_err(), FrameError::Parts, "{bytes} {parts}");
+        assert_eq!(read(&mut decoder(), &header).unwrap_err(), FrameError::Parts, "body of {bytes} bytes with {parts} parts");
     }
 }
 

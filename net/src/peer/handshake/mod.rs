@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Handshake messages (`Greeting`) are sent in control frames, whose layout never changes. A later version
-//! may only append to them.
+//! may only append fields to a handshake message.
 //!
 //! Layout of a handshake, little-endian: versions min u16, max u16; shard count u16; source shard u16; node
 //! i32; dialled node i32; incarnation u64; directory [16]; cluster [32], zero-padded, all zero for none;
@@ -124,8 +124,8 @@ pub struct Greeting {
     pub node: i32,
     /// Its data directory id (core/docs/safety.md, rule 8).
     pub directory: Uuid,
-    /// A random number, chosen at each start of the process. It distinguishes another node that claims the
-    /// same id from a connection of the node to itself.
+    /// A random number, chosen at each start of the process. If a peer has this node's id, the number shows
+    /// whether the node has connected to itself or another node uses the same id.
     pub incarnation: u64,
     /// Its number of shards.
     pub shard_count: u16,
@@ -139,25 +139,26 @@ pub struct Greeting {
     pub address: Option<Arc<str>>,
 }
 
-/// The known members of the cluster. Replaced as the metadata Raft group (group 0) advances.
+/// The known members of the cluster. The value is replaced as the metadata Raft group (group 0) commits
+/// changes.
 ///
-/// A fresh node, which has no cluster id yet, is always accepted with any data directory, so that it can
-/// register.
+/// A node that has no cluster id yet is called fresh. A fresh node is always accepted, with any data
+/// directory, so that it can register.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     /// Whether to also accept unlisted nodes that have a cluster id. True while this node is not a member of
     /// the cluster.
     pub admits_strangers: bool,
-    /// Whether this node has not caught up with the metadata since it started. In the meantime the controller
-    /// may have moved to a node that was added or got a new disk, so a node of the cluster is not refused for
-    /// being unlisted or having another directory.
+    /// Whether this node has not yet caught up with the metadata since it started. While it was down, the
+    /// active controller may have moved to a node that was added or that got a new disk. So until this node
+    /// has caught up, it also accepts cluster nodes that are not listed or that have a different directory.
     pub is_outdated: bool,
     /// The nodes, each with its registered directory where that is known.
     pub nodes: BTreeMap<i32, Option<Uuid>>,
     /// The host of each node's address, if known. The node's certificate must be valid for that host.
     pub hosts: BTreeMap<i32, Arc<str>>,
-    /// The address of each node according to the local node file. A node that has moved there with its data
-    /// directory may present a certificate for that host instead.
+    /// The address of each node according to the local node file. If a node has moved to that address and
+    /// kept its data directory, it may present a certificate for the new host instead of the host in `hosts`.
     pub configured: BTreeMap<i32, Arc<str>>,
     /// Data directories of removed nodes. They are refused regardless of their handshake and the member list.
     pub removed: BTreeSet<Uuid>,
@@ -176,7 +177,7 @@ impl Members {
     }
 }
 
-/// The reason that a peer connection is refused. The numeric values are part of the protocol.
+/// The reason why a peer connection is refused. The numeric values are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u16)]
 pub enum RefusalCode {
@@ -186,7 +187,7 @@ pub enum RefusalCode {
     Cluster = 2,
     /// The dialled address belongs to another node.
     WrongNode = 3,
-    /// Both sides claim the same node id, or a third node claims the id of this one.
+    /// Both sides claim the same node id, or another connected node already claims the peer's id.
     DuplicateNode = 4,
     /// A node has connected to itself.
     Itself = 5,
@@ -314,8 +315,8 @@ impl Greeting {
     }
 }
 
-/// Reads the address that follows the fixed part of a handshake, ignoring later bytes from a newer version.
-/// Returns `None` if it is malformed, and `Some(None)` if it is absent.
+/// Reads the address that follows the fixed part of a handshake, ignoring any bytes that a newer version
+/// appended. Returns `None` if the address is malformed, and `Some(None)` if there is no address.
 fn read_address(rest: &[u8]) -> Option<Option<Arc<str>>> {
     let (length, rest) = rest.split_first_chunk::<2>()?;
     let text = std::str::from_utf8(rest.get(..usize::from(u16::from_le_bytes(*length)))?).ok()?;
@@ -334,8 +335,9 @@ pub fn is_address(text: &str) -> bool {
 }
 
 /// Decides whether to accept the node that sent `theirs`, and returns the protocol version to use. `dialled`
-/// is the node that this node dialled, or `None` on the listening side. A connection is allowed if one or
-/// both nodes are fresh. The permissions of a fresh node are decided elsewhere (rule 18).
+/// is the node that this node dialled, or `None` on the listening side. A connection is also allowed if one
+/// or both nodes are fresh (have no cluster id yet). The permissions of a fresh node are decided elsewhere
+/// (rule 18).
 ///
 /// # Errors
 /// The refusal to send and to log.
@@ -377,7 +379,7 @@ pub fn judge(
     {
         let text = format!(
             "node {us} belongs to cluster {our_cluster}, but node {them} belongs to cluster \
-             {their_cluster}: correct the peer list, or start one of them on its own data directory"
+             {their_cluster}: correct the peer list, or start one of the nodes on its own data directory"
         );
         return refuse(RefusalCode::Cluster, text);
     }

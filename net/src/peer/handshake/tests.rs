@@ -53,8 +53,8 @@ fn each_reason_for_a_refusal() {
     assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(1)), Some(RefusalCode::Directory));
     assert_eq!(code(None, &greeting(7)), Some(RefusalCode::Stranger));
     let fresh = |node: i32| Greeting { cluster: None, directory: Uuid::from_u128(50), ..greeting(node) };
-    assert_eq!(code(None, &fresh(7)), None, "a node that wants to join");
-    assert_eq!(code(None, &fresh(2)), None, "a node with an empty disk wants to join again");
+    assert_eq!(code(None, &fresh(7)), None, "a new node that wants to join is accepted");
+    assert_eq!(code(None, &fresh(2)), None, "a known node with an empty disk may join again");
     let removed = greeting(4);
     for theirs in [removed.clone(), Greeting { cluster: None, ..removed.clone() }] {
         assert_eq!(
@@ -64,7 +64,7 @@ fn each_reason_for_a_refusal() {
         );
         assert_eq!(code(Some(4), &theirs), Some(RefusalCode::Removed));
     }
-    assert_eq!(code(None, &fresh(4)), None, "it joins again");
+    assert_eq!(code(None, &fresh(4)), None, "a removed node with an empty disk may join again");
     let open = Members { admits_strangers: true, ..members() };
     assert_eq!(judge(&greeting(1), &open, None, &greeting(7)), Ok(1));
 }

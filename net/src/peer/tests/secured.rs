@@ -9,7 +9,8 @@ use super::super::security::host_of;
 use super::*;
 use crate::rt::transport::authority::{self, Authority, is_for_host};
 
-/// The hosts that the cluster has for the nodes of these tests. All nodes are reached at 127.0.0.1.
+/// The host names that the cluster has recorded for the nodes of these tests. All nodes are reached at
+/// 127.0.0.1.
 const HOSTS: [&str; 4] = ["", "one.example", "two.example", "three.example"];
 
 fn members() -> Members {
@@ -81,7 +82,7 @@ fn skipped_migration_steps_are_reported_and_do_no_harm() {
     let DownReason::Security(reason) = down(&secured.dial(1, &plain.address.to_string())) else { panic!() };
     assert!(reason.contains("if its peer connections use plaintext, set links"), "{reason}");
     for node in [&plain, &secured] {
-        node.wait_for("it is counted", |shard| shard.incoming.stats().refused >= 1);
+        node.wait_for("the refusal is counted", |shard| shard.incoming.stats().refused >= 1);
         node.run(|shard| shard.link.take().unwrap().stop());
     }
     let third = start_good(&authority, 3, LinkMode::Dial);
@@ -165,7 +166,7 @@ fn half_a_handshake_is_closed_in_time() {
     for mut fake in fakes {
         let _ = fake.stream.read_to_end(&mut Vec::new());
     }
-    one.wait_for("all are closed", |shard| shard.incoming.stats().open == 0);
+    one.wait_for("all connections are closed", |shard| shard.incoming.stats().open == 0);
     assert_eq!(one.stats().refused, 4);
 }
 
@@ -188,7 +189,8 @@ fn replaced_certificates_apply_only_to_new_connections() {
     }
 }
 
-/// Some frames are longer than the amount that is encrypted without yielding, and one is sent in pieces.
+/// Some frames exceed the number of bytes that a task encrypts before it yields, and one frame is sent in
+/// pieces.
 #[test]
 fn long_frames_pass_in_both_directions_in_order() {
     const COUNT: u64 = 300;
@@ -232,7 +234,7 @@ fn long_frames_pass_in_both_directions_in_order() {
     for _ in &nodes {
         all_there.recv_timeout(PATIENCE * 2).unwrap();
     }
-    assert!(events.iter().all(|events| events.try_recv().is_err()), "a link went down");
+    assert!(events.iter().all(|events| events.try_recv().is_err()), "a peer connection went down");
 }
 
 #[test]

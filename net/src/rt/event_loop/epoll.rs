@@ -1,8 +1,8 @@
 //! The backend without io_uring: epoll for sockets and mailboxes, and a thread for disk I/O.
 //!
-//! Each wait is armed separately as a one-shot, so it reflects the descriptor's state at that time, as with
-//! io_uring. The disk thread runs its operations in order and returns the results through a queue and an
-//! eventfd. It exits with the loop.
+//! Each wait is armed separately as a one-shot event, so it reflects the descriptor's state at the time of
+//! arming, as with io_uring. The disk thread runs its operations in order and returns the results through a
+//! queue and an eventfd. The thread exits with the loop.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -99,7 +99,8 @@ impl Epoll {
             self.answered.extend(waiting.writer.take().map(|number| (number as u64, 0)));
         }
         if waiting.reader.is_some() || waiting.writer.is_some() {
-            // The event was for the other direction, and disarmed both.
+            // The event was for the other direction, but a one-shot event disarms both directions, so arm it
+            // again.
             if self.arm(descriptor).is_err() {
                 self.answer(descriptor, EventFlags::ERR);
             }

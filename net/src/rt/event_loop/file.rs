@@ -1,4 +1,4 @@
-//! O_DIRECT file I/O for the writes that a shard performs itself: its WAL writes.
+//! O_DIRECT file I/O for WAL writes, which a shard performs itself rather than on a helper thread.
 
 use std::ffi::CString;
 use std::fs::File;

@@ -6,10 +6,10 @@
 //! process.
 //!
 //! One loop iteration runs the ready tasks, wakes the timers that are due, and makes one system call. That
-//! call submits all pending operations, and sleeps only if no task is ready. Sockets are only polled for
-//! readiness, and are read and written with ordinary system calls, so that the kernel never holds their
-//! buffers. WAL writes and their syncs go through the ring. In the code, `Question` is an operation and
-//! `Answer` is its completion.
+//! call submits all pending operations, and sleeps only if no task is ready. For sockets, the loop only waits
+//! for readiness. They are read and written with ordinary system calls, so that the kernel never holds on to
+//! their buffers. WAL writes and their syncs go through the io_uring. An I/O operation is a `Question`, and
+//! its completion is an `Answer`.
 //!
 //! Reading order: [`tasks`], [`timers`], [`operations`] (operations in flight), [`kernel`] (submission),
 //! [`ready`] (descriptor readiness), [`file`].
@@ -17,7 +17,7 @@
 //! Invariants:
 //! - No borrow is held while a task runs or is dropped.
 //! - Memory passed to the kernel stays allocated until the operation completes.
-//! - A loop that exits waits for those completions.
+//! - Before a loop exits, it waits for its outstanding operations to complete.
 
 mod epoll;
 pub(super) mod file;
@@ -47,11 +47,11 @@ use uring::Uring;
 
 /// Maximum number of tasks that run before the loop checks for I/O again.
 const TASKS_PER_PASS: usize = 64;
-/// Number of iterations with ready tasks after which the loop calls the kernel anyway, to submit non-urgent
-/// operations.
+/// While tasks are ready, the loop may skip its system call. It still makes the call after this many
+/// iterations, to submit non-urgent operations.
 const PASSES_PER_CALL: u32 = 8;
-/// Time after which the loop calls the kernel anyway. Until that call, new data on a drained socket goes
-/// unnoticed, and that socket may carry the followers' replies to their leader.
+/// Maximum time for which a busy loop skips its system call. Until the next call, the loop does not notice
+/// new data on a drained socket, and that data may be the followers' replies to their leader.
 const NS_PER_CALL: u64 = 1_000_000;
 /// Timeout of each wait for outstanding completions when the loop exits, and the maximum number of such
 /// waits.
@@ -112,8 +112,8 @@ pub(super) fn prepare_epoll() -> io::Result<Prepared> {
 }
 
 impl Prepared {
-    /// Runs the future that `body` returns, and the tasks that it spawns, until that future completes. The
-    /// remaining tasks are then dropped.
+    /// Runs the future that `body` returns, along with any tasks that are spawned, until that future
+    /// completes. The remaining tasks are then dropped.
     pub(super) fn run<F: Future<Output = ()> + 'static>(self, body: impl FnOnce() -> F) {
         let event_loop = Rc::new(EventLoop {
             tasks: Tasks::default(),
@@ -154,7 +154,7 @@ pub(super) fn spawn(future: impl Future<Output = ()> + 'static) -> Task {
 fn schedule(runnable: async_task::Runnable) {
     let mut runnable = Some(runnable);
     with_current(|event_loop| event_loop.tasks.push(runnable.take()));
-    // Dropping the task here would be as wrong as running it.
+    // On another thread, the task can neither be run nor safely dropped.
     assert!(
         runnable.is_none(),
         "a shard's waker was used on another thread: other threads must use a mailbox"

@@ -1,6 +1,6 @@
 //! Tracks the operations in flight, and the completions that no task has taken yet. Pure.
 //!
-//! Each operation has exactly one completion, and its number is reused only after that.
+//! Each operation has exactly one completion. An operation's number is reused only after that completion.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -60,7 +60,8 @@ pub(super) const OF_WRITE: u64 = 1 << 62;
 pub(super) enum Abandoned {
     /// It had already completed.
     Answered,
-    /// It is polling this descriptor, possibly forever, and keeps it open. The poll must be cancelled.
+    /// The operation is a poll of this descriptor. It may never complete and it keeps the descriptor open, so
+    /// it must be cancelled.
     Waits(RawFd),
     /// It runs to completion.
     Runs,
@@ -108,7 +109,8 @@ impl Operations {
         }
     }
 
-    /// Takes the completion if it is available. Otherwise registers the task of `context` to be woken by it.
+    /// Takes the completion if it is available. Otherwise registers the waker of `context`, which is woken
+    /// when the operation completes.
     pub(super) fn poll(&mut self, number: usize, context: &Context<'_>) -> Poll<Answer> {
         match &mut self.open[number] {
             State::Answered(answer) => {
@@ -127,7 +129,7 @@ impl Operations {
         }
     }
 
-    /// Marks an operation whose task no longer waits for it.
+    /// Marks an operation as abandoned, because its task no longer waits for the result.
     pub(super) fn abandon(&mut self, number: usize) -> Abandoned {
         let nothing = State::Answered(Answer { is_of_write: false, result: 0 });
         match std::mem::replace(&mut self.open[number], nothing) {
@@ -176,7 +178,7 @@ mod tests {
         assert_eq!(operations.abandon(writes), Abandoned::Runs);
         assert_eq!(operations.abandon(waits), Abandoned::Waits(0));
         assert_eq!(operations.abandon(answered), Abandoned::Answered);
-        assert!(!bytes.is_unique() && Arc::strong_count(&file) == 2, "the kernel still reads from it");
+        assert!(!bytes.is_unique() && Arc::strong_count(&file) == 2, "the buffer and file must stay alive while the kernel may use them");
         assert!(
             operations.complete(writes as u64, 3).is_none() && operations.complete(waits as u64, 0).is_none()
         );

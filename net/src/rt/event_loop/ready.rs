@@ -19,10 +19,11 @@ pub(in crate::rt) enum Direction {
     Write,
 }
 
-/// Waits for readiness of one descriptor in one direction, for one task at a time. The kernel poll outlives a
-/// dropped future.
+/// Waits for readiness of one descriptor in one direction, for one task at a time. The kernel's poll stays
+/// active if the waiting future is dropped.
 ///
-/// The kernel keeps the descriptor open while the poll is active, so drop this together with the descriptor.
+/// The kernel keeps the descriptor open while the poll is active, so drop this value together with the
+/// descriptor.
 pub(in crate::rt) struct Readiness {
     direction: Direction,
     asked: RefCell<Option<Submitted>>,
@@ -50,9 +51,9 @@ impl Readiness {
         Self { direction, asked: RefCell::new(None) }
     }
 
-    /// Completes once `descriptor` has been ready since the previous completion. The poll is level-triggered
-    /// when it is submitted, so earlier events are not missed. The descriptor may no longer be ready, so use
-    /// non-blocking I/O.
+    /// Completes once `descriptor` has been ready at some point since this method last completed. The poll
+    /// checks the descriptor's current state when it is submitted, so earlier events are not missed. The
+    /// descriptor may no longer be ready on return, so use non-blocking I/O.
     pub(in crate::rt) fn poll(&self, descriptor: BorrowedFd<'_>, context: &mut Context<'_>) -> Poll<()> {
         let mut asked = self.asked.borrow_mut();
         let submitted = match &mut *asked {

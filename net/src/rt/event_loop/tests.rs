@@ -73,7 +73,7 @@ fn readiness_is_noticed_promptly_alongside_a_slow_task() {
     });
 }
 
-/// Never ends.
+/// Never completes.
 async fn busy_or_never<T>(_: &T) {
     std::future::pending::<()>().await;
 }
@@ -100,7 +100,7 @@ fn peer_sees_the_close_of_a_descriptor_that_was_polled() {
         drop(ours);
         sleep(Duration::from_millis(1)).await;
         theirs.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        assert_eq!(theirs.read(&mut [0; 8]).unwrap(), 0, "the end is seen");
+        assert_eq!(theirs.read(&mut [0; 8]).unwrap(), 0, "the peer must see end-of-file");
         assert_eq!(with_current(|event_loop| event_loop.operations.borrow().is_empty()), Some(true));
     });
 }
@@ -189,7 +189,7 @@ fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
             })
             .detach();
         }
-        // Cancelled, and not yet dropped when the loop ends.
+        // This task is cancelled, but has not yet been dropped when the loop exits.
         let told = Told(count.clone());
         drop(spawn(async move {
             let _told = told;

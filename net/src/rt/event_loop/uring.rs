@@ -1,8 +1,9 @@
 //! The io_uring backend. Operations are batched and submitted in one system call, which also waits for
 //! completions.
 //!
-//! Uses only features of Linux 5.11, plus linked operations with a single completion where the kernel
-//! supports them. No set-up flag has shown a gain.
+//! Requires only the features of Linux 5.11. If the kernel supports it, the backend also uses linked
+//! operations that produce a single completion. No io_uring set-up flag is used for speed, because none has
+//! shown a gain.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -16,8 +17,8 @@ use io_uring::{IoUring, opcode, squeue, types};
 use super::kernel::Wait;
 use super::operations::{OF_WRITE, Question};
 
-/// Size of the completion queue as a multiple of the submission queue, because a shard waits for thousands of
-/// sockets at once. The kernel buffers completions that overflow it.
+/// Size of the completion queue as a multiple of the submission queue size. It is larger because a shard
+/// waits for thousands of sockets at once. If it overflows, the kernel buffers the extra completions.
 const ANSWERS_FOR_EACH: usize = 8;
 /// Operation number of a cancellation request, whose completion is ignored.
 const TAKEN_BACK: u64 = u64::MAX;
@@ -79,7 +80,7 @@ impl Uring {
     }
 
     /// Queues two linked entries. The second starts only if the first succeeds, in which case only the second
-    /// produces a completion. Fails if both do not fit in the queue, or the kernel is too old.
+    /// produces a completion. Fails if the queue has no space for both entries, or if the kernel is too old.
     fn push_linked(&mut self, first: squeue::Entry, second: squeue::Entry) -> io::Result<()> {
         let has_room = self.ring.params().is_feature_skip_cqe_on_success() && self.behind.is_empty();
         let pair = [first.flags(Flags::IO_LINK | Flags::SKIP_SUCCESS), second];

@@ -1,11 +1,12 @@
-//! Starts the shards: one thread each, named `shard-N`, running the [`event_loop`] or a glommio executor.
+//! Starts the shards. Each shard has one thread, named `shard-N`, which runs either the [`event_loop`] or a
+//! glommio executor.
 //!
-//! A shard runs entirely on one of the two. Its code spawns tasks, sleeps and yields through the functions
-//! here, which dispatch to the current thread's runtime.
+//! A shard runs entirely on one of these runtimes. Its code spawns tasks, sleeps and yields through the
+//! functions here, which dispatch to the current thread's runtime.
 //!
-//! Called once by the process's main thread. Each shard is pinned to its own core if there are enough cores
-//! and no CPU quota, and is otherwise unpinned. A panic on a shard aborts the process in every build profile,
-//! because a broken invariant must stop the node rather than leave a shard partly running.
+//! The process's main thread starts the shards once. Each shard is pinned to its own core if there are enough
+//! cores and no CPU quota, and is otherwise unpinned. A panic on a shard aborts the process in every build
+//! profile, because a broken invariant must stop the node rather than leave a shard partly running.
 
 use std::future::Future;
 use std::io;
@@ -18,8 +19,8 @@ use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 use super::panics::AbortOnPanic;
 use super::{event_loop, registered, safety};
 
-/// Number of operations that one ring accepts per submission. More can be in flight, enough for thousands of
-/// sockets.
+/// Number of operations that one ring accepts per submission. Many more operations can be in flight, enough
+/// for thousands of sockets.
 pub const RING_DEPTH: usize = 1_024;
 /// Maximum number of shards. More would not be useful. The shard count is stored in the data directory.
 pub const SHARDS_MAX: usize = 256;
@@ -71,7 +72,7 @@ impl Runtime {
     }
 }
 
-/// How the shards are run.
+/// Configuration of the shard threads.
 #[derive(Clone, Debug)]
 pub struct ShardsConfig {
     /// The runtime of the shards.
@@ -124,7 +125,7 @@ pub enum ShardsError {
         /// The requested count.
         count: usize,
     },
-    /// The number of seeds differs from the number of shards.
+    /// The number of seeds (initial shard states) differs from the number of shards.
     #[error("{seeds} shard states given for {count} shards")]
     Seeds {
         /// Seeds given.
@@ -179,14 +180,14 @@ pub fn available_cpus() -> Vec<usize> {
     }
 }
 
-/// Returns the number of cores that the process can keep busy: those it may run on, or fewer if its cgroup
-/// has a CPU quota.
+/// Returns the number of cores that the process can keep busy. This is the number of cores that it may run
+/// on, or fewer if its cgroup has a CPU quota.
 #[must_use]
 pub fn usable_cpu_count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The cores of the process, as they were before a shard was pinned.
+/// The cores that the process could run on before any shard was pinned.
 static ALL_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
 
 /// Lets the calling thread run on every core. A thread that a shard starts would otherwise inherit the
@@ -225,7 +226,8 @@ where
     }
     let all = ALL_CPUS.get_or_init(available_cpus);
     let cpus = if config.cpus.is_empty() { all.clone() } else { config.cpus.clone() };
-    // Under a CPU quota the cores are shared with other containers, which would all pin to the first ones.
+    // Under a CPU quota, the cores are shared with other containers. If every container pinned its shards,
+    // they would all use the first few cores.
     let has_quota = config.cpus.is_empty() && usable_cpu_count() < available_cpus().len();
     let pinned = config.count <= cpus.len() && !has_quota;
     let mut threads = Vec::with_capacity(config.count);
@@ -270,7 +272,8 @@ fn run_shard<Fut>(
     let executor = match Executor::make(config, context) {
         Ok(executor) => executor,
         Err(reason) => {
-            // The thread that starts the shards listens until each has reported or one has failed.
+            // The starting thread keeps receiving until every shard has reported or one has failed, so a send
+            // error can be ignored.
             let _ = ready.send(Err(ShardsError::Ring { shard: context.shard, reason }));
             return;
         }
@@ -380,8 +383,9 @@ pub async fn sleep(pause: Duration) {
 /// Lets the executor process completed events (sockets, timers, mailboxes) before the calling task continues.
 ///
 /// glommio's `yield_if_needed` does not do this, because it checks only the latency ring, while sockets and
-/// mailboxes are on the main ring. Waiting for a timer does. The timer runs in a separate task, because the
-/// calling task could be woken by something else and find the timer expired without the reactor having run.
+/// mailboxes are on the main ring. Waiting for a timer does process these events. The timer runs in a
+/// separate task. Otherwise, something else could wake the calling task, which would find the timer expired
+/// although the reactor has not run.
 pub async fn yield_now() {
     if event_loop::is_current() {
         futures_lite::future::yield_now().await;
@@ -390,9 +394,9 @@ pub async fn yield_now() {
     }
 }
 
-/// Waits for a glommio timer that is pending at its first poll but has expired by the time the reactor runs,
-/// so that the reactor does not park. If the thread is so slow that the timer has already expired at its
-/// first poll, retries with a longer timer.
+/// Waits for a very short glommio timer. The timer must be pending at its first poll, but expired by the time
+/// the reactor runs, so that the reactor does not park. If the thread is so slow that the timer has already
+/// expired at its first poll, retries with a longer timer.
 async fn until_reactor_has_looked() {
     let (mut ahead, mut has_waited) = (Duration::from_micros(10), false);
     while !has_waited {

@@ -35,21 +35,22 @@ fn yielding_task_lets_its_shard_receive_mailbox_messages() {
         });
         yield_now().await;
         let teller = thread::spawn(move || sender.try_send(()).unwrap());
-        // Far more yields than the message needs to arrive, but far fewer than it would take if yielding kept
-        // the shard busy.
+        // The message needs far fewer yields than this to arrive. The loop uses all of them only if yielding
+        // keeps the shard too busy to receive it.
         for _ in 0..100_000 {
             if heard.get() {
                 break;
             }
             yield_now().await;
         }
-        assert!(heard.get(), "the message arrived while the task kept yielding");
+        assert!(heard.get(), "the message must arrive while the task keeps yielding");
         teller.join().unwrap();
     });
     shards.unwrap().join();
 }
 
-/// A connection's task is woken by each of its responses, even while its read side is yielding.
+/// This mimics a connection's task, which is woken by each of its responses even while its read side is
+/// yielding.
 #[test]
 fn yield_lets_timers_fire_even_if_the_task_is_woken_repeatedly() {
     const PAUSE: Duration = Duration::from_millis(1);
@@ -72,7 +73,7 @@ fn yield_lets_timers_fire_even_if_the_task_is_woken_repeatedly() {
                 yield_now().await;
             };
             futures_lite::future::or(giving_way, restless).await;
-            assert!(has_rung.get(), "the timer that was due has fired");
+            assert!(has_rung.get(), "the timer that was due must have fired");
         }
     });
     shards.unwrap().join();

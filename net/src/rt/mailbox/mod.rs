@@ -2,13 +2,14 @@
 //!
 //! A mailbox is a bounded lock-free queue, an "asleep" flag and one eventfd (`bell`) that the receiving shard
 //! waits on. On glommio, the eventfd is read through the *main* ring. glommio's own channels and cross-thread
-//! wakers are not used, because their notifications arrive on its latency ring, where they can make it park
-//! with runnable tasks (core/docs/design.md, Runtime).
+//! wakers are not used. Their notifications arrive on its latency ring, which can cause glommio to sleep
+//! although tasks are runnable (core/docs/design.md, Runtime).
 //!
 //! A mailbox has any number of senders on any thread, and one [`Receiver`] on the shard that bound it.
 //!
 //! # Why no wake-up is lost
-//! The flag and the queue form Dekker's pattern: each side writes its own word, then reads the other's.
+//! The flag and the queue form Dekker's pattern: each side writes its own variable, then reads the other
+//! side's.
 //!
 //! ```text
 //! sender                            receiver
@@ -17,14 +18,15 @@
 //!   if asleep: signal the eventfd     if the queue is empty: read the eventfd
 //! ```
 //!
-//! The two fences are totally ordered. If the sender's comes first, the receiver sees the message and does
-//! not sleep. If the receiver's comes first, the sender sees `asleep` and signals. Both may happen, which is
-//! harmless: a count remains in the eventfd, the next read returns immediately, and the receiver finds an
-//! empty queue. With several senders, only the one whose swap changes the flag from true to false signals.
+//! The two fences are totally ordered. If the sender's fence comes first, the receiver sees the message and
+//! does not sleep. If the receiver's fence comes first, the sender sees `asleep` and signals the eventfd. It
+//! is also possible that the receiver sees the message and the sender still signals. This is harmless: a
+//! count remains in the eventfd, the next read returns immediately, and the receiver finds an empty queue.
+//! With several senders, the eventfd is signalled only by the sender that swaps the flag from true to false.
 //!
-//! Measured with `tests/mailbox_soak.rs` (debug build, 2 cores): the worst of 2 million round trips took 4.2
-//! ms. With every core busy with other work, the worst round trip tracks the delay of the shard's own timer
-//! (156 and 151 ms), so the delay comes from the OS scheduler.
+//! Measured with `tests/mailbox_soak.rs` (debug build, 2 cores): the slowest of 2 million round trips took
+//! 4.2 ms. With every core busy with other work, the slowest round trip took 156 ms, and the shard's own
+//! timer was late by up to 151 ms. That delay therefore comes from the OS scheduler.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -83,7 +85,7 @@ impl<T> Shared<T> {
 /// # Errors
 /// If the eventfd cannot be created because the process is out of file descriptors.
 pub fn mailbox<T: Send>(capacity: usize) -> std::io::Result<(Sender<T>, Unbound<T>)> {
-    // Blocking mode: glommio's read is then parked in the kernel instead of completed with EAGAIN.
+    // The eventfd is blocking, so that glommio's read waits in the kernel instead of completing with EAGAIN.
     let bell = eventfd(0, EventfdFlags::CLOEXEC)?;
     let shared = Arc::new(Shared {
         queue: ArrayQueue::new(capacity.max(1)),
@@ -117,8 +119,8 @@ impl<T: Send> Sender<T> {
     /// closed, the message is dropped.
     ///
     /// # Errors
-    /// Returns the message if the mailbox is full. A shard keeps it in an [`Outbox`], and an ordinary thread
-    /// may wait and retry.
+    /// Returns the message if the mailbox is full. A sending shard keeps the message in an [`Outbox`], and an
+    /// ordinary thread may wait and retry.
     pub fn try_send(&self, message: T) -> Result<(), Full<T>> {
         self.shared.queue.push(message).map_err(Full)?;
         self.shared.wake_if_asleep();
@@ -279,7 +281,7 @@ impl<T: Send> Receiver<T> {
     }
 
     /// Completes when the mailbox is not empty. It may complete spuriously, so check with [`Self::try_recv`].
-    /// Dropping the future loses nothing.
+    /// Dropping the future does not lose a message or a wake-up.
     pub async fn wait(&mut self) {
         if !self.inbox.shared.queue.is_empty() {
             return;
@@ -367,8 +369,8 @@ impl<T: Send> Outbox<T> {
         true
     }
 
-    /// Whether there is capacity for messages that could be deferred. Half of the mailbox is reserved for
-    /// messages that cannot.
+    /// Whether the mailbox has capacity for a message that could also be sent later. Half of the mailbox is
+    /// reserved for messages that cannot wait.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.overflow.is_empty() && self.sender.len() < self.sender.shared.queue.capacity().div_ceil(2)

@@ -72,8 +72,8 @@ fn a_wait_that_is_dropped_loses_nothing() {
     });
 }
 
-/// Targets the window between the receiver's check and its sleep: four threads send single messages, and the
-/// receiver sleeps after each. A lost wake-up causes a hang, which the deadline turns into a failure.
+/// Targets the window between the receiver's check and its sleep. Four threads send single messages, and the
+/// receiver sleeps after each message. A lost wake-up causes a hang, which the deadline turns into a failure.
 #[test]
 fn stress_many_senders_never_lose_a_wake_up() {
     const SENDERS: u64 = 4;
@@ -115,7 +115,7 @@ fn stress_many_senders_never_lose_a_wake_up() {
         sender.join().unwrap();
     }
     while !sender.is_empty() {
-        assert!(Instant::now() < deadline, "messages are left and the receiver sleeps");
+        assert!(Instant::now() < deadline, "the receiver is asleep although messages remain");
         thread::sleep(Duration::from_millis(1));
     }
     shards.join();

@@ -14,16 +14,16 @@ use super::executor::Runtime;
 
 /// The oldest kernel whose io_uring has all required features.
 pub const KERNEL_MIN: (u32, u32) = (5, 15);
-/// glommio refuses to start below this.
+/// Minimum locked memory limit, in bytes. glommio refuses to start with a lower limit.
 pub const MEMLOCK_MIN_BYTES: u64 = 512 << 10;
 /// Alignment and size of the O_DIRECT probe, matching WAL writes.
 const PROBE_BYTES: usize = 4_096;
 
-/// The reason that this machine cannot run the server, with the fix.
+/// The reason why this machine cannot run the server. Each message includes the fix.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum PreflightError {
-    #[error("kernel {found} is too old: io_uring as used here needs Linux {}.{} or newer", KERNEL_MIN.0, KERNEL_MIN.1)]
+    #[error("kernel {found} is too old: chronik's use of io_uring needs Linux {}.{} or newer", KERNEL_MIN.0, KERNEL_MIN.1)]
     Kernel { found: String },
     #[error(
         "io_uring is switched off on this machine (kernel.io_uring_disabled = {value}): run `sysctl kernel.io_uring_disabled=0`"
@@ -34,7 +34,8 @@ pub enum PreflightError {
     )]
     UringForbidden { source: io::Error },
     #[error(
-        "this kernel has no io_uring ({source}): use one built with CONFIG_IO_URING, or allow io_uring_setup in the seccomp profile"
+        "this kernel has no io_uring ({source}): use a kernel built with CONFIG_IO_URING, or allow \
+         io_uring_setup in the seccomp profile"
     )]
     UringMissing { source: io::Error },
     #[error(
@@ -63,14 +64,14 @@ pub fn check_machine(runtime: Runtime) -> Result<(), PreflightError> {
     check_kernel(&rustix::system::uname().release().to_string_lossy())?;
     match runtime {
         Runtime::Epoll => Ok(()),
-        // This ring is not locked in memory.
+        // Unlike glommio, this runtime needs no locked memory, so that limit is not checked.
         Runtime::Ring => check_io_uring(),
         Runtime::Glommio => check_io_uring().and_then(|()| check_memlock()),
     }
 }
 
-/// Selects the runtime for a node that does not configure one. If io_uring is unavailable, returns epoll and
-/// the reason.
+/// Selects the runtime for a node that has no runtime configured. If io_uring is unavailable, returns epoll
+/// together with the io_uring error.
 ///
 /// # Errors
 /// If a check other than the io_uring check fails.
@@ -139,12 +140,13 @@ pub fn check_memlock() -> Result<(), PreflightError> {
     }
 }
 
-/// Raises the soft limit of open files to the hard one; returns the new limit (`u64::MAX`: none).
+/// Raises the soft limit on open files to the hard limit. Returns the new limit, or `u64::MAX` if there is no
+/// limit.
 pub fn raise_open_files() -> u64 {
     raise_soft_limit(Resource::Nofile).unwrap_or(u64::MAX)
 }
 
-/// Raises a soft limit to its hard one; returns the new limit.
+/// Raises a soft limit to the corresponding hard limit, and returns the new limit.
 fn raise_soft_limit(resource: Resource) -> Option<u64> {
     let before = getrlimit(resource);
     let wanted = Rlimit { current: before.maximum, maximum: before.maximum };

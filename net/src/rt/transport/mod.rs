@@ -32,10 +32,12 @@ pub(crate) mod authority;
 mod tests;
 mod tls;
 
-/// Bytes to receive or encrypt before yielding to the shard's other tasks. This takes a quarter of a
-/// millisecond, but many times longer with newly allocated memory on a busy machine.
+/// Number of bytes to receive or encrypt before yielding to the shard's other tasks. Processing this many
+/// bytes takes a quarter of a millisecond, but many times longer with newly allocated memory on a busy
+/// machine.
 pub(crate) const BYTES_PER_TURN: usize = 1 << 20;
-/// Bytes to encrypt per system call: no more than the kernel is likely to accept soon.
+/// Maximum number of bytes to encrypt per system call. It is small enough that the kernel is likely to accept
+/// all of them soon.
 const SEAL_BYTES_PER_CALL: usize = 256 << 10;
 /// Number of consecutive receives without payload after which the task yields. A peer could otherwise
 /// monopolise the shard with endless key updates.
@@ -108,14 +110,15 @@ impl Transport {
         self.tls.is_some()
     }
 
-    /// Returns the bytes that were received but cannot be decrypted yet. Callers query this only after a
-    /// receive, so unsent bytes are excluded: they would stay counted long after they were sent.
+    /// Returns the number of bytes that were received but cannot be decrypted yet. Unsent bytes are not
+    /// included. Callers check this value only after a receive, so those bytes would stay counted long after
+    /// they were sent.
     pub(crate) fn held_bytes(&self) -> usize {
         self.tls.as_ref().map_or(0, |tls| tls.borrow().tail.len())
     }
 
-    /// Returns the peer's certificate chain, starting with its own certificate, exactly once after the
-    /// handshake has completed.
+    /// Returns the peer's certificate chain, starting with the peer's own certificate. The outer `Option` is
+    /// `Some` exactly once, after the handshake has completed.
     pub(crate) fn take_peer(&self) -> Option<Option<Vec<CertificateDer<'static>>>> {
         let mut tls = self.tls.as_ref()?.borrow_mut();
         tls.take_news().then(|| tls.certificates())
@@ -202,8 +205,8 @@ impl Transport {
         })
     }
 
-    /// Sends as much pending ciphertext as the socket accepts. The task is woken when the socket accepts
-    /// more.
+    /// Sends as much pending ciphertext as the socket accepts. If some remains, the task is woken when the
+    /// socket is writable again.
     fn push(&self, context: &mut Context<'_>) -> io::Result<()> {
         let Some(tls) = &self.tls else { return Ok(()) };
         let mut tls = tls.borrow_mut();

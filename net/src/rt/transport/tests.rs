@@ -330,10 +330,10 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
         for at in (0..BYTES).step_by(SLICE_BYTES) {
             let bytes = SLICE_BYTES.min(BYTES - at);
             client.read_exact(&mut buffer[..bytes]).unwrap();
-            assert!(buffer[..bytes] == expected[..bytes], "at {at}");
+            assert!(buffer[..bytes] == expected[..bytes], "wrong data at byte {at}");
             std::thread::sleep(Duration::from_millis(1));
         }
-        assert_eq!(client.read(&mut buffer).unwrap(), 0, "close_notify was received");
+        assert_eq!(client.read(&mut buffer).unwrap(), 0, "the client must receive close_notify");
         let most = most_held.recv_timeout(PATIENCE).unwrap();
         assert!(most > 0 && most <= SEAL_BYTES_PER_CALL + (32 << 10), "{most} bytes were held");
         shards.join();

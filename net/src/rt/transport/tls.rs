@@ -1,8 +1,8 @@
 //! The TLS state of one connection, which decrypts and encrypts records. Pure: it does not use a socket.
 //!
-//! Owned by the connection's [`super::Transport`], and moved with it to another shard. Between calls it holds
-//! at most one incomplete record or a handshake message of up to [`HANDSHAKE_BYTES_MAX`], plus the ciphertext
-//! that the socket has not accepted yet.
+//! Owned by the connection's [`super::Transport`], and moved with the transport to another shard. Between
+//! calls, the state holds the ciphertext that the socket has not accepted yet. It also holds at most one
+//! incomplete record, or one incomplete handshake message of up to [`HANDSHAKE_BYTES_MAX`].
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(crate) const HANDSHAKE_RECORD: u8 = 0x16;
 /// Maximum payload of one record.
 pub(super) const RECORD_BYTES: usize = 16 << 10;
 
-/// The reason that a TLS connection failed. The message is one line and contains no secrets.
+/// The reason why a TLS connection failed. The message is one line and contains no secrets.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum TlsFailure {
     /// The first byte does not start a TLS handshake.
@@ -35,7 +35,7 @@ pub enum TlsFailure {
     /// An error from rustls.
     #[error("TLS: {}", describe(.0))]
     Protocol(#[from] rustls::Error),
-    /// rustls reached a state that this build never requests.
+    /// rustls reached a state that chronik's configuration should never produce.
     #[error("TLS: unexpected state")]
     Unexpected,
 }
@@ -159,8 +159,8 @@ impl Tls {
     }
 
     /// Decrypts `input`, which holds the contents of `tail` followed by the newly received bytes. Writes the
-    /// payload to the front of `plain`, which must be as long as `input`, and returns its length. Bytes that
-    /// cannot be processed yet are stored in `tail`.
+    /// payload to the front of `plain` and returns the payload's length. `plain` must be as long as `input`.
+    /// Bytes that cannot be processed yet are stored in `tail`.
     ///
     /// # Errors
     /// If the peer violates the protocol or is rejected. The alert for the peer is then queued in `sealed`.
@@ -188,7 +188,8 @@ impl Tls {
         if rest.len() > HANDSHAKE_BYTES_MAX {
             return Err(self.fail(TlsFailure::TooLong));
         }
-        // This frees the buffer when nothing is left, because most connections are idle most of the time.
+        // Replacing the buffer frees it when no bytes are left. This matters because most connections are
+        // idle most of the time.
         self.tail = rest.to_vec();
         Ok(written)
     }
@@ -245,7 +246,7 @@ impl Engine for UnbufferedClientConnection {
     }
 }
 
-/// One run through rustls's states.
+/// The progress of one pass through rustls's state machine.
 struct Step<'a> {
     used: usize,
     written: usize,
@@ -297,12 +298,14 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Queues the alert for the peer after a failure. rustls must be called exactly once, with the same
-    /// input. A second call would continue processing the input, and rustls keeps positions into that input,
-    /// so it panics if called twice or without it.
+    /// Queues the alert for the peer after a failure.
+    ///
+    /// To get the alert, rustls must be called exactly once more, with the same input. rustls keeps positions
+    /// into that input, and a further call would continue to process it. rustls therefore panics if it is
+    /// called twice, or without the input.
     fn take_alert<E: Engine>(&mut self, engine: &mut E, input: &mut [u8]) {
         if let Ok(ConnectionState::EncodeTlsData(mut alert)) = engine.process(&mut input[self.used..]).state {
-            // Without the alert, the peer still sees the connection close.
+            // If the alert cannot be encoded, the peer still sees the connection close.
             let _ = encode(&mut alert, self.sealed);
         }
     }
