@@ -41,7 +41,7 @@ impl Run {
     #[allow(
         clippy::must_use_candidate,
         clippy::return_self_not_must_use,
-        reason = "it is called for its check"
+        reason = "callers may want only the assertions"
     )]
     pub fn succeeded(self) -> Self {
         assert!(self.output.status.success(), "{:?}", self.output);
@@ -96,5 +96,5 @@ pub fn start(address: &str, arguments: &str, directory: &TempDir) -> Child {
 /// Waits for chronik-bench to exit and reads its report.
 #[must_use]
 pub fn end(child: Child, directory: &TempDir) -> Run {
-    finished(child.wait_with_output().expect("chronik-bench ends"), directory)
+    finished(child.wait_with_output().expect("chronik-bench exits"), directory)
 }

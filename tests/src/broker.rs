@@ -14,8 +14,8 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Time limit for startup. Startup waits only for the disk, but can take ten seconds when all tests run at
-/// once.
+/// Time limit for startup. Startup waits for nothing but the disk, yet it can take ten seconds when all tests
+/// run at once.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for a produced batch to reach its partition file, which normally takes at most two seconds.
 const WRITE_BEHIND_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,8 +43,8 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        // Kafka waits three seconds for more members of a new consumer group. Tests do not need that delay,
-        // because they know when their members have joined.
+        // By default, Kafka waits three seconds for more members to join a new consumer group. Tests do not
+        // need that delay, because they know when their members have joined.
         let quick = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
         Self {
             shards: 2,
@@ -173,7 +173,7 @@ impl Broker {
         );
     }
 
-    /// The command line of this broker, for tests that start it themselves.
+    /// Returns the command that runs this broker, for tests that start the process themselves.
     #[must_use]
     pub fn command(&self) -> Command {
         let config = self.directory.path().join("node.toml");
@@ -243,7 +243,7 @@ impl Broker {
         self.options.data_dir.clone().unwrap_or_else(|| self.directory.path().join("data"))
     }
 
-    /// The first segment file of a partition.
+    /// Returns the path of a partition's first segment file.
     #[must_use]
     pub fn first_segment(&self, topic: &str, partition: i32) -> PathBuf {
         self.data_dir().join(format!("data/{topic}-{partition}/00000000000000000000.log"))
@@ -258,9 +258,9 @@ impl Broker {
         eventually("the partition file contains the produced bytes", WRITE_BEHIND_TIMEOUT, holds);
     }
 
-    /// The process. The broker must have been started.
+    /// Returns the broker's process. The broker must have been started.
     pub fn process(&mut self) -> &mut Process {
-        self.process.as_mut().expect("the broker runs")
+        self.process.as_mut().expect("the broker is running")
     }
 
     /// Opens a connection to the broker.
@@ -278,7 +278,7 @@ impl Broker {
     /// Sends `signal` and waits for the broker to exit. Returns the time taken and the exit status.
     pub fn stop(&mut self, signal: i32, timeout: Duration) -> (Duration, ExitStatus) {
         let started = Instant::now();
-        let process = self.process.as_mut().expect("the broker runs");
+        let process = self.process.as_mut().expect("the broker is running");
         process.signal(signal);
         let Some(status) = process.wait(timeout) else {
             panic!("the broker is still running {timeout:?} after signal {signal}:\n{}", self.log_tail());
@@ -301,7 +301,7 @@ impl Broker {
         let log = self.log();
         let status = status.unwrap_or_else(|| panic!("the broker did not refuse to start:\n{log}"));
         self.process = None;
-        assert!(!log.contains("panicked at"), "a refusal is one clear line, not a panic:\n{log}");
+        assert!(!log.contains("panicked at"), "a failed start must log one clear line, not panic:\n{log}");
         (status, log)
     }
 
@@ -368,8 +368,8 @@ fn build(package: &str, binary: &str) -> PathBuf {
     let directory = paths::profile_directory();
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(paths::repository());
-    // Remove the variables that cargo sets to describe the test's own package. ring's build script watches
-    // them, so leaving them set would rebuild everything.
+    // Remove the environment variables that cargo sets to describe the test's own package. The build script
+    // of the `ring` crate depends on these variables, so leaving them set would rebuild everything.
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);

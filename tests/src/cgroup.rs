@@ -44,7 +44,7 @@ impl MemoryLimit {
 
 impl Drop for MemoryLimit {
     fn drop(&mut self) {
-        // Fails only while a process is still in it.
+        // This fails only if the cgroup still contains a process.
         let _ = fs::remove_dir(&self.directory);
     }
 }

@@ -1,9 +1,9 @@
 //! Injects faults into a cluster under load, one at a time. Kills, pauses and network faults alternate, and
-//! each hits a random node or the leader.
+//! each fault affects either a random node or the leader.
 //!
-//! The order of fault kinds is fixed. Everything else is drawn from one seed, which is printed, so a run's
-//! faults can be reproduced, although their exact timing cannot. After each fault the cluster is healed and
-//! must acknowledge records again.
+//! The order of fault kinds is fixed. All other choices are derived from one seed, which is printed. The
+//! faults of a run can therefore be reproduced, although their exact timing cannot. After each fault the
+//! cluster is healed and must acknowledge records again.
 
 use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::workload::Load;
@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 pub const FAULT_INTERVAL: Duration = Duration::from_secs(10);
 /// Time within which records must be acknowledged again while one of three nodes is faulty.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// Number of acknowledged records that counts as progress. It exceeds the number that can be in flight.
+/// Number of acknowledged records that counts as progress. It is larger than the number of records that can
+/// be in flight.
 const PROGRESS_RECORDS: u64 = 20;
 
 /// A kind of fault.
@@ -67,7 +68,7 @@ pub struct Injected {
     pub node: i32,
     /// Whether the node led the watched partition.
     pub leader: bool,
-    /// Time of injection, on the clock of the load's history.
+    /// Time of the injection, measured with the same clock as the events in the load's history.
     pub at: Duration,
     /// Time until records were acknowledged again.
     pub progress_after: Duration,

@@ -1,10 +1,11 @@
-//! Bodies of the fuzz targets, covering each of our decoders and the code that reads files back from disk.
+//! Bodies of the fuzz targets: the functions that the fuzzer calls. They cover each of chronik's decoders and
+//! the code that reads files back from disk.
 //!
-//! A body accepts arbitrary bytes. It must not panic, hang or use more memory than its input warrants, and
-//! any value that it decodes must be consistent.
+//! A body accepts arbitrary bytes. It must not panic or hang, and its memory use must stay in proportion to
+//! its input. Any value that it decodes must be consistent.
 //!
-//! `tests/fuzz` runs the bodies under libFuzzer. `tests/tests/decoders.rs` runs all of them on mutations of
-//! valid inputs in every run of the suite.
+//! `tests/fuzz` runs the bodies under libFuzzer. In addition, the regular test suite runs every body on
+//! mutations of valid inputs, in `tests/tests/decoders.rs`.
 
 use std::path::Path;
 
@@ -69,14 +70,15 @@ pub fn run(name: &str, data: &[u8]) {
     (target.1)(data);
 }
 
-/// A whole request frame: header and body.
+/// Fuzzes the decoding of a whole request frame: header and body.
 pub fn request(data: &[u8]) {
     if let Ok((header, request)) = decode_request_slice(data) {
         assert_eq!(header.api, request.api());
     }
 }
 
-/// The shape check that runs before the general codec. Input: API key, version, body.
+/// Fuzzes the structural check that a request must pass before the general codec decodes it. Input: API key,
+/// version, body.
 pub fn shape(data: &[u8]) {
     let Some((head, body)) = data.split_at_checked(2) else { return };
     let Some(api) = ApiKey::from_key(i16::from(head[0])) else { return };
@@ -88,21 +90,21 @@ pub fn shape(data: &[u8]) {
     }
 }
 
-/// A Produce response, as our own clients decode it. Input: version, body.
+/// Fuzzes the Produce response decoder of chronik's own clients. Input: version, body.
 pub fn produce_response(data: &[u8]) {
     if let Some((version, body)) = versioned(data, ApiKey::Produce) {
         let _ = ProduceResponse::decode_slice(body, version);
     }
 }
 
-/// A Fetch response: version, body.
+/// Fuzzes the Fetch response decoder. Input: version, body.
 pub fn fetch_response(data: &[u8]) {
     if let Some((version, body)) = versioned(data, ApiKey::Fetch) {
         let _ = FetchResponse::decode_slice(body, version);
     }
 }
 
-/// A Metadata response: version, body.
+/// Fuzzes the Metadata response decoder. Input: version, body.
 pub fn metadata_response(data: &[u8]) {
     if let Some((version, body)) = versioned(data, ApiKey::Metadata) {
         let _ = MetadataResponse::decode_slice(body, version);
@@ -115,8 +117,8 @@ fn versioned(data: &[u8], api: ApiKey) -> Option<(i16, &[u8])> {
     api.serves(version).then_some((version, body))
 }
 
-/// A batch from a producer. The CRC is corrected first, because no fuzzer input would pass the check
-/// otherwise.
+/// Fuzzes the validation of a produced batch. The batch's CRC is corrected first, because otherwise no fuzzed
+/// input would pass the CRC check.
 pub fn produced_batch(data: &[u8]) {
     let mut bytes = data.to_vec();
     if bytes.len() > 21 {
@@ -134,7 +136,7 @@ pub fn produced_batch(data: &[u8]) {
     if let Ok(info) = accepted
         && info.compression() == Ok(Compression::None)
     {
-        assert_eq!(count as i32, info.record_count, "an uncompressed batch is walked before it is accepted");
+        assert_eq!(count as i32, info.record_count, "all records of an uncompressed batch must be validated before it is accepted");
     }
 }
 
@@ -146,7 +148,7 @@ fn crc32c_of(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, step)
 }
 
-/// Decompression. Input: codec id, compressed bytes.
+/// Fuzzes decompression. Input: codec id, compressed bytes.
 pub fn decompression(data: &[u8]) {
     let Some((codec, input)) = data.split_first() else { return };
     let Some(codec) = Compression::from_code(codec % 5) else { return };
@@ -155,7 +157,7 @@ pub fn decompression(data: &[u8]) {
     }
 }
 
-/// A producer snapshot, as Kafka writes it.
+/// Fuzzes the decoder of producer snapshots, which are in Kafka's format.
 pub fn producer_snapshot(data: &[u8]) {
     let limits = ProducerLimits::default();
     let mut bytes = data.to_vec();
@@ -169,7 +171,7 @@ pub fn producer_snapshot(data: &[u8]) {
     }
 }
 
-/// `leader-epoch-checkpoint`.
+/// Fuzzes the decoder of `leader-epoch-checkpoint`.
 pub fn epoch_checkpoint(data: &[u8]) {
     if let Ok(table) = EpochTable::decode(data) {
         let again = EpochTable::decode(table.encode().as_bytes());
@@ -177,7 +179,7 @@ pub fn epoch_checkpoint(data: &[u8]) {
     }
 }
 
-/// Keys and values of `__consumer_offsets`.
+/// Fuzzes the decoders of the keys and values in `__consumer_offsets`.
 pub fn group_records(data: &[u8]) {
     if let Ok(key) = RecordKey::decode(data) {
         let _ = RecordKey::decode(&key.encode()).expect("a decoded value survives a round trip");
@@ -190,7 +192,7 @@ pub fn group_records(data: &[u8]) {
     }
 }
 
-/// A record of the metadata log.
+/// Fuzzes the decoder of metadata log records.
 pub fn metadata_command(data: &[u8]) {
     if let Ok(command) = command::decode(data) {
         let encoded = command::encode(std::slice::from_ref(&command));
@@ -200,7 +202,7 @@ pub fn metadata_command(data: &[u8]) {
     }
 }
 
-/// The metadata image.
+/// Fuzzes the decoder of the metadata image.
 pub fn metadata_image(data: &[u8]) {
     if let Ok(state) = image::decode(data) {
         assert!(image::decode(&image::encode(&state)).is_ok());
@@ -213,7 +215,7 @@ pub fn wal_identity() -> WalIdentity {
     WalIdentity { node: NodeId(1), directory: [7; 16], shard: ShardId(0) }
 }
 
-/// A WAL of one segment.
+/// Fuzzes the recovery of a WAL that has one segment.
 pub fn wal_image(data: &[u8]) {
     if let Ok(recovered) = recover_image(data, wal_identity()) {
         for (group, found) in &recovered.groups {
@@ -229,8 +231,8 @@ pub fn partition_identity() -> PartitionIdentity {
     PartitionIdentity { topic: "t".to_owned(), partition: 0, topic_id: [9; 16], group: RaftGroupId(7) }
 }
 
-/// A partition segment, opened as at startup. Input: the segment's three files, each preceded by its length
-/// (u16, little-endian).
+/// Fuzzes the code that opens a partition segment at startup. Input: the segment's three files, each preceded
+/// by its length (u16, little-endian).
 pub fn partition_files(data: &[u8]) {
     let disk = SimDisk::new(1);
     let dir = Path::new("/data/t-0");
@@ -278,7 +280,7 @@ pub fn partition_files(data: &[u8]) {
     }
 }
 
-/// `meta.properties`.
+/// Fuzzes the parser of `meta.properties`.
 pub fn node_identity(data: &[u8]) {
     let disk = SimDisk::new(1);
     disk.plant(&identity_path(Path::new("/data")), data.to_vec());
@@ -287,8 +289,8 @@ pub fn node_identity(data: &[u8]) {
     }
 }
 
-/// A Raft frame from a peer connection. Input: 24 fixed bytes, then the parts, each preceded by its length
-/// (two bytes).
+/// Fuzzes the decoder of Raft frames from a peer connection. Input: the frame's fixed 24 bytes, then its
+/// variable-length parts, each preceded by its length (two bytes).
 pub fn raft_frame(data: &[u8]) {
     let Some((small, mut rest)) = data.split_first_chunk::<24>() else { return };
     let mut parts = Vec::new();

@@ -70,7 +70,7 @@ fn golden(kind: &str, make: impl Fn(ApiKey, i16, &[u8]) -> Vec<u8>) -> Vec<Vec<u
         Some(make(api, version.parse().ok()?, &unhex(hex)))
     };
     let made: Vec<_> = GOLDEN.lines().filter_map(line).collect();
-    assert!(!made.is_empty(), "the golden file has {kind}s");
+    assert!(!made.is_empty(), "the golden file must contain at least one {kind}");
     made
 }
 
@@ -82,7 +82,7 @@ fn response(wanted: ApiKey) -> Vec<Vec<u8>> {
     made.into_iter().filter(|bytes| !bytes.is_empty()).collect()
 }
 
-/// Returns empty requests for the general codec, for mutation to extend.
+/// Returns empty requests for the general codec. The fuzzer's mutations add content to them.
 fn cold_bodies() -> Vec<Vec<u8>> {
     let apis = (0..80).filter_map(ApiKey::from_key);
     apis.flat_map(|api| {
@@ -118,14 +118,14 @@ fn compressed(codec: Compression) -> Vec<u8> {
     let mut output = bytes::BytesMut::from(&[codec as u8][..]);
     if codec != Compression::None {
         let input: Vec<u8> = (0..2_000_u32).map(|number| (number / 9) as u8).collect();
-        compress_into(codec, &CompressionLevels::default(), &input, &mut output).expect("it is compressed");
+        compress_into(codec, &CompressionLevels::default(), &input, &mut output).expect("compression succeeds");
     }
     output.to_vec()
 }
 
 fn snapshot() -> Vec<u8> {
     let mut table = ProducerTable::new(ProducerLimits::default());
-    let info = chronik_wal::batch::peek(&batch(0, Compression::None)).expect("a good batch");
+    let info = chronik_wal::batch::peek(&batch(0, Compression::None)).expect("a valid batch");
     table.apply(&info, RaftIndex(1), 1_000);
     table.encode_snapshot()
 }
@@ -229,7 +229,7 @@ fn partition() -> Vec<u8> {
     let mut input = Vec::new();
     for extension in ["raft", "sidx", "log"] {
         let path = PathBuf::from(format!("/data/t-0/{:020}.{extension}", 0));
-        let file = disk.contents(&path).expect("all three are made");
+        let file = disk.contents(&path).expect("all three files exist");
         input.extend_from_slice(&(file.len() as u16).to_le_bytes());
         input.extend_from_slice(&file);
     }
@@ -242,7 +242,7 @@ fn identity() -> Vec<u8> {
     let disk = SimDisk::new(1);
     let data = Path::new("/data");
     Identity::new(NodeId(1), [7; 16], 2).store(&disk, data).expect("a disk without faults");
-    disk.contents(&identity_path(data)).expect("it was just written")
+    disk.contents(&identity_path(data)).expect("the file was just written")
 }
 
 /// Returns frames with an append, a snapshot, a response and heartbeats.

@@ -12,7 +12,7 @@ use chronik_security::tls::{
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-/// The byte that separates the tokens of one SASL exchange.
+/// The byte that separates the client's messages in the input for one SASL exchange.
 const CUT: u8 = 0xff;
 /// The only user that the bodies know.
 const USER: &str = "alice";
@@ -39,14 +39,14 @@ impl Verifiers for OneUser {
                 subject_claim: "sub".into(),
                 clock_skew_s: 30,
             };
-            (bearer::Keys::start(settings, None).expect("a good key set"), file)
+            (bearer::Keys::start(settings, None).expect("a valid key set"), file)
         });
         Some(&KEYS.0)
     }
 }
 
-/// A SASL exchange, which must never succeed on fuzzed input. Input: the mechanism, then tokens separated by
-/// `CUT`.
+/// Fuzzes a SASL exchange, which must never succeed on fuzzed input. Input: the mechanism, then the client's
+/// SASL messages separated by `CUT`.
 pub fn login(data: &[u8]) {
     let Some((first, rest)) = data.split_first() else { return };
     let mechanism = Mechanism::ALL[usize::from(*first) % Mechanism::ALL.len()];
@@ -67,17 +67,17 @@ pub fn login(data: &[u8]) {
 fn tls_ends(is_newer: bool) -> (Tls, Tls) {
     type Make = Box<dyn Fn(bool) -> (Tls, Tls) + Send + Sync>;
     static MAKE: LazyLock<Make> = LazyLock::new(|| {
-        let authority = Authority::new("tests", 30).expect("an authority");
+        let authority = Authority::new("tests", 30).expect("a CA");
         let node = authority.node(&["a.example".to_owned()], 30).expect("a certificate");
         let kept = [node.certificate_pem, node.key_pem, authority.certificate_pem()].map(|pem| {
             let file = tempfile::NamedTempFile::new().expect("a file");
-            std::fs::write(&file, pem).expect("it can be written");
+            std::fs::write(&file, pem).expect("the file can be written");
             file
         });
         let [certificate, key, trusted] = kept.each_ref().map(|file| file.path().to_owned());
         let files = Files { certificate, key, trusted: Some(trusted), revoked: None, by_name: Vec::new() };
         let client = ClientSettings { trusted: files.trusted.clone(), identity: None, verify_host: true };
-        let client = tls::client(&client).expect("good files");
+        let client = tls::client(&client).expect("valid PEM files");
         let servers = [TlsVersion::Tls12, TlsVersion::Tls13].map(|version| {
             let (versions, client_auth) = (vec![version], ClientAuth::Requested);
             tls::server(&TlsSettings {
@@ -86,7 +86,7 @@ fn tls_ends(is_newer: bool) -> (Tls, Tls) {
                 files: files.clone(),
                 ..TlsSettings::default()
             })
-            .expect("good files")
+            .expect("valid PEM files")
             .config
         });
         Box::new(move |is_newer| {
@@ -100,8 +100,8 @@ fn tls_ends(is_newer: bool) -> (Tls, Tls) {
     MAKE(is_newer)
 }
 
-/// Feeds bytes to one TLS endpoint in chunks, as a socket would. Asserts that no plaintext results, since
-/// none was sent.
+/// Feeds bytes to one TLS endpoint in chunks, as a socket would. Asserts that the endpoint decrypts no
+/// application data, since none was sent.
 fn tls_receive(end: &mut Tls, bytes: &[u8], piece_bytes: usize) {
     for piece in bytes.chunks(piece_bytes) {
         if end.is_ended {
@@ -126,11 +126,12 @@ fn tls_after(stage: u8) -> (Tls, Tls) {
         tls_receive(&mut client, server.unsent(), usize::MAX);
         server.forget_unsent();
     }
-    assert!(server.is_open() || stage / 2 % 3 < 2, "two round trips end a handshake");
+    assert!(server.is_open() || stage / 2 % 3 < 2, "a handshake must be complete after two round trips");
     (client, server)
 }
 
-/// TLS records fed to both endpoints before, during or after a handshake. Input: stage, chunk size, bytes.
+/// Fuzzes both TLS endpoints with records that arrive before, during or after a handshake. Input: stage,
+/// chunk size, bytes.
 pub fn tls(data: &[u8]) {
     let [stage, size, bytes @ ..] = data else { return };
     for mut end in <[Tls; 2]>::from(tls_after(*stage)) {
@@ -138,17 +139,17 @@ pub fn tls(data: &[u8]) {
     }
 }
 
-/// A client's certificate.
+/// Fuzzes the parsing of a client certificate.
 pub fn certificate(data: &[u8]) {
     let certificate = CertificateDer::from(data);
     let _ = (expires_at_s(&certificate), is_for_host(&certificate, "a.example"));
     if let Ok(name) = subject_name(&certificate) {
-        let rules = MappingRules::parse("RULE:^CN=([^,]*).*$/$1/L,DEFAULT").expect("good rules");
+        let rules = MappingRules::parse("RULE:^CN=([^,]*).*$/$1/L,DEFAULT").expect("valid mapping rules");
         let _ = rules.apply(&name);
     }
 }
 
-/// The client properties file with which a tool connects to a cluster.
+/// Fuzzes the parser of the client properties file that the command-line tools use to connect to a cluster.
 pub fn client_properties(data: &[u8]) {
     if let Ok(text) = std::str::from_utf8(data) {
         let _ = ClientSecurity::from_properties(text);
@@ -169,7 +170,7 @@ pub fn inputs(target: &str) -> Option<Vec<Vec<u8>>> {
         // The client's next handshake message, followed by an alert.
         "tls" => (0..6).map(|stage| [&[stage, 20], tls_after(stage).0.unsent(), &[21, 3, 3, 0, 2, 1, 0]].concat()).collect(),
         "certificate" => {
-            let authority = Authority::new("CA, of \"tests\"", 30).expect("an authority");
+            let authority = Authority::new("CA, of \"tests\"", 30).expect("a CA");
             let issued = authority.node(&["a.example".to_owned(), "10.0.0.1".to_owned()], 30);
             let pem = issued.expect("a certificate").certificate_pem;
             vec![CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM").to_vec()]

@@ -41,7 +41,7 @@ pub const RELEASE: i8 = 2;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The first heartbeat of a consumer.
+/// Returns the heartbeat with which a consumer joins its group.
 #[must_use]
 pub fn joining(group: &str, member: &str, topic: &str) -> ConsumerHeartbeat {
     ConsumerHeartbeat {
@@ -54,8 +54,8 @@ pub fn joining(group: &str, member: &str, topic: &str) -> ConsumerHeartbeat {
     }
 }
 
-/// Returns the consumer's next heartbeat after `answer`. It acknowledges the new assignment immediately and
-/// carries only the fields that changed.
+/// Returns the heartbeat that the consumer sends after it receives `answer`. The heartbeat acknowledges any
+/// new assignment immediately and carries only the fields that changed.
 #[must_use]
 pub fn following(last: &ConsumerHeartbeat, answer: &HeartbeatAnswer) -> ConsumerHeartbeat {
     let owned = answer.assignment.as_ref().map(|assignment| assignment.topics.clone());
@@ -74,13 +74,13 @@ pub fn about(group: &str) -> DescribeGroups {
     DescribeGroups { group_ids: vec![group.into()], include_authorized_operations: false }
 }
 
-/// The id of a topic.
+/// Returns the id of a topic.
 pub fn topic_id(connection: &mut Connection, topic: &str) -> Uuid {
-    connection.metadata(topic, false).expect("an answer").topics[0].topic_id
+    connection.metadata(topic, false).expect("a response").topics[0].topic_id
 }
 
-/// Joins a share group on whichever of these nodes is its coordinator, waits until `partitions` partitions
-/// are assigned, and leaves. Afterwards the group has share state for those partitions.
+/// Joins a share group, waits until `partitions` partitions are assigned, and leaves. Afterwards the group
+/// has share state for those partitions. One of the nodes in `addresses` must be the group's coordinator.
 pub fn begin_sharing(addresses: &[String], group: &str, topic: &str, partitions: usize) {
     let mut nodes: Vec<Connection> = addresses.iter().map(|address| Connection::open(address)).collect();
     find_coordinator(&mut nodes[0], 0, group);
@@ -100,7 +100,7 @@ pub fn begin_sharing(addresses: &[String], group: &str, topic: &str, partitions:
     eventually("the share group member is assigned its partitions", TIMEOUT, || {
         beat(0, &|answer| answer.assignment.is_some_and(|given| given.topics.iter().any(is_all)))
     });
-    eventually("its member leaves", TIMEOUT, || beat(-1, &|answer| answer.fault.is_none()));
+    eventually("the member leaves the share group", TIMEOUT, || beat(-1, &|answer| answer.fault.is_none()));
 }
 
 /// A share session with one partition.

@@ -24,7 +24,7 @@ pub fn get(address: &str, path: &str) -> Result<(u16, String)> {
 /// # Errors
 /// See [`get`].
 pub fn ask(address: &str, method: &str, path: &str, body: &str, patience: Duration) -> Result<(u16, String)> {
-    let address: SocketAddr = address.parse().context("an address and a port")?;
+    let address: SocketAddr = address.parse().context("the address must be IP:PORT")?;
     let mut stream = TcpStream::connect_timeout(&address, patience)?;
     stream.set_read_timeout(Some(patience))?;
     stream.set_write_timeout(Some(patience))?;
@@ -36,21 +36,21 @@ pub fn ask(address: &str, method: &str, path: &str, body: &str, patience: Durati
     stream.write_all((request + "\r\n" + body).as_bytes())?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
-    let (head, body) = text.split_once("\r\n\r\n").context("a head and a body")?;
+    let (head, body) = text.split_once("\r\n\r\n").context("the HTTP response has no blank line after its headers")?;
     let status = head.split_whitespace().nth(1).and_then(|code| code.parse().ok());
-    let status = status.with_context(|| format!("a status in {head}"))?;
-    ensure!(!head.to_lowercase().contains("chunked"), "a plain body");
+    let status = status.with_context(|| format!("no status code in the HTTP response {head}"))?;
+    ensure!(!head.to_lowercase().contains("chunked"), "chunked HTTP responses are not supported");
     Ok((status, body.to_string()))
 }
 
-/// The sum of the series that begin with `prefix`, from an admin endpoint.
+/// Reads the metrics of an admin endpoint and returns the sum of the series that begin with `prefix`.
 #[must_use]
 pub fn metric(admin: &str, prefix: &str) -> f64 {
     let (_, text) = get(admin, "/metrics").expect("the metrics can be read");
     series(&text, prefix).iter().sum()
 }
 
-/// The values of the series that begin with `prefix`, in the text of `/metrics`.
+/// Returns the values of the series that begin with `prefix`. `text` is the body of a `/metrics` response.
 #[must_use]
 pub fn series(text: &str, prefix: &str) -> Vec<f64> {
     text.lines()

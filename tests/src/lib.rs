@@ -24,7 +24,7 @@
 #![allow(
     clippy::missing_panics_doc,
     clippy::print_stderr,
-    reason = "a helper that fails ends its test, and says why"
+    reason = "a test helper reports a failure by panicking or printing"
 )]
 
 pub mod acls;

@@ -1,5 +1,5 @@
-//! Advisory locks between test processes and threads. They ensure that only one test builds a toolchain, and
-//! that tests that measure performance have the machine to themselves.
+//! Advisory locks between test processes and threads. The locks ensure that only one test builds a toolchain,
+//! and that no other test runs during a performance measurement.
 
 use crate::paths;
 use std::fs::File;
@@ -18,15 +18,15 @@ pub fn acquire(name: &str) -> Guard {
     hold(name, File::lock)
 }
 
-/// Takes the machine lock exclusively, for a test that loads the broker or relies on a response within
-/// seconds. On two cores, two such tests running at once would make each other time out.
+/// Takes the machine-wide lock exclusively. Use it in a test that puts the broker under load or that needs
+/// responses within seconds. On two cores, two such tests running at once would make each other time out.
 #[must_use]
 pub fn alone() -> Guard {
     hold("machine", File::lock)
 }
 
-/// Takes the machine lock in shared mode, for a test whose programs mostly wait. Such tests run concurrently
-/// with each other, but not with a test that holds [`alone`].
+/// Takes the machine-wide lock in shared mode. Use it in a test whose programs are mostly idle. Such tests
+/// run concurrently with each other, but not with a test that holds [`alone`].
 #[must_use]
 pub fn beside_others() -> Guard {
     hold("machine", File::lock_shared)

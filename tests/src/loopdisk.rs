@@ -17,8 +17,8 @@ pub struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// Creates and mounts an ext4 file system of `mebibytes`. Prints a note and returns `None` if the process
-    /// is not root.
+    /// Creates and mounts an ext4 file system with a size of `mebibytes` MiB. Prints a note and returns
+    /// `None` if the process is not root.
     #[must_use]
     pub fn mount(mebibytes: u64) -> Option<Self> {
         Self::mount_with(mebibytes, Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]))
@@ -37,15 +37,15 @@ impl LoopDisk {
     }
 
     fn mount_with(mebibytes: u64, make: &mut Command) -> Option<Self> {
-        // SAFETY: geteuid only reads a number of this process.
+        // SAFETY: geteuid has no preconditions and only reads this process's user id.
         if unsafe { libc::geteuid() } != 0 {
             eprintln!("skipped: only root can mount a small file system to fill");
             return None;
         }
         let directory = paths::scratch("loopdisk");
         let image = directory.path().join("image");
-        std::fs::create_dir(directory.path().join("mount")).expect("the mount point can be made");
-        let file = std::fs::File::create(&image).expect("the image can be made");
+        std::fs::create_dir(directory.path().join("mount")).expect("the mount point can be created");
+        let file = std::fs::File::create(&image).expect("the image can be created");
         file.set_len(mebibytes << 20).expect("the image can be sized");
         run(make.arg(&image));
         let disk = Self { directory };
@@ -73,7 +73,7 @@ impl LoopDisk {
     #[must_use]
     pub fn fill(&self, keep_kib: u64) -> PathBuf {
         let path = self.path().join("filler");
-        let filler = std::fs::File::create(&path).expect("the filler can be made");
+        let filler = std::fs::File::create(&path).expect("the filler file can be created");
         let (mut length, mut most_kib) = (0, u64::MAX);
         loop {
             let piece_kib = free_kib(&self.path()).saturating_sub(keep_kib).min(most_kib);
@@ -91,7 +91,7 @@ impl LoopDisk {
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
-        // A lazy unmount also works while a broker that is just being killed has files open.
+        // A lazy unmount succeeds even if a broker that is being killed still has files open.
         let _ = Command::new("umount").arg("-l").arg(self.path()).status();
     }
 }
@@ -100,7 +100,8 @@ impl Drop for LoopDisk {
 /// the file.
 fn allocate(file: &std::fs::File, offset: u64, bytes: u64) -> std::io::Result<()> {
     let off_t = |value: u64| libc::off_t::try_from(value).expect("an offset within a small disk");
-    // SAFETY: the descriptor is open for the length of the call, which touches no memory of this process.
+    // SAFETY: the descriptor is open for the duration of the call, and the call accesses no memory of this
+    // process.
     let answer = unsafe { libc::fallocate(file.as_raw_fd(), 0, off_t(offset), off_t(bytes)) };
     if answer == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// The parent of this process's scratch directories, if it keeps them separate from those of other processes.
+/// The parent of this process's scratch directories. Set only if they are kept separate from those of other
+/// processes.
 static OWN_SCRATCH: OnceLock<PathBuf> = OnceLock::new();
 
 /// Root of the repository.
@@ -21,7 +22,7 @@ pub fn clients() -> PathBuf {
     make(directory)
 }
 
-/// Source of the client programs in `language`.
+/// Returns the source directory of the client programs written in `language`.
 #[must_use]
 pub fn client_source(language: &str) -> PathBuf {
     repository().join("tests/clients").join(language)
@@ -38,19 +39,19 @@ pub fn profile_directory() -> PathBuf {
         .to_path_buf()
 }
 
-/// A fresh directory for one test, removed when dropped. It is under the target directory: `/tmp` may be a
-/// tmpfs, which has no direct IO.
+/// Creates an empty directory for one test, which is removed when dropped. It is under the target directory
+/// because `/tmp` may be a tmpfs, which does not support direct I/O.
 #[must_use]
 pub fn scratch(name: &str) -> tempfile::TempDir {
     let parent = make(OWN_SCRATCH.get().cloned().unwrap_or_else(shared_scratch));
     tempfile::Builder::new()
         .prefix(&format!("{name}-"))
         .tempdir_in(parent)
-        .expect("a scratch directory can be made")
+        .expect("a scratch directory can be created")
 }
 
 /// Puts all later scratch directories of this process under a directory called `name`, and returns its path.
-/// A program that does not unwind can then remove them all at once.
+/// A program that does not unwind on panic runs no destructors, and can remove this one directory instead.
 #[must_use]
 pub fn own_scratch(name: &str) -> &'static Path {
     OWN_SCRATCH.get_or_init(|| shared_scratch().join(name))

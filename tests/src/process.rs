@@ -19,14 +19,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 
-/// A port of 127.0.0.1 that no process listens on and that no other test of this process was given.
+/// Returns a port of 127.0.0.1 that is not in use and has not been given to another test in this process.
 #[must_use]
 pub fn free_port() -> u16 {
     let (first, last) = port_range();
     let count = last - first + 1;
     // Each process starts at a different port, and its threads share one counter.
     let start =
-        u16::try_from(u64::from(std::process::id()) * 97 % u64::from(count)).expect("below the count");
+        u16::try_from(u64::from(std::process::id()) * 97 % u64::from(count)).expect("the remainder is below the port count");
     for _ in 0..count {
         let step = NEXT_PORT.fetch_add(1, Ordering::Relaxed) % count;
         let port = first + (start + step) % count;
@@ -49,7 +49,7 @@ fn port_range() -> (u16, u16) {
 
 /// Waits until `probe` returns true. Panics after `timeout`.
 pub fn eventually(what: &str, timeout: Duration, probe: impl FnMut() -> bool) {
-    assert!(soon(timeout, probe), "not within {timeout:?}: {what}");
+    assert!(soon(timeout, probe), "timed out after {timeout:?} waiting for this condition: {what}");
 }
 
 /// Waits until `probe` returns true. Returns false after `timeout`.
@@ -66,7 +66,8 @@ pub fn soon(timeout: Duration, mut probe: impl FnMut() -> bool) -> bool {
 
 /// Sets the soft and hard limits on open files for the command's process, so that it cannot raise them.
 pub fn limit_open_files(command: &mut Command, limit: u64) {
-    // SAFETY: between fork and exec only prlimit is called, which is safe there and reads a copy of its own.
+    // SAFETY: between fork and exec only prlimit is called. It is safe to call there, and it reads only the
+    // closure's own copy of the limit.
     unsafe {
         command.pre_exec(move || set_open_files(0, limit, limit));
     }
@@ -152,13 +153,13 @@ impl Process {
         }
     }
 
-    /// Resident memory in bytes, as the kernel counts it.
+    /// Returns the resident memory in bytes, as reported by the kernel.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
         status_kib(self.id(), "VmRSS:") * 1024
     }
 
-    /// The highest resident memory so far, in bytes.
+    /// Returns the peak resident memory so far, in bytes.
     #[must_use]
     pub fn peak_resident_bytes(&self) -> u64 {
         status_kib(self.id(), "VmHWM:") * 1024
@@ -169,13 +170,13 @@ impl Process {
 #[must_use]
 pub fn status_kib(process_id: u32, field: &str) -> u64 {
     let path = format!("/proc/{process_id}/status");
-    let status = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("no {path}: {error}"));
+    let status = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("cannot read {path}: {error}"));
     let line =
         status.lines().find(|line| line.starts_with(field)).unwrap_or_else(|| panic!("no {field} in {path}"));
     line.split_whitespace()
         .nth(1)
         .and_then(|kib| kib.parse().ok())
-        .unwrap_or_else(|| panic!("odd line {line}"))
+        .unwrap_or_else(|| panic!("cannot parse the line {line}"))
 }
 
 impl Drop for Process {
@@ -186,7 +187,8 @@ impl Drop for Process {
 
 /// Asks the kernel to kill the child when the thread that starts it ends.
 fn die_with_parent(command: &mut Command) {
-    // SAFETY: between fork and exec only prctl is called, which is safe there and takes plain numbers.
+    // SAFETY: between fork and exec only prctl is called. It is safe to call there, and its arguments are
+    // plain integers.
     unsafe {
         command.pre_exec(|| {
             if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) == -1 {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Time after which a scenario is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A Python program: `file` under `tests/clients/python`.
+/// Returns a command that runs the Python program `file` in `tests/clients/python`.
 #[must_use]
 pub fn python(file: &str) -> Command {
     let mut command = Command::new(toolchain::python());
@@ -19,7 +19,7 @@ pub fn python(file: &str) -> Command {
     command
 }
 
-/// The Java programs' launcher.
+/// Returns a command that runs the launcher of the Java client programs.
 #[must_use]
 pub fn java() -> Command {
     let mut command = java_class("Clients");
@@ -46,7 +46,7 @@ pub fn java_service(class: &str) -> Command {
     command
 }
 
-/// The program with franz-go, sarama and kafka-go.
+/// Returns a command that runs the Go client program, which uses franz-go, sarama and kafka-go.
 #[must_use]
 pub fn go() -> Command {
     Command::new(toolchain::go_program())
@@ -61,7 +61,7 @@ pub fn committed_lines(broker: &str, topic: &str) -> Vec<String> {
     run("kcat -C", kcat.args(["-t", topic])).lines().map(str::to_owned).collect()
 }
 
-/// The kafkajs program.
+/// Returns a command that runs the kafkajs client program.
 #[must_use]
 pub fn node() -> Command {
     let mut command = Command::new("node");
@@ -96,7 +96,7 @@ pub fn run(name: &str, command: &mut Command) -> String {
                 errors.lines().rfind(|line| line.starts_with(char::is_alphanumeric)).unwrap_or_default();
             panic!("{name} failed with {status} after {seconds:.1} s: {reason}\n{output}\n{errors}")
         }
-        None => panic!("{name} did not end within {TIMEOUT:?}:\n{output}\n{errors}"),
+        None => panic!("{name} did not finish within {TIMEOUT:?}:\n{output}\n{errors}"),
     }
     output
 }
@@ -107,7 +107,8 @@ fn read_text(pipe: &mut impl Read) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Runs one scenario of a client program against a broker of its own, unless its toolchain is to be skipped.
+/// Starts a new broker and runs one scenario of a client program against it. Does nothing if the program's
+/// toolchain is listed in `CHRONIK_SKIP_CLIENTS`.
 pub fn scenario(toolchain: Toolchain, command: impl FnOnce() -> Command, scenario: &str) {
     if !toolchain.ready() {
         return;

@@ -2,9 +2,11 @@
 //!
 //! Every node advertises its proxy's address. A peer connection carries frames in one direction, from the
 //! node that opened it, and its first frame identifies that node. Each direction between two nodes can
-//! therefore be cut independently. A cut is silent, like an unplugged cable: no bytes pass in either
-//! direction of a connection, existing connections stay open, and new ones are accepted but receive nothing.
-//! When the cut is healed, the blocked bytes arrive late, as they would with TCP.
+//! therefore be blocked independently. Such a block is called a *cut*.
+//!
+//! A cut causes no errors, like an unplugged cable. No bytes pass in either direction of an affected
+//! connection, existing connections stay open, and new ones are accepted but receive nothing. When the cut is
+//! healed, the blocked bytes arrive late, as they would with TCP.
 //!
 //! A dead node refuses connections, and its peers rely on that (core/docs/safety.md, rule 17). The proxy
 //! therefore listens only while its node does, and it stops listening before it closes a dead node's
@@ -20,8 +22,8 @@ use std::time::{Duration, Instant};
 
 /// First bytes of every frame between nodes.
 const MAGIC: &[u8] = b"CHRK";
-/// Offset of the connecting node's id in its first frame. The id follows a 64-byte header, one length, the
-/// versions and the shard count.
+/// Offset of the connecting node's id in its first frame. The id follows a 64-byte header, a length field,
+/// the versions and the shard count.
 const NODE_AT: usize = 64 + 4 + 8;
 const HELLO_BYTES: usize = NODE_AT + 4;
 /// Polling interval for noticing that a cut has started or ended, or that the proxy is stopping.
@@ -103,14 +105,15 @@ struct Shared {
     back: SocketAddr,
     cuts: Arc<Cuts>,
     stopping: Arc<AtomicBool>,
-    /// Set when the node was found dead; the acceptor closes its socket and clears it.
+    /// Set when the node is found to be dead. The accepting thread then closes its socket, and clears this
+    /// flag before it listens again.
     dead: AtomicBool,
-    /// Whether the acceptor's socket may be open; `dead` is cleared before it opens.
+    /// Whether the listening socket may be open. `dead` is cleared before the socket is opened.
     listening: AtomicBool,
 }
 
 impl Proxy {
-    /// Listens on `front` for `node`, which listens on `back`.
+    /// Starts a proxy for `node` that listens on port `front` and forwards to the node's port `back`.
     #[must_use]
     pub fn start(node: i32, front: u16, back: u16, cuts: Arc<Cuts>) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
@@ -231,8 +234,8 @@ impl Shared {
         }
     }
 
-    /// Forwards bytes until one side closes. `backward` selects the direction from the proxied node to the
-    /// node that connected.
+    /// Forwards bytes in one direction until one side closes. `backward` is true for the direction from the
+    /// proxied node to the connecting node.
     fn pass(self: &Arc<Self>, from: i32, input: &TcpStream, output: &TcpStream, backward: bool) {
         let (sender, receiver) = mpsc::sync_channel::<(Instant, Vec<u8>)>(DELAYED_CHUNKS_MAX);
         std::thread::scope(|scope| {
@@ -351,7 +354,7 @@ mod tests {
         assert!(!answers(&mut from_one, 7), "nothing passes a cut");
         cuts.heal();
         from_one.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
-        assert!(answers(&mut from_one, 7), "what was held up arrives");
+        assert!(answers(&mut from_one, 7), "the blocked bytes must arrive after the cut is healed");
     }
 
     #[test]
@@ -367,7 +370,7 @@ mod tests {
             accepted.push(listener.accept().expect("a connection").0);
         }
         drop((listener, accepted));
-        assert!(matches!(stream.read(&mut [0; 1]), Ok(0)), "the connection ends with the node");
-        assert!(TcpStream::connect(("127.0.0.1", front)).is_err(), "refused, as by the node itself");
+        assert!(matches!(stream.read(&mut [0; 1]), Ok(0)), "the connection must close when the node dies");
+        assert!(TcpStream::connect(("127.0.0.1", front)).is_err(), "the proxy of a dead node must refuse connections");
     }
 }

@@ -18,13 +18,13 @@ pub fn now_ms() -> i64 {
     i64::try_from(elapsed.as_millis()).expect("the clock is before the year 292 million")
 }
 
-/// A batch of records with these values.
+/// Builds a batch with one record per value.
 #[must_use]
 pub fn batch<V: AsRef<[u8]>>(values: &[V]) -> BytesMut {
     build(BatchBuilder::new(), values)
 }
 
-/// A batch of an idempotent producer.
+/// Builds a batch as an idempotent producer would.
 #[must_use]
 pub fn idempotent_batch<V: AsRef<[u8]>>(
     producer_id: i64,
@@ -35,7 +35,7 @@ pub fn idempotent_batch<V: AsRef<[u8]>>(
     build(BatchBuilder::new().producer(producer_id, epoch, sequence), values)
 }
 
-/// A batch of a transactional producer.
+/// Builds a batch as a transactional producer would.
 #[must_use]
 pub fn transactional_batch<V: AsRef<[u8]>>(
     producer_id: i64,
@@ -51,10 +51,10 @@ fn build<V: AsRef<[u8]>>(mut builder: BatchBuilder, values: &[V]) -> BytesMut {
     for value in values {
         builder.push(now, None, Some(value.as_ref()));
     }
-    builder.build().expect("a sound batch can be built")
+    builder.build().expect("a valid batch can be built")
 }
 
-/// One record as read.
+/// A record read from a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadRecord {
     /// The record's offset.
@@ -90,21 +90,21 @@ pub fn read_from(
         if offset >= answer.high_watermark {
             return Ok(records);
         }
-        ensure!(!bytes.is_empty(), "nothing at {offset} below the high watermark {}", answer.high_watermark);
+        ensure!(!bytes.is_empty(), "the fetch at offset {offset} returned no records, although the high watermark is {}", answer.high_watermark);
     }
 }
 
-/// All records of a partition from its first offset on.
+/// Reads all records of a partition, starting at offset 0.
 pub fn read_all(connection: &mut Connection, topic: &str, partition: i32) -> Result<Vec<ReadRecord>> {
     read_from(connection, topic, partition, 0)
 }
 
 fn collect(batch: &[u8], offset: &mut i64, records: &mut Vec<ReadRecord>) -> Result<()> {
-    chronik_wal::batch::check_crc(batch).context("a batch that was read")?;
-    let opened = Records::open(batch, &DecompressCaps::default()).context("a batch that was read")?;
+    chronik_wal::batch::check_crc(batch).context("a fetched batch fails its CRC check")?;
+    let opened = Records::open(batch, &DecompressCaps::default()).context("cannot decode a fetched batch")?;
     let base = opened.info().base_offset.0;
     for record in opened.iter() {
-        let record = record.context("a record that was read")?;
+        let record = record.context("cannot decode a fetched record")?;
         let at = base + i64::from(record.offset_delta);
         // A batch may start before the requested offset.
         if at < *offset {

@@ -1,5 +1,5 @@
-//! Runs Apache Kafka from its Maven artifacts. The client programs were written against it, and the
-//! benchmarks compare chronik with it. Only one cluster runs at a time, with a small heap except in
+//! Runs Apache Kafka from its Maven artifacts. The client programs were written against Kafka, and the
+//! benchmarks compare chronik with it. Only one Kafka cluster runs at a time. It has a small heap, except in
 //! benchmarks.
 
 use crate::process::{Process, free_port};
@@ -21,7 +21,7 @@ const LOG_CONFIG: &str = "status=error\n\
     appender.out.layout.type=PatternLayout\n\
     appender.out.layout.pattern=%d %p %m (%c)%n\n";
 
-/// The cluster id. Any 16 bytes in URL-safe base64 will do for a cluster that exists for one test.
+/// The cluster id. The cluster lives for only one test, so any 16 bytes in URL-safe base64 are sufficient.
 const CLUSTER_ID: &str = "Y2hyb25pay10ZXN0cy0wMQ";
 /// Arbitrary directory ids for the cluster's initial controllers.
 const DIRECTORY_IDS: [&str; 3] =
@@ -92,7 +92,7 @@ impl ReferenceKafka {
         let mut kafka = Self { nodes, directory, libraries, jvm, _only_one: only_one };
         for number in 1..=count {
             let home = kafka.home(number);
-            std::fs::create_dir_all(&home).expect("a node's directory can be made");
+            std::fs::create_dir_all(&home).expect("a node's directory can be created");
             let properties = write_configs(&home, number, &ports, configs);
             format_storage(&kafka.libraries, &home, &properties, &ports);
         }
@@ -121,9 +121,9 @@ impl ReferenceKafka {
 
     /// Sends SIGTERM to a node and waits for it to exit.
     pub fn stop(&mut self, number: usize) {
-        let mut process = self.nodes[number - 1].process.take().expect("the node runs");
+        let mut process = self.nodes[number - 1].process.take().expect("the node is running");
         process.signal(libc::SIGTERM);
-        assert!(process.wait(READY_TIMEOUT).is_some(), "Apache Kafka does not stop");
+        assert!(process.wait(READY_TIMEOUT).is_some(), "Apache Kafka did not exit after SIGTERM");
     }
 
     /// Waits until a node responds and lists all brokers in its metadata.
@@ -137,7 +137,7 @@ impl ReferenceKafka {
         };
         while !ready() {
             let said = || std::fs::read_to_string(&log).unwrap_or_default();
-            let process = self.nodes[number - 1].process.as_mut().expect("the node runs");
+            let process = self.nodes[number - 1].process.as_mut().expect("the node is running");
             assert!(process.exited().is_none(), "Apache Kafka exited during startup:\n{}", said());
             assert!(Instant::now() < deadline, "no response from Apache Kafka:\n{}", said());
             std::thread::sleep(Duration::from_millis(100));
@@ -162,7 +162,7 @@ impl ReferenceKafka {
 
     /// Returns the process of the first node.
     pub fn process(&mut self) -> &mut Process {
-        self.nodes[0].process.as_mut().expect("the node runs")
+        self.nodes[0].process.as_mut().expect("the node is running")
     }
 
     /// Returns the process ids of the running nodes.
@@ -197,8 +197,8 @@ fn write_configs(directory: &Path, node: usize, ports: &[(u16, u16)], further: &
         directory.join("data").display()
     );
     for (name, value) in further {
-        // The last line for a config name wins, so a caller that adds a listener must repeat the default
-        // listeners, using these placeholders.
+        // A later line overrides an earlier line for the same config. A caller that adds a listener must
+        // therefore repeat the default listeners, and uses these placeholders for their ports.
         let value =
             value.replace("{port}", &port.to_string()).replace("{controller}", &controller.to_string());
         text.push_str(&format!("{name}={value}\n"));

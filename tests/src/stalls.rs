@@ -14,7 +14,7 @@ const LOOK: Duration = Duration::from_millis(5);
 /// Maximum number of cores to watch. Our tests do not run on larger machines.
 const CORES_MAX: usize = 64;
 
-/// Watches the machine until it is dropped.
+/// A stall detector, which monitors the machine until it is dropped.
 #[derive(Debug)]
 pub struct Stalls {
     shared: Arc<Shared>,
@@ -55,7 +55,7 @@ impl Drop for Stalls {
     fn drop(&mut self) {
         self.shared.ended.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            thread.join().expect("a watch does not panic");
+            thread.join().expect("a monitoring thread does not panic");
         }
     }
 }
@@ -75,7 +75,8 @@ impl Shared {
 /// Pins this thread to `core`. If pinning is not allowed, the thread watches whichever core it is scheduled
 /// on.
 fn stay_on(core: usize) {
-    // SAFETY: a set of cores is plain bits, of which all zeros is the empty set; the call only reads it.
+    // SAFETY: `cpu_set_t` is a plain bit set, and all zeros is a valid (empty) set. `sched_setaffinity` only
+    // reads it.
     unsafe {
         let mut cores: libc::cpu_set_t = std::mem::zeroed();
         libc::CPU_SET(core, &mut cores);
@@ -99,7 +100,7 @@ mod tests {
     #[test]
     fn watcher_measures_wakeup_delay_and_stops() {
         let stalls = Stalls::watch();
-        crate::process::eventually("a thread is never woken to the microsecond", LOOK * 2_000, || {
+        crate::process::eventually("a thread wakes up at least one microsecond late", LOOK * 2_000, || {
             stalls.take_worst() > Duration::ZERO
         });
     }

@@ -1,12 +1,12 @@
-//! Data directories written by earlier versions, archived in `tests/fixtures/`. Each is named after the
-//! commit that introduced its formats.
+//! Data directories written by earlier versions of chronik, archived in `tests/fixtures/`. Each archive is
+//! named after the commit that introduced the storage formats that it contains.
 
 use crate::broker::{Broker, Options};
 use crate::program::run;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The directory's name in an archive.
+/// Name of the data directory inside an archive.
 const NAME: &str = "chronik-data";
 
 fn archive(commit: &str) -> PathBuf {
@@ -37,7 +37,7 @@ pub fn open(commit: &str, directory: &Path) -> Broker {
 pub fn keep(commit: &str, mut broker: Broker) {
     broker.kill();
     let data = broker.data_dir();
-    let (parent, name) = (data.parent().expect("it lies in a directory"), data.file_name().expect("a name"));
+    let (parent, name) = (data.parent().expect("the data directory has a parent"), data.file_name().expect("a name"));
     let rename = format!("s/^{}/{NAME}/", name.to_string_lossy());
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(archive(commit)).arg("--transform").arg(rename).arg("-C").arg(parent).arg(name);

@@ -1,8 +1,9 @@
 //! Installs pinned versions of third-party clients into `.clients/` and caches them between runs.
 //!
-//! The first test that needs a toolchain sets it up, under a file lock. A stamp file holding the text of the
-//! toolchain's lock file shows whether it is up to date. A missing program (`java`, `go`, …) fails the test
-//! with a one-line message that names it, unless the toolchain is listed in `CHRONIK_SKIP_CLIENTS`.
+//! The first test that needs a toolchain sets it up, while holding a file lock. The setup saves a copy of the
+//! toolchain's dependency list in a stamp file, and later runs compare the two to see whether the toolchain
+//! is up to date. If a required program (`java`, `go`, …) is missing, the test fails with a one-line message
+//! that names the program, unless the toolchain is listed in `CHRONIK_SKIP_CLIENTS`.
 
 use crate::{lock, paths};
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use std::sync::OnceLock;
 /// The Maven plugin that fetches the jars; pinned like everything else.
 const COPY_DEPENDENCIES: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies";
 
-/// The plugin's goal for a single file.
+/// The goal of the same Maven plugin that fetches a single file.
 const COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy";
 
 /// Maven coordinates of the schema registry, which requires a newer Java than Kafka does.
@@ -91,7 +92,7 @@ impl Toolchain {
         }
         let names = packages.join(" ");
         let remedy = format!("install {names} with apt-get");
-        // SAFETY: geteuid only reads a number of this process.
+        // SAFETY: geteuid has no preconditions and only reads this process's user id.
         if unsafe { libc::geteuid() } != 0 {
             self.missing(&format!("{program} is not installed, and only root can install it"), &remedy);
         }
@@ -125,7 +126,7 @@ impl Toolchain {
     }
 }
 
-/// The interpreter of the virtual environment.
+/// Returns the path of the Python interpreter in the virtual environment.
 #[must_use]
 pub fn python() -> PathBuf {
     paths::clients().join("python/bin/python")
@@ -154,7 +155,7 @@ pub fn registry() -> Command {
     command
 }
 
-/// The program with franz-go, sarama and kafka-go.
+/// Returns the path of the Go client program, which uses franz-go, sarama and kafka-go.
 #[must_use]
 pub fn go_program() -> PathBuf {
     paths::clients().join("go/clients")
@@ -257,7 +258,7 @@ fn set_up_registry() {
     let tool = Toolchain::Registry;
     let remedy = format!("install Java {REGISTRY_JAVA} or newer, or micromamba, which can fetch it");
     let _ = std::fs::remove_dir_all(&directory);
-    std::fs::create_dir_all(&directory).expect("the directory can be made");
+    std::fs::create_dir_all(&directory).expect("the directory can be created");
     if java_version().is_none_or(|version| version < REGISTRY_JAVA) {
         let mut install = Command::new("micromamba");
         install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
@@ -297,7 +298,7 @@ fn set_up_node() {
     if up_to_date(&directory, &wanted) {
         return;
     }
-    std::fs::create_dir_all(&directory).expect("the directory can be made");
+    std::fs::create_dir_all(&directory).expect("the directory can be created");
     for file in &files {
         let name = file.file_name().expect("a file has a name");
         std::fs::copy(file, directory.join(name)).expect("the package files can be copied");

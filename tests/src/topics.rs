@@ -68,7 +68,7 @@ pub fn create_code_within(
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         let answer: CreateTopicsResponse =
-            connection.ask(ApiKey::CreateTopics, 5, &request).expect("an answer");
+            connection.ask(ApiKey::CreateTopics, 5, &request).expect("a response");
         let code = answer.topics[0].error_code;
         if code != ErrorCode::NotController.code() || Instant::now() > deadline {
             return code;
@@ -95,7 +95,7 @@ pub fn delete(connection: &mut Connection, name: &str) {
     let request = DeleteTopicsRequest::default()
         .with_topic_names(vec![text(name).into()])
         .with_timeout_ms(CREATE_TIMEOUT_MS);
-    let answer: DeleteTopicsResponse = connection.ask(ApiKey::DeleteTopics, 5, &request).expect("an answer");
+    let answer: DeleteTopicsResponse = connection.ask(ApiKey::DeleteTopics, 5, &request).expect("a response");
     assert_eq!(answer.responses[0].error_code, 0, "topic {name} can be deleted");
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn alteration(kind: i8, name: &str, configs: &[(&str, &str)]) -> Incr
 fn alter_resource(connection: &mut Connection, kind: i8, name: &str, configs: &[(&str, &str)]) {
     let request = alteration(kind, name, configs);
     let answer: IncrementalAlterConfigsResponse =
-        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("an answer");
+        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
     assert_eq!(answer.responses[0].error_code, 0, "{:?}", answer.responses[0]);
 }
 
@@ -144,7 +144,7 @@ pub fn try_delete_records(connection: &mut Connection, topic: &str, before: i64)
     let topic = DeleteRecordsTopic::default().with_name(text(topic).into()).with_partitions(vec![partition]);
     let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(20_000);
     let answer: DeleteRecordsResponse =
-        connection.ask(ApiKey::DeleteRecords, 2, &request).expect("an answer");
+        connection.ask(ApiKey::DeleteRecords, 2, &request).expect("a response");
     let partition = &answer.topics[0].partitions[0];
     (partition.error_code, partition.low_watermark)
 }

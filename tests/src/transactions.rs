@@ -1,5 +1,5 @@
 //! A transactional producer and a `read_committed` reader built on the test client. The test controls every
-//! request, so it can use request orders that no client library sends.
+//! request, so it can send requests in an order that no client library would use.
 
 use crate::broker::Broker;
 use crate::process::eventually;
@@ -41,7 +41,7 @@ pub fn find_coordinator(connection: &mut Connection, kind: i8, name: &str) {
         FindCoordinatorRequest::default().with_key_type(kind).with_coordinator_keys(vec![text(name)]);
     eventually("a coordinator is found", TIMEOUT, || {
         let answer: FindCoordinatorResponse =
-            connection.ask(ApiKey::FindCoordinator, 4, &request).expect("an answer");
+            connection.ask(ApiKey::FindCoordinator, 4, &request).expect("a response");
         answer.coordinators[0].error_code == 0
     });
 }
@@ -75,8 +75,8 @@ impl Writer {
             .with_producer_id((-1).into())
             .with_producer_epoch(-1);
         let mut answer = InitProducerIdResponse::default();
-        eventually("a coordinator is there", TIMEOUT, || {
-            answer = connection.ask(ApiKey::InitProducerId, 5, &request).expect("an answer");
+        eventually("InitProducerId succeeds", TIMEOUT, || {
+            answer = connection.ask(ApiKey::InitProducerId, 5, &request).expect("a response");
             answer.error_code == 0
         });
         let producer = answer.producer_id.0;
@@ -102,7 +102,7 @@ impl Writer {
             .with_timeout_ms(10_000)
             .with_topic_data(vec![topic.with_partition_data(vec![partition])]);
         let answer: ProduceResponse =
-            self.connection.ask(ApiKey::Produce, 10 + self.version, &request).expect("an answer");
+            self.connection.ask(ApiKey::Produce, 10 + self.version, &request).expect("a response");
         let error = answer.responses[0].partition_responses[0].error_code;
         *sequence += i32::from(error == 0);
         error
@@ -116,7 +116,7 @@ impl Writer {
             .with_producer_epoch(self.epoch)
             .with_committed(commits);
         let answer: EndTxnResponse =
-            self.connection.ask(ApiKey::EndTxn, 3 + self.version, &request).expect("an answer");
+            self.connection.ask(ApiKey::EndTxn, 3 + self.version, &request).expect("a response");
         if answer.error_code == 0 && self.version == 2 {
             (self.producer, self.epoch) = (answer.producer_id.0, answer.producer_epoch);
             self.sequences.clear();
@@ -136,13 +136,13 @@ impl Writer {
             .with_generation_id(-1)
             .with_topics(vec![topic.with_partitions(vec![partition])]);
         let answer: TxnOffsetCommitResponse =
-            self.connection.ask(ApiKey::TxnOffsetCommit, 5, &request).expect("an answer");
+            self.connection.ask(ApiKey::TxnOffsetCommit, 5, &request).expect("a response");
         answer.topics[0].partitions[0].error_code
     }
 }
 
-/// Sends one `read_committed` fetch. Returns the last stable offset, whether there are records, and the first
-/// offsets of the aborted transactions among them.
+/// Sends one `read_committed` fetch. Returns the last stable offset, whether the response has records, and
+/// the first offset of each aborted transaction that the response lists.
 pub fn fetch(connection: &mut Connection, topic: &str, offset: i64, wait_ms: i32) -> (i64, bool, Vec<i64>) {
     let partition = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(text(topic).into()).with_partitions(vec![partition]);
@@ -152,7 +152,7 @@ pub fn fetch(connection: &mut Connection, topic: &str, offset: i64, wait_ms: i32
         .with_max_bytes(1 << 20)
         .with_isolation_level(COMMITTED)
         .with_topics(vec![topic]);
-    let answer: FetchResponse = connection.ask(ApiKey::Fetch, 12, &request).expect("an answer");
+    let answer: FetchResponse = connection.ask(ApiKey::Fetch, 12, &request).expect("a response");
     let partition = &answer.responses[0].partitions[0];
     assert_eq!(partition.error_code, 0);
     let aborted = partition.aborted_transactions.iter().flatten().map(|one| one.first_offset).collect();
@@ -168,7 +168,7 @@ pub fn end_offset(connection: &mut Connection, topic: &str, isolation: i8) -> i6
         .with_replica_id((-1).into())
         .with_isolation_level(isolation)
         .with_topics(vec![topic]);
-    let answer: ListOffsetsResponse = connection.ask(ApiKey::ListOffsets, 7, &request).expect("an answer");
+    let answer: ListOffsetsResponse = connection.ask(ApiKey::ListOffsets, 7, &request).expect("a response");
     answer.topics[0].partitions[0].offset
 }
 
@@ -180,7 +180,7 @@ pub fn position(connection: &mut Connection, group: &str, topic: &str, stable: b
         .with_group_id(text(group).into())
         .with_topics(Some(vec![topic.with_partition_indexes(vec![0])]));
     let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(stable);
-    let answer: OffsetFetchResponse = connection.ask(ApiKey::OffsetFetch, 8, &request).expect("an answer");
+    let answer: OffsetFetchResponse = connection.ask(ApiKey::OffsetFetch, 8, &request).expect("a response");
     let found = &answer.groups[0].topics[0].partitions[0];
     (found.error_code, found.committed_offset)
 }

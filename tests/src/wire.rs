@@ -1,6 +1,6 @@
-//! A minimal blocking test client built on `chronik_net::codec`. It serves chaos tests, where every second
-//! counts, and tests that send bytes that no client library would send. It uses one connection, sends one
-//! request at a time and never retries.
+//! A minimal blocking test client built on `chronik_net::codec`. It is used by chaos tests, which cannot
+//! afford the delays of a client library, and by tests that send bytes that no client library would send. It
+//! uses one connection, sends one request at a time and never retries.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
@@ -23,7 +23,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const PRODUCE_TIMEOUT_MS: i32 = 10_000;
 /// Maximum accepted response size. No test requests more.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
-/// The last API versions that identify topics by name rather than by id.
+/// The Produce version that this client sends. In this version and the two below, topics are identified by
+/// name rather than by id.
 const PRODUCE_VERSION: i16 = 9;
 const FETCH_VERSION: i16 = 12;
 const METADATA_VERSION: i16 = 12;
@@ -53,7 +54,7 @@ impl Connection {
     /// Connects to `address` (host:port). `timeout` limits both the connection attempt and the wait for each
     /// response.
     pub fn try_open_within(address: &str, timeout: Duration) -> Result<Self> {
-        let address: SocketAddr = address.parse().context("an address and a port")?;
+        let address: SocketAddr = address.parse().context("the address must be IP:PORT")?;
         let stream = TcpStream::connect_timeout(&address, timeout)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout))?;
@@ -61,13 +62,13 @@ impl Connection {
         Ok(Self { client_id: "chronik-tests", stream, next_correlation_id: 1, rack: StrBytes::default() })
     }
 
-    /// Sets the rack that fetches report, which allows followers to serve them.
+    /// Sets the client's rack. Fetch requests include the rack, which allows a follower to serve them.
     #[must_use]
     pub fn in_rack(self, rack: &'static str) -> Self {
         Self { rack: StrBytes::from_static_str(rack), ..self }
     }
 
-    /// The socket, for tests that send invalid bytes.
+    /// Returns the socket, for tests that send invalid bytes.
     pub fn stream(&mut self) -> &mut TcpStream {
         &mut self.stream
     }
@@ -92,7 +93,7 @@ impl Connection {
 
     /// Sends a frame: its length, then `body`.
     pub fn send_frame(&mut self, body: &[u8]) -> Result<()> {
-        let length = i32::try_from(body.len()).context("a frame has at most 2 GiB")?;
+        let length = i32::try_from(body.len()).context("a frame must not exceed 2 GiB")?;
         let mut frame = length.to_be_bytes().to_vec();
         frame.extend_from_slice(body);
         self.send_raw(&frame)
@@ -102,7 +103,7 @@ impl Connection {
     pub fn receive(&mut self) -> Result<BytesMut> {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length)?;
-        let length = usize::try_from(i32::from_be_bytes(length)).context("a length is not negative")?;
+        let length = usize::try_from(i32::from_be_bytes(length)).context("the response has a negative length")?;
         ensure!(length <= ANSWER_BYTES_MAX, "a response of {length} bytes is too large");
         let mut frame = BytesMut::zeroed(length);
         self.stream.read_exact(&mut frame)?;
@@ -130,7 +131,7 @@ impl Connection {
     fn answer(&mut self, header: &RequestHeader) -> Result<FrameReader> {
         let mut reader = FrameReader::new(self.receive()?, false);
         let correlation_id = header.decode_response_header(&mut reader)?;
-        ensure!(correlation_id == header.correlation_id, "answers come in the order of requests");
+        ensure!(correlation_id == header.correlation_id, "the response's correlation id does not match the request's");
         Ok(reader)
     }
 
@@ -148,16 +149,16 @@ impl Connection {
         let (header, mut writer) = (self.header(api, version), chronik_net::codec::Writer::new(false, 256));
         header.encode(&mut writer);
         request.write(&mut writer, version);
-        self.send_raw(&writer.finish().expect("it can be written").to_contiguous()).expect("it is sent");
+        self.send_raw(&writer.finish().expect("the request can be encoded").to_contiguous()).expect("the request can be sent");
         header
     }
 
     /// Like `send_modern`, but waits for the response and returns it.
     pub fn ask_modern(&mut self, request: &ModernRequest) -> ModernResponse {
         let header = self.send_modern(request);
-        let mut body = self.answer(&header).expect("an answer");
+        let mut body = self.answer(&header).expect("a response");
         body.read(|reader| ModernResponse::read(header.api, reader, header.api_version))
-            .expect("it can be read")
+            .expect("the response can be decoded")
     }
 
     /// Requests the metadata of all topics and brokers.
@@ -185,10 +186,11 @@ impl Connection {
         Ok(MetadataResponse::decode(&mut reader, METADATA_VERSION)?)
     }
 
-    /// Makes sure that `topic` exists, with one partition by default, and has a leader.
+    /// Creates `topic` if it does not exist (with one partition by default), and waits until its partitions
+    /// have leaders.
     pub fn ensure_topic(&mut self, topic: &str) {
         for _ in 0..1_500 {
-            let answer = self.metadata(topic, true).expect("metadata is answered");
+            let answer = self.metadata(topic, true).expect("a Metadata response");
             let ready = |listing: &chronik_net::codec::PartitionListing| listing.error == ErrorCode::None;
             if answer.topics[0].error == ErrorCode::None && answer.topics[0].partitions.iter().all(ready) {
                 return;
@@ -248,12 +250,12 @@ impl Connection {
         Ok(response.topics.remove(0).partitions.remove(0))
     }
 
-    /// The id of a new idempotent producer.
+    /// Sends InitProducerId for an idempotent producer and returns the new producer id.
     pub fn init_producer_id(&mut self) -> i64 {
         let request =
             InitProducerIdRequest::default().with_transactional_id(None).with_transaction_timeout_ms(60_000);
         let answer: InitProducerIdResponse =
-            self.ask(ApiKey::InitProducerId, 4, &request).expect("an answer");
+            self.ask(ApiKey::InitProducerId, 4, &request).expect("a response");
         assert_eq!(answer.error_code, 0);
         answer.producer_id.0
     }
@@ -300,11 +302,11 @@ impl Connection {
         Ok(header)
     }
 
-    /// The response to [`Self::fetch_send`].
+    /// Reads the response to a request sent with [`Self::fetch_send`].
     pub fn fetch_answer(&mut self, header: &RequestHeader) -> Result<FetchPartitionResponse> {
         let mut reader = self.answer(header)?;
         let mut response = FetchResponse::decode(&mut reader, FETCH_VERSION)?;
-        ensure!(response.error == ErrorCode::None, "fetch refused: {:?}", response.error);
+        ensure!(response.error == ErrorCode::None, "the fetch failed: {:?}", response.error);
         ensure!(
             response.topics.len() == 1 && response.topics[0].partitions.len() == 1,
             "the response must have exactly one partition"
@@ -313,7 +315,7 @@ impl Connection {
     }
 }
 
-/// A Produce request of one batch.
+/// Builds a Produce request with one batch.
 #[must_use]
 pub fn produce_request(topic: &str, partition: i32, batch: BytesMut, acks: i16) -> ProduceRequest {
     ProduceRequest {
@@ -337,7 +339,7 @@ pub fn encode<A: Encodable>(header: &RequestHeader, request: &A) -> Result<Bytes
     Ok(frame.freeze())
 }
 
-/// The newest version of an API that chronik offers.
+/// Returns the newest version of an API that chronik supports.
 #[must_use]
 pub fn newest_version(api: ApiKey) -> i16 {
     api.versions().max

@@ -25,7 +25,7 @@ fn produce(broker: &Broker, topic: &str, values: std::ops::Range<usize>) {
     let mut connection = broker.connect();
     connection.ensure_topic(topic);
     for n in values {
-        let answer = connection.produce(topic, 0, batch(&[format!("value {n}")])).expect("an answer");
+        let answer = connection.produce(topic, 0, batch(&[format!("value {n}")])).expect("a response");
         assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, i64::try_from(n).expect("small")));
     }
 }
@@ -46,9 +46,9 @@ fn refuses(broker: &mut Broker, hints: &[&str]) {
     broker.spawn();
     let (status, log) = broker.wait_for_refusal(REFUSAL_TIMEOUT);
     let said = &log[said_before..];
-    assert!(!status.success(), "a refusal is a failure:\n{said}");
+    assert!(!status.success(), "the broker must exit with a failure status:\n{said}");
     let line = said.lines().find(|line| line.starts_with("chronik-server: ")).unwrap_or_default();
-    assert!(hints.iter().any(|hint| line.contains(hint)), "one line that names {hints:?}:\n{said}");
+    assert!(hints.iter().any(|hint| line.contains(hint)), "the error line must contain one of {hints:?}:\n{said}");
     report(line);
 }
 
@@ -93,7 +93,7 @@ fn full_disk_rejects_produce_and_recovers_automatically() {
     let refusal = loop {
         // Use 64 KiB batches, because the WAL keeps accepting writes until its existing segments are full.
         let value = format!("value {count}{}", " ".repeat(64 << 10));
-        let answer = connection.produce("full", 0, batch(&[value])).expect("an answer");
+        let answer = connection.produce("full", 0, batch(&[value])).expect("a response");
         if answer.error != ErrorCode::None {
             break answer.error;
         }
@@ -106,7 +106,7 @@ fn full_disk_rejects_produce_and_recovers_automatically() {
     assert_eq!(trimmed(values(&broker, "full")), expected(count), "reads continue");
     std::fs::remove_file(filler).expect("the filler can be deleted");
     let deadline = Instant::now() + Duration::from_secs(30);
-    while connection.produce("full", 0, batch(&[format!("value {count}")])).expect("an answer").error
+    while connection.produce("full", 0, batch(&[format!("value {count}")])).expect("a response").error
         != ErrorCode::None
     {
         assert!(Instant::now() < deadline, "produce recovers automatically");
@@ -119,9 +119,10 @@ fn full_disk_rejects_produce_and_recovers_automatically() {
     assert_eq!(trimmed(values(&broker, "full")), expected(count), "all records are readable after a kill");
 }
 
-/// btrfs honours the request to overwrite the WAL in place, until the WAL's files share blocks with a copy.
-/// After that, a full disk is noticed only when a record is written. The broker must acknowledge only what is
-/// on disk, keep running, and recover by itself when space is freed.
+/// btrfs overwrites the WAL in place, as the broker requests, but only until the WAL's files share blocks
+/// with a copy. After that, even an overwrite needs free space, so the broker notices a full disk only when
+/// it writes a record. The broker must acknowledge only records that are on disk, keep running, and recover
+/// by itself when space is freed.
 #[test]
 fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
     let _machine = lock::alone();
@@ -131,7 +132,7 @@ fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
     produce(&broker, "full", 0..10);
     let log = broker.data_dir().join("wal/0");
     let flags = Command::new("lsattr").arg("-d").arg(&log).output().expect("lsattr starts");
-    assert!(String::from_utf8_lossy(&flags.stdout).contains('C'), "the log is written in place: {flags:?}");
+    assert!(String::from_utf8_lossy(&flags.stdout).contains('C'), "the WAL directory must have the no-copy-on-write flag: {flags:?}");
     // A no-copy-on-write file can share blocks only with other such files.
     let copy = disk.path().join("copy");
     std::fs::create_dir(&copy).expect("a directory for the copy");
@@ -143,26 +144,26 @@ fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
     let mut count = 10;
     while connection
         .produce_within("full", 0, batch(&[format!("value {count}")]), 1_000)
-        .expect("an answer")
+        .expect("a response")
         .error
         == ErrorCode::None
     {
         count += 1;
         assert!(Instant::now() < deadline, "a full disk accepted {count} batches");
     }
-    assert!(broker.process().exited().is_none(), "the node lives:\n{}", broker.log_tail());
+    assert!(broker.process().exited().is_none(), "the broker must keep running:\n{}", broker.log_tail());
     assert_eq!(values(&broker, "full")[..count], expected(count), "reads continue");
     std::fs::remove_file(filler).expect("the filler can be deleted");
     std::fs::remove_dir_all(&copy).expect("the copy can be deleted");
     let deadline = Instant::now() + Duration::from_secs(30);
-    while connection.produce("full", 0, batch(&["at last"])).expect("an answer").error != ErrorCode::None {
+    while connection.produce("full", 0, batch(&["at last"])).expect("a response").error != ErrorCode::None {
         assert!(Instant::now() < deadline, "produce recovers automatically");
         std::thread::sleep(Duration::from_millis(100));
     }
     broker.kill();
     broker.restart();
     let read = values(&broker, "full");
-    assert_eq!(read[..count], expected(count), "all that was acknowledged");
+    assert_eq!(read[..count], expected(count), "all acknowledged records must be readable");
     // A record whose request timed out may also have been stored.
     assert_eq!(read.last().map(String::as_str), Some("at last"));
 }
@@ -176,7 +177,7 @@ fn the_directory_of_another_node_is_refused() {
     let mut other = Broker::prepare("other-node-7", options);
     refuses(&mut other, &["node"]);
     broker.restart();
-    assert_eq!(values(&broker, "kept"), expected(3), "its owner starts");
+    assert_eq!(values(&broker, "kept"), expected(3), "the original node must still start and serve its data");
 }
 
 /// A corrupt WAL tail is treated as a torn write, and all earlier acknowledged records survive.
@@ -192,7 +193,7 @@ fn torn_wal_tail_is_truncated() {
     file.write_all_at(&[0xa5; 700], end).expect("the segment can be written");
     drop(file);
     broker.restart();
-    assert_eq!(values(&broker, "torn"), expected(50), "all that was acknowledged");
+    assert_eq!(values(&broker, "torn"), expected(50), "all acknowledged records must be readable");
     produce(&broker, "torn", 50..60);
     assert_eq!(values(&broker, "torn"), expected(60), "later records are appended");
 }
@@ -213,22 +214,22 @@ fn flipped_bit_in_the_wal_is_never_served() {
             let (status, log) = broker.wait_for_refusal(REFUSAL_TIMEOUT);
             assert!(
                 !status.success() && (log.contains("corrupt") || log.contains("damaged")),
-                "it says why:\n{log}"
+                "the broker must exit with an error that reports the corruption:\n{log}"
             );
             report(log.lines().last().unwrap_or_default());
             return;
         }
         if let Ok(mut connection) = Connection::try_open(&broker.address()) {
             let read = read_all(&mut connection, "flipped", 0);
-            // The read must return either every record (the partition files hold what the WAL lost) or an
-            // error, never silently fewer records.
+            // The read must either return every record (if the partition files have the data that is corrupt
+            // in the WAL) or fail. It must never silently return fewer records.
             match read {
                 Ok(records) => assert_eq!(records.len(), 200, "no record may be silently missing"),
                 Err(error) => report(&format!("fetch: {error:#}")),
             }
             return;
         }
-        assert!(Instant::now() < deadline, "neither a start nor a refusal:\n{}", broker.log_tail());
+        assert!(Instant::now() < deadline, "the broker neither started nor exited:\n{}", broker.log_tail());
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -249,7 +250,7 @@ fn a_flipped_bit_in_a_partition_file_is_never_served() {
             let (status, log) = broker.wait_for_refusal(REFUSAL_TIMEOUT);
             assert!(
                 !status.success() && (log.contains("corrupt") || log.contains("damaged")),
-                "it says why:\n{log}"
+                "the broker must exit with an error that reports the corruption:\n{log}"
             );
             return;
         }
@@ -268,7 +269,7 @@ fn a_flipped_bit_in_a_partition_file_is_never_served() {
             }
             return;
         }
-        assert!(Instant::now() < deadline, "neither a start nor a refusal:\n{}", broker.log_tail());
+        assert!(Instant::now() < deadline, "the broker neither started nor exited:\n{}", broker.log_tail());
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -279,7 +280,7 @@ fn a_flipped_bit_in_a_partition_file_is_never_served() {
 fn forbidden_io_uring_fails_if_requested_and_otherwise_falls_back_to_epoll() {
     let start = |broker: &Broker| {
         let mut command = broker.command();
-        // SAFETY: between fork and exec only prctl is called, with a filter that lives until then.
+        // SAFETY: between fork and exec only prctl is called, and the filter passed to it outlives the call.
         unsafe {
             command.pre_exec(forbid_io_uring);
         }
@@ -289,17 +290,17 @@ fn forbidden_io_uring_fails_if_requested_and_otherwise_falls_back_to_epoll() {
     let broker = Broker::prepare("ring-forbidden", asked);
     let status = start(&broker).wait(REFUSAL_TIMEOUT);
     let said = broker.log();
-    assert!(status.is_some_and(|status| !status.success()), "a refusal, and a failure:\n{said}");
+    assert!(status.is_some_and(|status| !status.success()), "the broker must exit with a failure status:\n{said}");
     let line = said.lines().find(|line| line.starts_with("chronik-server: ")).unwrap_or_default();
-    assert!(line.contains("io_uring"), "one line that names io_uring:\n{said}");
-    assert!(!said.contains("panicked at"), "no panic:\n{said}");
+    assert!(line.contains("io_uring"), "the error line must mention io_uring:\n{said}");
+    assert!(!said.contains("panicked at"), "the broker must not panic:\n{said}");
     report(line);
 
     let broker = Broker::prepare("no-io-uring", Options::default());
     let mut process = start(&broker);
-    eventually("it serves", REFUSAL_TIMEOUT, || Connection::try_open(&broker.address()).is_ok());
+    eventually("the broker accepts connections", REFUSAL_TIMEOUT, || Connection::try_open(&broker.address()).is_ok());
     produce(&broker, "without", 0..200);
-    assert_eq!(read_all(&mut broker.connect(), "without", 0).expect("it can be read").len(), 200);
+    assert_eq!(read_all(&mut broker.connect(), "without", 0).expect("the partition can be read").len(), 200);
     process.signal(libc::SIGTERM);
     assert!(process.wait(REFUSAL_TIMEOUT).is_some_and(|status| status.success()), "{}", broker.log());
     assert!(broker.log().contains("using the epoll runtime"), "{}", broker.log());
@@ -307,7 +308,7 @@ fn forbidden_io_uring_fails_if_requested_and_otherwise_falls_back_to_epoll() {
 
 /// Installs a seccomp filter that makes io_uring_setup fail with EPERM, as container runtimes do.
 fn forbid_io_uring() -> io::Result<()> {
-    const LOAD_SYSCALL: u16 = 0x20; // BPF_LD | BPF_W | BPF_ABS; the number is the first field
+    const LOAD_SYSCALL: u16 = 0x20; // BPF_LD | BPF_W | BPF_ABS; the system call number is at offset 0
     const JUMP_IF_EQUAL: u16 = 0x15; // BPF_JMP | BPF_JEQ | BPF_K
     const RETURN: u16 = 0x06; // BPF_RET | BPF_K
     let instruction = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
@@ -320,7 +321,7 @@ fn forbid_io_uring() -> io::Result<()> {
         instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
     let program = libc::sock_fprog { len: 4, filter: filter.as_mut_ptr() };
-    // SAFETY: prctl with plain numbers, and with a pointer to a program that lives on this stack frame.
+    // SAFETY: the arguments of prctl are integers and a pointer to `program`, which outlives the call.
     let result = unsafe {
         if libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 {
             return Err(io::Error::last_os_error());
@@ -330,7 +331,7 @@ fn forbid_io_uring() -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// The WAL segment that holds the records of the test.
+/// Returns the path of the WAL segment that holds the test's records.
 fn written_segment(data: &Path) -> PathBuf {
     let mut segments: Vec<PathBuf> = std::fs::read_dir(data.join("wal/0"))
         .expect("the WAL of shard 0")

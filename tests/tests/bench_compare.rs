@@ -1,5 +1,5 @@
-//! A smoke test of `bench/compare`: runs one scenario group on both sides and renders the table. The measured
-//! values are meaningless in a debug build and are not checked.
+//! A smoke test of `bench/compare`: runs one scenario group on chronik and on Kafka, and renders the table.
+//! The measured values are meaningless in a debug build and are not checked.
 
 use chronik_tests::compare::{Plan, carry_out, groups};
 use chronik_tests::toolchain::Toolchain;
@@ -26,6 +26,6 @@ fn compare_measures_both_sides_and_renders_ratios() {
     assert!(groups(&Plan { only: Some("no such group".into()), ..plan.clone() }).is_empty());
     let table = carry_out(&plan, report).markdown();
     let rows: Vec<&str> = table.lines().filter(|line| line.contains(" × |")).collect();
-    assert!(rows.len() >= 2, "rows with a ratio:\n{table}");
-    assert!(rows[0].starts_with("| start to the first Metadata answer |"), "{table}");
+    assert!(rows.len() >= 2, "at least two rows must have a ratio:\n{table}");
+    assert!(rows[0].starts_with("| time from startup to the first Metadata response |"), "{table}");
 }

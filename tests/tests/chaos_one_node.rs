@@ -31,7 +31,7 @@ fn acknowledged_records_survive_twenty_kills() {
     acknowledged_survive("chaos-wire", &["chaos-a", "chaos-b", "chaos-c"], 8, KILLS, 1);
 }
 
-/// Uses large batches, which are written directly to the partition file after the first few hundred.
+/// Uses large batches. After the first few hundred, the broker writes them directly to the partition file.
 #[test]
 fn large_acknowledged_records_survive_kills() {
     acknowledged_survive("chaos-large", &["large-a", "large-b"], 150_000, 6, 500);
@@ -58,16 +58,17 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
             .collect();
         let has_few = |log: &Arc<Mutex<Acknowledged>>| log.lock().expect("no poison").len() < before_kills;
         while acknowledged.iter().any(has_few) {
-            assert!(!producers.iter().any(JoinHandle::is_finished), "the broker answers");
+            assert!(!producers.iter().any(JoinHandle::is_finished), "no producer may lose its connection before the kill");
             std::thread::sleep(Duration::from_millis(5));
         }
         std::thread::sleep(Duration::from_millis(60 + 23 * kill));
         broker.kill();
         placed += usize::from(is_large && has_placed(&broker));
         for producer in producers {
-            producer.join().expect("a producer ends with its connection");
+            producer.join().expect("a producer thread exits when its connection closes");
         }
-        // Rotate the runtimes, so that each recovers what the previous one wrote.
+        // Restart with a different runtime each time, so that each runtime recovers data that another one
+        // wrote.
         restart_longest = restart_longest.max(broker.restart_on(runtime));
         for (topic, log) in topics.iter().zip(&acknowledged) {
             let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
@@ -76,8 +77,8 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
     }
     assert!(!is_large || placed > 1, "large batches were written directly to their partition files");
     let total: usize = acknowledged.iter().map(|log| log.lock().expect("no poison").len()).sum();
-    assert!(total > 1000, "only {total} records were acknowledged: this tested nothing");
-    report(&format!("{total} acknowledged records over {kills} kills; longest start {restart_longest:?}"));
+    assert!(total > 1000, "only {total} records were acknowledged, too few for a meaningful test");
+    report(&format!("{total} acknowledged records over {kills} kills; the slowest restart took {restart_longest:?}"));
 }
 
 /// Returns whether a WAL contains references to directly written batches.
@@ -109,7 +110,7 @@ fn produce_until_cut(
         }
         let (header, value) = in_flight.pop_front().expect("the pipeline is full");
         let Ok(answer) = connection.produce_answer(&header) else { return };
-        assert_eq!(answer.error, ErrorCode::None, "a healthy broker takes every batch");
+        assert_eq!(answer.error, ErrorCode::None, "a healthy broker must accept every batch");
         acknowledged.lock().expect("no poison").push((answer.base_offset, value));
     }
 }
@@ -120,11 +121,11 @@ fn check_acknowledged(topic: &str, read: &[ReadRecord], acknowledged: &[(i64, u6
         .map(|record| {
             let (value, rest) = record.value.split_first_chunk::<8>().expect("eight bytes");
             let value = u64::from_be_bytes(*value);
-            assert!(rest.iter().all(|byte| *byte == value as u8), "{topic}: a value as it was sent");
+            assert!(rest.iter().all(|byte| *byte == value as u8), "{topic}: a stored value differs from the value that was sent");
             value
         })
         .collect();
-    assert!(values.windows(2).all(|pair| pair[0] < pair[1]), "{topic}: in order, none twice");
+    assert!(values.windows(2).all(|pair| pair[0] < pair[1]), "{topic}: the values must be in order and without duplicates");
     for (offset, value) in acknowledged {
         let at = usize::try_from(*offset).expect("offsets are not negative");
         assert_eq!(values.get(at), Some(value), "{topic}: acknowledged record at offset {offset}");
@@ -149,9 +150,9 @@ fn librdkafka_idempotent_producer_through_twenty_kills() {
     }
 }
 
-/// Runs one idempotent producer through all kills; it retries every unacknowledged record. It prints
-/// `acked VALUE OFFSET` for each acknowledged record and `sent COUNT` when it finishes. The partition must
-/// then contain exactly 0, 1, 2….
+/// Runs one idempotent producer while the broker is killed repeatedly. The producer retries every
+/// unacknowledged record. It prints `acked VALUE OFFSET` for each acknowledged record and `sent COUNT` when
+/// it finishes. The partition must then contain exactly the values 0, 1, 2….
 fn idempotent_producer_through_kills(name: &str, mut command: Command) {
     let _machine = lock::alone();
     let mut broker = Broker::start(name);
@@ -186,7 +187,7 @@ fn idempotent_producer_through_kills(name: &str, mut command: Command) {
     let lines = lines.lock().expect("no poison");
     assert!(status.success(), "{name} exited with {status}: {:?}", lines.last());
     let sent =
-        lines.iter().find_map(|line| line.strip_prefix("sent ")).expect("the producer says how many it sent");
+        lines.iter().find_map(|line| line.strip_prefix("sent ")).expect("the producer prints the number of records that it sent");
     let sent: usize = sent.parse().expect("a number");
     let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
     let values: Vec<String> =
@@ -194,13 +195,13 @@ fn idempotent_producer_through_kills(name: &str, mut command: Command) {
     let expected: Vec<String> = (0..sent).map(|n| n.to_string()).collect();
     assert!(
         values == expected,
-        "{name}: {sent} sent, {} read: not each exactly once, in order",
+        "{name}: {sent} records were sent and {} were read; each must be stored exactly once, in order",
         values.len()
     );
     report(&format!("{name}: {sent} records, each exactly once, over {KILLS} kills"));
 }
 
-/// Waits until the producer has had more records acknowledged.
+/// Waits until more of the producer's records have been acknowledged.
 fn wait_for_progress(lines: &Mutex<Vec<String>>) {
     let count = || lines.lock().expect("no poison").len();
     let (before, deadline) = (count(), Instant::now() + Duration::from_secs(60));

@@ -1,9 +1,9 @@
 //! Runs three nodes under load and injects a fault every ten seconds. The faults alternate between kill -9, a
-//! pause and a network cut, and hit a random node or the leader.
+//! pause and a network fault, and each affects either a random node or the leader.
 //!
-//! No acknowledged record may be lost or reordered, no idempotent record duplicated, and no offset commit
-//! lost. Records must be acknowledged again after each fault, and no server log may contain a panic or
-//! "Cannot propose".
+//! No acknowledged record may be lost or reordered, no record of an idempotent producer may be duplicated,
+//! and no offset commit may be lost. Records must be acknowledged again after each fault, and no server log
+//! may contain a panic or "Cannot propose".
 //!
 //! CI runs the test for a minute; `CHRONIK_CHAOS_SECONDS=1800` runs it for half an hour. `CHRONIK_CHAOS_SEED`
 //! reproduces the faults of a run.
@@ -19,7 +19,7 @@ const TOPIC: &str = "chaos";
 const PARTITIONS: i32 = 6;
 const LED_TIMEOUT: Duration = Duration::from_secs(20);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time after a fault in which the longest acknowledgement gap is searched for.
+/// Length of the period after each fault that is searched for the longest gap between acknowledgements.
 const GAP_WINDOW: Duration = Duration::from_secs(8);
 
 /// Records one history across all injected faults and checks it at the end.
@@ -28,7 +28,7 @@ fn nothing_is_lost_through_kills_pauses_and_cuts() {
     let _machine = lock::alone();
     let seconds = number("CHRONIK_CHAOS_SECONDS").unwrap_or(60);
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970").as_millis();
-    let seed = number("CHRONIK_CHAOS_SEED").unwrap_or(u64::try_from(fresh).expect("a moment of our time"));
+    let seed = number("CHRONIK_CHAOS_SEED").unwrap_or(u64::try_from(fresh).expect("the time in milliseconds fits in a u64"));
     report(&format!("CHRONIK_CHAOS_SEED={seed} CHRONIK_CHAOS_SECONDS={seconds}"));
     let mut cluster = Cluster::start_with("chaos", Options::default().cuts().every_runtime());
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);

@@ -16,12 +16,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a restarted node stays up before the next one is stopped. The first three intervals are barely
-/// long enough to join a group. The last is longer than the return of leaderships (6 s) plus the clients'
-/// session timeout (6 s).
+/// How long a restarted node stays up before the next node is stopped. The first three intervals are barely
+/// long enough for a client to join a group. The last is longer than the time until leaderships move back to
+/// the restarted node (6 s) plus the clients' session timeout (6 s).
 ///
-/// The long interval is needed because a new coordinator restarts every member's session, as Kafka's does.
-/// Without it, a member whose LeaveGroup was lost would never expire.
+/// The long interval is needed because a new coordinator resets every member's session timer, as Kafka's
+/// does. Without it, a member whose LeaveGroup request was lost would never expire.
 const STAYS: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(15)];
 /// Interval between checks of whether the clients have finished.
@@ -57,8 +57,8 @@ const CLIENTS: [Clients; 4] = [
     },
 ];
 
-/// In each round, all clients run one scenario each at the same time, bootstrapping from the next node. The
-/// other two nodes are restarted meanwhile.
+/// In each round, all clients run one scenario each at the same time. They bootstrap from one node, which
+/// changes from round to round. The other two nodes are restarted meanwhile.
 #[test]
 fn clients_keep_working_while_nodes_restart() {
     let clients: Vec<&Clients> = CLIENTS.iter().filter(|clients| clients.toolchain.ready()).collect();
@@ -78,8 +78,9 @@ fn clients_keep_working_while_nodes_restart() {
             .collect();
         let restarts = restart_while(&mut cluster, through, || !running.iter().all(JoinHandle::is_finished));
         let failed = running.into_iter().filter_map(|client| client.join().err()).count();
-        assert_eq!(failed, 0, "clients failed through node {through}, with {restarts} restarts of others");
-        report(&format!("turn {turn} through node {through}, {restarts} restarts of others"));
+        assert_eq!(failed, 0, "clients that bootstrapped from node {through} failed during {restarts} restarts of the other \
+             nodes");
+        report(&format!("round {turn}: bootstrapped from node {through}, {restarts} restarts of the other nodes"));
     }
 }
 
@@ -111,7 +112,7 @@ fn a_group_outlives_its_coordinator() {
     create_replicated(&mut cluster.connect(1), "grouped", 6, &[]);
     cluster.wait_in_sync("grouped", PROGRESS_TIMEOUT);
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "grouped", 6));
-    load.wait_progress("before the group", 500, PROGRESS_TIMEOUT);
+    load.wait_progress("before the consumer group is stable", 500, PROGRESS_TIMEOUT);
     load.wait_group_settled(PROGRESS_TIMEOUT);
     cluster.wait_in_sync("__consumer_offsets", PROGRESS_TIMEOUT);
     let before = load.rebalances();
@@ -130,7 +131,7 @@ fn a_group_outlives_its_coordinator() {
     }
     // Wait longer than a member takes to notice that it was removed from the group.
     std::thread::sleep(Duration::from_secs(2));
-    assert_eq!(load.rebalances(), before, "no member was lost, nothing rebalanced");
+    assert_eq!(load.rebalances(), before, "no member may be removed, and the group must not rebalance");
     let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
     let finished = load.finish(&addresses);
     assert!(finished.group.iter().all(|member| !member.commits.is_empty()), "{:?}", finished.group);
@@ -147,11 +148,11 @@ fn coordinator_other_than(cluster: &mut Cluster, through: i32, group: &str, lost
     found
 }
 
-/// The node that coordinates a group, −1 for none.
+/// Returns the id of a group's coordinator, or −1 if it has none.
 fn coordinator(connection: &mut Connection, group: &str) -> i32 {
     let request = FindCoordinatorRequest::default().with_key_type(0).with_coordinator_keys(vec![text(group)]);
     let answer: FindCoordinatorResponse =
-        connection.ask(ApiKey::FindCoordinator, 4, &request).expect("FindCoordinator is answered");
+        connection.ask(ApiKey::FindCoordinator, 4, &request).expect("a FindCoordinator response");
     let coordinator = &answer.coordinators[0];
     if coordinator.error_code == 0 { coordinator.node_id.0 } else { -1 }
 }
@@ -168,7 +169,8 @@ fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
     let mut cluster = Cluster::start_with("former-coordinator", Options::default().fixed_leaders());
     create_replicated(&mut cluster.connect(1), "offered", 2, &[]);
     coordinator_other_than(&mut cluster, 1, "makes the topic of offsets", -1);
-    // Node 1 leads everything after this; the client moves the leaders back.
+    // Restart nodes 2 and 3, so that node 1 leads all partitions. The client program later moves the
+    // leaderships back.
     for id in [2, 3] {
         cluster.wait_in_sync("offered", FORM_TIMEOUT);
         cluster.wait_in_sync("__consumer_offsets", FORM_TIMEOUT);
@@ -182,9 +184,9 @@ fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
     run("former_coordinator", &mut command);
 }
 
-/// A producer is connected to only one node, which leads all partitions that it writes to. When that node is
-/// isolated, or stops receiving from its peers, it still responds to Metadata with stale data. The producer
-/// must discover the other nodes anyway.
+/// A producer is connected to only one node, which leads all partitions that the producer writes to. When
+/// that node is isolated, or stops receiving from its peers, it still responds to Metadata with stale data.
+/// The producer must discover the other nodes anyway.
 #[test]
 fn a_producer_leaves_a_leader_that_is_cut_off() {
     let _machine = lock::alone();
@@ -208,7 +210,7 @@ fn a_producer_leaves_a_leader_that_is_cut_off() {
             false => cluster.cuts().isolate(leader, &others),
         }
         let outage = load.wait_progress("the leader is cut off", 200, PROGRESS_TIMEOUT);
-        report(&format!("{topic}: producers left a leader that was cut off after {outage:?}"));
+        report(&format!("{topic}: the producers switched away from the isolated leader after {outage:?}"));
         cluster.cuts().heal();
         cluster.wait_formed(FORM_TIMEOUT);
         let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();

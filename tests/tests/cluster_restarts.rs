@@ -1,8 +1,9 @@
-//! Restarts and failures of a cluster under load, each checked against the load's history: a rolling restart
-//! by SIGTERM, leader kills, kill -9 of all three nodes, a replaced disk, a full disk and a flipped byte. No
-//! acknowledged record may be lost, and no manual repair may be needed.
+//! Tests restarts and failures of a cluster under load: a rolling restart by SIGTERM, leader kills, kill -9
+//! of all three nodes, a replaced disk, a full disk and a flipped byte. Each test checks the recorded history
+//! of sends and reads. No acknowledged record may be lost, and no manual repair may be needed.
 //!
-//! `CHRONIK_LEADER_KILLS=20` measures the acknowledgement gap over that many leader kills.
+//! `CHRONIK_LEADER_KILLS=20` kills the leader that many times and measures the gap between acknowledgements
+//! after each kill.
 
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::history::Outcome;
@@ -19,9 +20,10 @@ const PARTITIONS: i32 = 6;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time within which records must be acknowledged again after all three nodes were killed at once.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
-/// Time after a kill in which the longest acknowledgement gap is searched for.
+/// Length of the period after each kill that is searched for the longest gap between acknowledgements.
 const GAP_WINDOW: Duration = Duration::from_secs(8);
-/// Number of acknowledged records that counts as progress. It exceeds the number that can be in flight.
+/// Number of acknowledged records that counts as progress. It is larger than the number of records that can
+/// be in flight.
 const PROGRESS_RECORDS: u64 = 50;
 
 fn start(name: &str, options: Options) -> (Cluster, Load) {
@@ -33,7 +35,7 @@ fn start(name: &str, options: Options) -> (Cluster, Load) {
 
 fn begin(cluster: &Cluster) -> Load {
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, PARTITIONS));
-    load.wait_progress("before anything is done", 100, RECOVERY_TIMEOUT);
+    load.wait_progress("before the first fault", 100, RECOVERY_TIMEOUT);
     load.wait_group_settled(RECOVERY_TIMEOUT);
     load
 }
@@ -62,7 +64,7 @@ fn a_rolling_restart_gives_no_client_an_error() {
         load.wait_progress("with one node stopped", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
         let started = cluster.restart(id);
         cluster.wait_healthy(FORM_TIMEOUT);
-        report(&format!("node {id}: stopped in {stopped:?}, answered {started:?} after its start"));
+        report(&format!("node {id}: stopped in {stopped:?}, responded {started:?} after its restart"));
     }
     let ended = load.now();
     let finished = finish(&cluster, load);
@@ -83,7 +85,7 @@ fn latencies(finished: &Report, from: Duration, until: Duration) -> String {
         times.get(index).copied().unwrap_or_default()
     };
     format!(
-        "{} records: p50 {:?}, p99 {:?}, p99.9 {:?}, most {:?}",
+        "{} records: p50 {:?}, p99 {:?}, p99.9 {:?}, max {:?}",
         times.len(),
         at(0.5),
         at(0.99),
@@ -134,26 +136,27 @@ fn all_three_killed_at_once_come_back_with_everything() {
         }
         let formed = cluster.wait_formed(FORM_TIMEOUT);
         let progress = load.wait_progress("all were killed", PROGRESS_RECORDS, RECOVERY_TIMEOUT);
-        report(&format!("formed {formed:?} after the start, records again {progress:?} later"));
+        report(&format!("the cluster formed {formed:?} after the restart, and acknowledged records {progress:?} later"));
     }
     finish(&cluster, load).assert_clean(300);
 }
 
-/// A node whose disk was replaced rejoins under the same id and receives all data again, and only then is the
-/// cluster healthy. When the other two nodes are then killed one after the other, it serves that data.
+/// A node whose disk was replaced rejoins under the same id and receives all data again. The cluster must not
+/// be reported healthy before that. The other two nodes are then killed one after the other, and the rejoined
+/// node must serve the data.
 #[test]
 fn a_wiped_node_rejoins_and_is_filled() {
     let _machine = lock::alone();
     let (mut cluster, load) = start("wiped", Options::default());
     cluster.kill(3);
-    load.wait_progress("one node is gone", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
+    load.wait_progress("with one node down", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
     cluster.wipe(3);
     cluster.spawn(3);
     let filled = cluster.wait_healthy(FORM_TIMEOUT);
     report(&format!("the cluster was healthy {filled:?} after the empty node was started"));
     for id in [1, 2] {
         cluster.kill(id);
-        load.wait_progress("with the node that was filled", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
+        load.wait_progress("with the wiped node in the majority", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
         cluster.restart(id);
         cluster.wait_healthy(FORM_TIMEOUT);
     }
@@ -190,10 +193,10 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
 fn a_flipped_byte_is_repaired_from_the_peers() {
     let _machine = lock::alone();
     let (mut cluster, load) = start("flipped", Options::default());
-    load.wait_progress("some records to damage", 500, PROGRESS_TIMEOUT);
+    load.wait_progress("before the WAL is corrupted", 500, PROGRESS_TIMEOUT);
     cluster.kill(2);
     let damaged = damage_newest(&cluster.data_dir(2));
-    report(&format!("damaged {damaged:?}"));
+    report(&format!("corrupted {damaged:?}"));
     for text in ["damage", "corrupt", "checksum"] {
         cluster.expect_in_log(text);
     }
@@ -201,7 +204,7 @@ fn a_flipped_byte_is_repaired_from_the_peers() {
     cluster.wait_healthy(FORM_TIMEOUT);
     for id in [1, 3] {
         cluster.kill(id);
-        load.wait_progress("with the node that was repaired", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
+        load.wait_progress("with the repaired node in the majority", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
         cluster.restart(id);
         cluster.wait_healthy(FORM_TIMEOUT);
     }
@@ -226,6 +229,6 @@ fn damage_newest(data: &Path) -> Vec<PathBuf> {
             damaged.push(path);
         }
     }
-    assert!(!damaged.is_empty(), "nothing of the load is in the logs of {}", data.display());
+    assert!(!damaged.is_empty(), "the WALs in {} contain no record of the load", data.display());
     damaged
 }

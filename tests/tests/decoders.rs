@@ -1,6 +1,6 @@
-//! Runs every decoder on mutations of valid inputs, for a bounded time in each run of the suite. The bodies
-//! are the ones that libFuzzer runs. For longer fuzzing, run `cargo +nightly fuzz run <target>` in
-//! `tests/fuzz`.
+//! Runs every decoder on mutations of valid inputs, for a bounded time in each run of the suite. The test
+//! calls the same functions as the libFuzzer targets. For longer fuzzing, run
+//! `cargo +nightly fuzz run <target>` in `tests/fuzz`.
 //!
 //! `CHRONIK_FUZZ_MS` sets the milliseconds per target, and `CHRONIK_SEED` sets the seed.
 
@@ -16,7 +16,7 @@ use rand::{Rng, RngCore, SeedableRng};
 /// Maximum input length. Much shorter inputs already exercise the decoders.
 const INPUT_BYTES_MAX: usize = 128 << 10;
 
-/// A few random changes of the kinds that break decoders.
+/// Applies a few random mutations to `input`, of the kinds that tend to break decoders.
 fn mutate(input: &mut Vec<u8>, other: &[u8], rng: &mut SmallRng) {
     for _ in 0..rng.random_range(1..6) {
         let at = rng.random_range(0..=input.len());
@@ -45,7 +45,7 @@ fn mutate(input: &mut Vec<u8>, other: &[u8], rng: &mut SmallRng) {
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "how much was tried")]
+#[expect(clippy::print_stderr, reason = "the test prints the number of inputs that it tried")]
 fn no_decoder_panics() {
     let seed = number("CHRONIK_SEED").unwrap_or_else(rand::random);
     let time = Duration::from_millis(number("CHRONIK_FUZZ_MS").unwrap_or(1_000));

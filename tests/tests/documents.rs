@@ -1,5 +1,9 @@
-//! Checks the manual: its generated tables match the code, its links resolve, the programs accept its
-//! commands, and the sections that comments cite exist. `UPDATE_DOCS=1` rewrites the tables.
+//! Checks the manual:
+//!
+//! - Its generated tables match the code. `UPDATE_DOCS=1` rewrites the tables.
+//! - Its links resolve.
+//! - Its example commands are accepted by the programs that they run.
+//! - Every section that is cited in a source comment exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -41,8 +45,8 @@ fn every_link_resolves() {
                 (is_there, "") => is_there,
                 (false, _) => false,
                 (true, anchor) => {
-                    let path = target.canonicalize().expect("it is there");
-                    let path = path.strip_prefix(paths::repository().canonicalize().expect("so is this"));
+                    let path = target.canonicalize().expect("the link target exists");
+                    let path = path.strip_prefix(paths::repository().canonicalize().expect("the repository exists"));
                     let path = path.expect("within the repository").to_string_lossy().into_owned();
                     Page::at(&path).anchors().iter().any(|name| name == anchor)
                 }
@@ -61,10 +65,10 @@ fn every_safety_rule_names_tests_that_exist() {
     let mut rules = page.text.split("\n### Rule ").skip(1);
     let sources: String = sources().into_iter().map(|(_, text)| text).collect();
     for number in 1..=RULES {
-        let rule = rules.next().unwrap_or_else(|| panic!("there is a rule {number}"));
-        assert!(rule.starts_with(&format!("{number}: ")), "rule {number} is in sequence");
+        let rule = rules.next().unwrap_or_else(|| panic!("rule {number} is missing"));
+        assert!(rule.starts_with(&format!("{number}: ")), "rule {number} is out of sequence");
         let (_, tests) =
-            rule.split_once("\nTests: ").unwrap_or_else(|| panic!("rule {number} names its tests"));
+            rule.split_once("\nTests: ").unwrap_or_else(|| panic!("rule {number} does not list its tests"));
         for name in tests.split('`').skip(1).step_by(2) {
             let last = name.rsplit("::").next().unwrap_or(name);
             let is_there = match last.ends_with(".rs") {
@@ -81,7 +85,7 @@ fn every_safety_rule_names_tests_that_exist() {
             assert!(is_there || last.contains('.'), "rule {number}: there is no {name}");
         }
     }
-    assert_eq!(rules.next(), None, "no more than {RULES}");
+    assert_eq!(rules.next(), None, "the page has more than {RULES} rules");
 }
 
 #[test]
@@ -114,10 +118,10 @@ fn documented_settings_match_the_code() {
     ];
     let single = SETTINGS.iter().map(|setting| [setting.key, setting.flag, setting.variable]);
     let known: BTreeSet<[String; 3]> = single.chain(lists).map(|names| names.map(str::to_owned)).collect();
-    assert_eq!(shown, known, "the table of settings and the lists in config/cli.rs");
+    assert_eq!(shown, known, "the table of settings must match the lists in config/cli.rs");
 }
 
-/// Environment variables that test programs only pass to each other.
+/// Environment variables that are used only between test programs, and are therefore not documented.
 const HANDED_ON: [&str; 3] = ["CHRONIK_NODE_MODULES", "CHRONIK_STRESS", "CHRONIK_TEST_REPLICAS"];
 
 #[test]
@@ -144,7 +148,7 @@ fn documented_test_variables_match_the_code() {
     read.retain(|name| {
         !is_of_nodes(name) && !HANDED_ON.contains(&name.as_str()) && !name.ends_with("_CHILD")
     });
-    assert_eq!(shown, read, "the table of variables and what the tests read");
+    assert_eq!(shown, read, "the table of variables must list exactly those that the tests read");
 }
 
 #[test]
@@ -165,7 +169,7 @@ fn generated_tables_match_the_code() {
     assert!(built.is_empty(), "the page lists supported APIs as missing: {built:?}");
 }
 
-/// Third-party programs, which the manual may show without a test that parses their arguments.
+/// Third-party programs. The manual may show their commands, but this test does not check their arguments.
 const OF_OTHERS: [&str; 15] = [
     "apt",
     "chromium",
@@ -227,7 +231,7 @@ fn problem(words: &[String], scripts: &[String]) -> Option<String> {
         "chronik-server" | "target/release/chronik-server" => {
             Cli::read(words.iter().map(Into::into)).err().map(|error| error.to_string())
         }
-        // chronik-bench's own tests parse its commands in the manual.
+        // The manual's chronik-bench commands are checked by chronik-bench's own tests.
         "chronik-bench" => None,
         "cargo" => cargo_problem(arguments),
         program if program.contains('/') => {
@@ -238,7 +242,7 @@ fn problem(words: &[String], scripts: &[String]) -> Option<String> {
     }
 }
 
-/// Reports a package, binary or test suite that a cargo command names but that does not exist.
+/// Returns an error message if a cargo command refers to a package, binary or test suite that does not exist.
 fn cargo_problem(arguments: &[&str]) -> Option<String> {
     let own = arguments.split(|argument| *argument == "--").next()?;
     let (repository, mut manifests) = (paths::repository(), Vec::new());
@@ -282,7 +286,7 @@ fn manual_sections_cited_in_comments_exist() {
             let numbers = numbers.split(|c: char| !c.is_ascii_digit());
             let numbers: Vec<usize> = numbers.filter_map(|number| number.parse().ok()).collect();
             let is_there = !numbers.is_empty() && numbers.iter().all(|number| (1..=RULES).contains(number));
-            assert!(is_there, "{path} cites {numbers:?} of the safety rules");
+            assert!(is_there, "{path} cites safety rules {numbers:?}, which do not all exist");
         }
         for cited in text.split("core/docs/design.md, ").skip(1) {
             let name = cited.split([')', ';', ':', '.', ',']).next().unwrap_or_default().to_lowercase();
@@ -295,7 +299,7 @@ fn manual_sections_cited_in_comments_exist() {
                 .replace(' ', "-");
             assert!(
                 anchors.iter().any(|anchor| anchor.starts_with(&wanted)),
-                "{path} cites {name} of the design"
+                "{path} cites {name}, which is not a section of core/docs/design.md"
             );
         }
     }

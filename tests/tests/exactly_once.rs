@@ -26,7 +26,8 @@ fn program(cluster: &Cluster, scenario: &str) -> Command {
     command
 }
 
-/// The first instance runs both applications; the second shares the tasks of the streams group with it.
+/// Starts an instance of the Kafka Streams program. Instance 0 runs two applications, one per group protocol.
+/// Instance 1 runs only the application with the streams protocol, and shares its tasks with instance 0.
 fn instance(cluster: &Cluster, number: usize) -> Process {
     let mut command = program(cluster, "count");
     command.arg(cluster.directory().join(format!("state-{number}"))).args(&PROTOCOLS[number..]);
@@ -74,8 +75,8 @@ fn streams_count_each_record_once_while_all_are_killed() {
     input.write_all(b"stop\n").expect("the producer can be told to stop");
     let status = feeder.wait(Duration::from_secs(60)).expect("the producer stops when told to");
     assert!(status.success(), "the producer exited with {status}");
-    let sent = sent.join().expect("the reader ends").expect("the producer says how many it sent");
-    assert!(sent > 10_000, "only {sent} numbers were sent: this tested nothing");
+    let sent = sent.join().expect("the reader ends").expect("the producer prints the number of records that it sent");
+    assert!(sent > 10_000, "only {sent} numbers were sent, too few for a meaningful test");
     for protocol in PROTOCOLS {
         run(protocol, program(&cluster, "counted").args([&sent.to_string(), protocol]));
     }

@@ -1,9 +1,9 @@
-//! Field report 002: after a restart, the Raft metadata of existing topics was never set up again, and
-//! proposals were made before an election and failed.
+//! Field report 002: after a restart, the Raft metadata of existing topics was not restored, and proposals
+//! failed because they were made before a leader was elected.
 //!
 //! A restart with existing topics must work without manual steps. On three nodes, the test produces 50
 //! records through node 1 and reads them back, kills node 1 with SIGKILL, produces 50 more through node 2
-//! with acks=all, and reads all 100. Node 1 then returns and catches up. No record may be lost.
+//! with acks=all, and reads all 100. Node 1 is then restarted and catches up. No record may be lost.
 
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::program::{java, python, run};
@@ -38,8 +38,8 @@ fn killed_leader(cluster: &mut Cluster) {
     cluster.restart(1);
     cluster.wait_formed(FORM_TIMEOUT);
     cluster.wait_in_sync(topic, FORM_TIMEOUT);
-    // Check that node 1 caught up completely: with another node down, it is one of the two that form the
-    // majority.
+    // Check that node 1 has caught up completely. With node 3 down, a majority is not possible without node
+    // 1.
     cluster.kill(3);
     client(cluster, 1, 100, 100);
     cluster.restart(3);

@@ -1,10 +1,11 @@
-//! Field report 003: a call that meant "a leader exists" was used as "I am the leader". All three nodes ran
-//! elections and made proposals, and the server log filled with "Cannot propose".
+//! Field report 003: a function that meant "a leader exists" was used as if it meant "this node is the
+//! leader". All three nodes ran elections and made proposals, and the server log filled with "Cannot
+//! propose".
 //!
 //! Only the leader may propose, and the first leader of a new partition is its preferred replica. For 15
 //! seconds (`CHRONIK_SOAK_SECONDS`), the test continuously creates topics and produces records on three
-//! nodes. No server log may show a failed proposal, and no election may happen, since nothing calls for one.
-//! A machine stall can cause an election, so seconds with a stall do not count.
+//! nodes. No server log may show a failed proposal. No election may happen, because no node fails. A stall of
+//! the machine can cause an election, however, so seconds with a stall do not count.
 
 use chronik_tests::cluster::Cluster;
 use chronik_tests::stalls::Stalls;
@@ -19,9 +20,11 @@ const PARTITIONS: i32 = 6;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between topic creations.
 const TOPIC_INTERVAL: Duration = Duration::from_secs(1);
-/// Length of a core stall that may cause an election: half of the minimum election timeout (300 ms).
+/// A CPU core that stalls for this long may cause an election. The value is half of the minimum election
+/// timeout (300 ms).
 const STALL: Duration = Duration::from_millis(150);
-/// Maximum duration of the soak, as a multiple of its nominal length, while it waits for stall-free seconds.
+/// Stalls extend the test, because only stall-free seconds count. This is its maximum duration, as a multiple
+/// of the nominal duration.
 const LENGTHS_MAX: u64 = 4;
 
 #[test]
@@ -43,7 +46,7 @@ fn only_the_leader_proposes() {
             assert!(!log.contains(text), "node {id} proposed without being the leader: {text}\n{log}");
         }
     }
-    report(&format!("{made} topics and {findings:?} in {seconds} s"));
+    report(&format!("created {made} topics in {seconds} s; {findings:?}"));
 }
 
 /// Creates topics until `seconds` stall-free intervals have passed, and asserts that none of them had an
@@ -78,13 +81,13 @@ fn soak(cluster: &Cluster, seconds: u64) -> u64 {
     made
 }
 
-/// Leader and epoch of each partition of the soak's topic.
+/// Returns the leader and leader epoch of each partition of `TOPIC`.
 fn epochs(cluster: &Cluster) -> BTreeMap<i32, (i32, i32)> {
-    let view = cluster.view(1).expect("an answer");
+    let view = cluster.view(1).expect("a response");
     view.topics[TOPIC].iter().map(|(partition, at)| (*partition, (at.leader, at.epoch))).collect()
 }
 
-/// Each node leads its share of a new topic from the first Metadata response on.
+/// Asserts that the first leaders of a new topic's partitions are spread evenly over the nodes.
 fn preferred_replicas_lead_first(cluster: &mut Cluster) {
     create_replicated(&mut cluster.connect(1), "first", 6, &[]);
     let mut leaders: Vec<i32> = cluster.wait_led("first", SETTLE_TIMEOUT).into_values().collect();

@@ -6,8 +6,8 @@
 //!
 //! - kafka-python and the Java AdminClient see all brokers and can create topics through any node.
 //! - CreateTopics v0 to v7 works.
-//! - Topic creation succeeds and all topics are listed, for 10 topics, for 3,000 from 100 threads, when
-//!   throttled to 10 threads, and in one batched request.
+//! - Topic creation succeeds and all topics are listed in four cases: 10 topics, 3,000 topics from 100
+//!   threads, topics from only 10 threads, and many topics in one request.
 //! - Debug logging shows each accepted connection and the API key, version and client id of each request.
 //!   None of this is logged by default.
 
@@ -61,14 +61,14 @@ fn stress_on_one_connection_a_thread(cluster: &mut Cluster) {
                         let name = format!("stress-{threads}-{n}");
                         let code =
                             chronik_tests::topics::create_replicated_code(&mut connection, &name, 1, 3, &[]);
-                        assert_eq!(code, 0, "topic {name} by node {id}");
+                        assert_eq!(code, 0, "cannot create topic {name} through node {id}");
                     }
                 });
             }
         });
         report(&format!("{topics} topics from {threads} threads in {:?}", started.elapsed()));
         let prefix = format!("stress-{threads}-");
-        cluster.wait("all are listed and led, by each node", SETTLE_TIMEOUT, |cluster| {
+        cluster.wait("every node lists all topics with their leaders", SETTLE_TIMEOUT, |cluster| {
             cluster.ids().into_iter().all(|id| {
                 let view = cluster.view(id);
                 let led = |view: &chronik_tests::cluster::view::View| {
@@ -91,7 +91,7 @@ fn create_topics_of_all_versions(cluster: &Cluster) {
                 0 | 1 => create_topics_old(&mut cluster.connect(id), version, &name),
                 _ => create_topics_new(&mut cluster.connect(id), version, &name),
             };
-            assert_eq!(code, 0, "CreateTopics v{version} by node {id}");
+            assert_eq!(code, 0, "CreateTopics v{version} failed on node {id}");
         }
     }
 }
@@ -105,13 +105,17 @@ fn create_topics_new(connection: &mut Connection, version: i16, name: &str) -> i
         .with_replication_factor(3);
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(60_000);
     let answer: CreateTopicsResponse =
-        connection.ask(ApiKey::CreateTopics, version, &request).expect("an answer");
+        connection.ask(ApiKey::CreateTopics, version, &request).expect("a response");
     answer.topics[0].error_code
 }
 
-/// Sends CreateTopics v0 or v1. The request is header v1, topics (name, partitions, replicas, empty
-/// assignments, empty configs), the timeout and, from v1, validate-only. The response is the correlation id
-/// and topics (name, error code and, from v1, a message).
+/// Sends CreateTopics v0 or v1, encoded by hand.
+///
+/// The request consists of a v1 header, the topics, the timeout and, in v1, the validate-only flag. Each
+/// topic has a name, a partition count, a replication factor, and empty lists of assignments and configs.
+///
+/// The response consists of the correlation id and the topics. Each topic has a name, an error code and, in
+/// v1, an error message.
 fn create_topics_old(connection: &mut Connection, version: i16, name: &str) -> i16 {
     let text = |text: &str| {
         let length = i16::try_from(text.len()).expect("a short name");
@@ -127,9 +131,9 @@ fn create_topics_old(connection: &mut Connection, version: i16, name: &str) -> i
     body.extend(60_000_i32.to_be_bytes());
     body.extend((version == 1).then_some(0_u8));
     connection.send_frame(&body).expect("a request can be sent");
-    let answer = connection.receive().expect("an answer");
+    let answer = connection.receive().expect("a response");
     let expected = [&7_i32.to_be_bytes()[..], &1_i32.to_be_bytes(), &text(name)].concat();
-    assert_eq!(&answer[..expected.len()], &expected[..], "the answer names the topic");
+    assert_eq!(&answer[..expected.len()], &expected[..], "the response must name the topic");
     i16::from_be_bytes([answer[expected.len()], answer[expected.len() + 1]])
 }
 

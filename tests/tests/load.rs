@@ -1,5 +1,5 @@
-//! Tests with many connections and many topics. All must be served, and their memory use is reported and
-//! bounded.
+//! Tests with many connections and many topics. The broker must serve all of them. The tests report its
+//! memory use and check it against limits.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
@@ -26,7 +26,7 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
     let empty = broker.process().resident_bytes();
     let mut idle: Vec<Connection> = (0..IDLE).map(|_| broker.connect()).collect();
     for connection in &mut idle {
-        connection.metadata_all().expect("each is served once");
+        connection.metadata_all().expect("each connection gets a response");
     }
     let with_idle = broker.process().resident_bytes();
     let sent = AtomicUsize::new(0);
@@ -38,7 +38,7 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
                 let partition = i32::try_from(n % 8).expect("a small number");
                 while started.elapsed() < Duration::from_secs(4) {
                     let answer =
-                        connection.produce("busy", partition, batch(&[[7_u8; 1000]])).expect("an answer");
+                        connection.produce("busy", partition, batch(&[[7_u8; 1000]])).expect("a response");
                     assert_eq!(answer.error, ErrorCode::None);
                     sent.fetch_add(1, Ordering::Relaxed);
                 }
@@ -49,8 +49,8 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
     let (after, peak) = (broker.process().resident_bytes(), broker.process().peak_resident_bytes());
     let per_idle = with_idle.saturating_sub(empty) / u64::try_from(IDLE).expect("a small number");
     report(&format!(
-        "resident: {} MiB empty, {} MiB with {IDLE} idle connections ({per_idle} bytes each), {} MiB after {sent} batches \
-         from {BUSY} busy ones, {} MiB at most",
+        "resident memory: {} MiB at startup, {} MiB with {IDLE} idle connections ({per_idle} bytes each), \
+         {} MiB after {sent} batches from {BUSY} busy connections, {} MiB at the peak",
         empty >> 20,
         with_idle >> 20,
         after >> 20,
@@ -60,9 +60,9 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
     assert!(peak < TOTAL_BYTES_MAX, "the broker needed {} MiB", peak >> 20);
     let read: usize =
         (0..8).map(|n| read_all(&mut broker.connect(), "busy", n).expect("readable").len()).sum();
-    assert_eq!(read, sent, "every acknowledged record, none twice");
+    assert_eq!(read, sent, "every acknowledged record must be stored exactly once");
     for connection in &mut idle {
-        connection.metadata_all().expect("the idle ones are served still");
+        connection.metadata_all().expect("the idle connections still get responses");
     }
 }
 
@@ -97,11 +97,11 @@ fn three_thousand_topics_from_a_hundred_connections() {
     let mut connection = broker.connect();
     for topic in ["many-0-0", "many-99-29"] {
         connection.ensure_topic(topic);
-        let answer = connection.produce(topic, 0, batch(&["works"])).expect("an answer");
+        let answer = connection.produce(topic, 0, batch(&["works"])).expect("a response");
         assert_eq!(answer.error, ErrorCode::None, "{topic} can be produced to");
     }
     report(&format!(
-        "3,000 topics made in {made:?}, {} MiB resident, restarted in {restarted:?}",
+        "3,000 topics created in {made:?}, {} MiB resident, restarted in {restarted:?}",
         resident >> 20
     ));
 }

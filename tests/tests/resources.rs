@@ -43,13 +43,13 @@ fn thirty_two_idle_shards_are_small_also_after_restarts() {
     command(&broker, "topic create idle --partitions 64");
     for _ in 0..5 {
         std::thread::sleep(Duration::from_secs(1));
-        // 286 MiB are 300 MB.
+        // 286 MiB is 300 MB.
         eventually("the data directory is small", TIMEOUT, || used_mib(&broker.data_dir()) <= 286);
         let (disk, memory) = (used_mib(&broker.data_dir()), broker.process().resident_bytes() >> 20);
         let own_memory = status_kib(broker.process().id(), "RssAnon") >> 10;
-        report(&format!("{disk} MiB of disk, {memory} MiB resident, {own_memory} MiB without the program"));
+        report(&format!("{disk} MiB on disk, {memory} MiB resident, {own_memory} MiB resident excluding the binary"));
         // Exclude the binary, which is several times larger in a debug build than in a release build.
-        assert!(own_memory <= 80, "{own_memory} MiB");
+        assert!(own_memory <= 80, "the idle node uses {own_memory} MiB of anonymous memory");
         broker.stop_cleanly();
         broker.restart();
     }
@@ -79,7 +79,7 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     let limit = MemoryLimit::create(512 << 20);
     let mut options = Options::default().shards(2);
     if limit.is_none() {
-        report("no cgroup can be created here: the limit is the memory setting alone");
+        report("cannot create a cgroup here, so only --memory limits the node's memory");
         options = options.argument("--memory").argument("512MiB");
     }
     let files = hard_open_files_limit();
@@ -87,15 +87,15 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     let broker = Broker::prepare("small-memory", options);
     let mut start = broker.command();
     limit.iter().for_each(|limit| limit.apply(&mut start));
-    let mut server = Process::start("chronik-server", &mut start, &broker.log_path()).expect("it starts");
+    let mut server = Process::start("chronik-server", &mut start, &broker.log_path()).expect("chronik-server starts");
     let (address, admin) = (broker.address(), broker.admin_address());
-    eventually("the node serves", TIMEOUT, || Connection::try_open(&address).is_ok());
+    eventually("the node accepts connections", TIMEOUT, || Connection::try_open(&address).is_ok());
     assert!(broker.log().contains("memory_mib=512"), "{}", broker.log());
     command(&broker, "topic create load --partitions 24");
     let own_mib = |server: &Process| status_kib(server.id(), "RssAnon") >> 10;
     let at_first = own_mib(&server);
 
-    let idle: Vec<_> = (0..10_000).map(|_| TcpStream::connect(&address).expect("it is accepted")).collect();
+    let idle: Vec<_> = (0..10_000).map(|_| TcpStream::connect(&address).expect("the connection is accepted")).collect();
     eventually("all connections are open", TIMEOUT, || metric(&admin, "chronik_connections ") >= 10_000.0);
     let with_connections = own_mib(&server);
     let directory = paths::scratch("small-memory-load");
@@ -106,7 +106,8 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     eventually("there are records", TIMEOUT, || end_of("high_watermark") > 600);
     let (mut stalled, mut peak) = (Vec::new(), 0);
     for number in 0..200 {
-        // Every second consumer reads from memory, and the rest from partition files.
+        // Half of the consumers fetch recent records, which are in memory. The others fetch from partition
+        // files.
         let offset = if number % 2 == 0 { end_of("high_watermark") - 300 } else { 0 };
         stalled.push(stalled_consumer(&address, offset));
         peak = peak.max(own_mib(&server));
@@ -114,7 +115,7 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     }
     let produced = bench_run::end(producers, &directory).succeeded();
     peak = peak.max(own_mib(&server));
-    assert!(server.exited().is_none() && peak < 400, "{peak} MiB:\n{}", broker.log_tail());
+    assert!(server.exited().is_none() && peak < 400, "the node exited or used too much memory (peak: {peak} MiB):\n{}", broker.log_tail());
     let closed = || metric(&admin, "chronik_limit_hits_total{limit=\"response_memory\"");
     eventually("stalled consumers are disconnected", TIMEOUT, || closed() > 0.0);
     command(&broker, "consume load --partition 0 --from beginning --count 600 --format %k --delimiter=");
@@ -124,13 +125,14 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     let has_shrunk = soon(Duration::from_secs(30), || own_mib(&server) <= at_first + 40);
     let (at_last, records) = (own_mib(&server), produced.number("messages"));
     report(&format!(
-        "MiB: {at_first} at first, {with_connections} with the connections, {peak} at most, {at_last} at last; {records} records"
+        "memory: {at_first} MiB at the start, {with_connections} MiB with the idle connections, {peak} MiB \
+         at the peak, {at_last} MiB at the end; {records} records"
     ));
-    assert!(has_shrunk, "memory goes back to the system");
+    assert!(has_shrunk, "freed memory must be returned to the operating system");
     assert_eq!(
         metric(&admin, "chronik_limit_hits_total{limit=\"request_memory\""),
         0.0,
-        "no producer starves"
+        "producers must never hit the request memory limit"
     );
     server.kill();
 }
@@ -157,7 +159,7 @@ fn a_start_after_a_crash_keeps_within_the_memory_budget() {
     broker.restart();
     let of_files = status_kib(broker.process().id(), "RssFile") << 10;
     let peak = (broker.process().peak_resident_bytes() - of_files) >> 20;
-    assert!(peak < 100, "{peak} MiB");
+    assert!(peak < 100, "recovery used {peak} MiB of memory");
     assert_eq!(metric(&broker.admin_address(), "chronik_partition_log_end_offset{topic=\"wide\""), 5_000.0);
 }
 
@@ -212,11 +214,11 @@ fn deleting_part_of_the_records_frees_every_full_disk() {
     let of_node = |cluster: &Cluster, id, series: &str| metric(&cluster.admin_address(id), series);
     let ends =
         [1, 2].map(|id| of_node(&cluster, id, "chronik_partition_log_end_offset{topic=\"full\"") as i64);
-    assert!(ends[0] < end && ends[1] == end, "the followers end at {ends:?}, the leader at {end}");
+    assert!(ends[0] < end && ends[1] == end, "the followers' log end offsets are {ends:?}, and the leader's is {end}");
     assert!(of_node(&cluster, 3, "chronik_limit_hits_total{limit=\"disk_space\"") > 0.0);
     assert!(cluster.log(1).contains("free disk space has reached disk_reserve"), "{}", cluster.log(1));
 
-    // Delete up to an offset below node 1's log end, so that node 1 gets no snapshot.
+    // Delete up to an offset below node 1's log end offset, so that node 1 can catch up without a snapshot.
     let partition = DeleteRecordsPartition::default().with_offset(ends[0] - 10);
     let topic =
         DeleteRecordsTopic::default().with_name(TopicName("full".into())).with_partitions(vec![partition]);

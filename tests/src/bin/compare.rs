@@ -18,7 +18,7 @@ struct Arguments {
     /// Number of times each scenario runs on each system, alternating between them. The table shows medians.
     #[arg(long, visible_alias = "runs", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=20))]
     rounds: u8,
-    /// Duration of each load in seconds, except for the fixed 60 s loads.
+    /// Duration of each load in seconds. Does not affect the loads that always run for 60 s.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
     /// Run only this scenario group (one node: loads, long, transactions, tls, rebalance, heartbeats, queue,
@@ -31,7 +31,8 @@ struct Arguments {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["only", "nodes"],
         value_parser = PossibleValuesParser::new(produce::names()))]
     loads: Vec<String>,
-    /// Number of chronik leaders to kill, summed over all rounds. A fifth as many Kafka leaders are killed.
+    /// Number of times to kill a partition leader in chronik, summed over all rounds. Kafka's leader is
+    /// killed a fifth as often.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     kills: u16,
     /// GiB of data to write for the restart and compaction scenarios.
@@ -66,15 +67,15 @@ fn main() {
     let _machine = lock::alone();
     leave_nothing_behind();
     let table = carry_out(&plan, report);
-    // A closed standard output means that nobody wants the table.
+    // If standard output is closed, nobody is reading the table, so the error is ignored.
     let _ = std::io::stdout().write_all(format!("\n{}", table.markdown()).as_bytes());
 }
 
-/// Makes sure that the brokers' data, which can be gigabytes, is deleted.
+/// Arranges for the brokers' data, which can be gigabytes, to be deleted even if the run fails.
 ///
-/// A failure ends the run with a panic, and a release build does not unwind. The brokers die with this
-/// process, and the panic hook deletes their data. The data of an interrupted run is deleted at the next
-/// start.
+/// A failure ends the run with a panic, and a release build does not unwind, so no destructors run. Instead,
+/// a panic hook deletes the data, and the kernel kills the brokers when this process exits. The data of an
+/// interrupted run is deleted at the next start.
 fn leave_nothing_behind() {
     let scratch = paths::own_scratch("compare");
     let clear = move || drop(std::fs::remove_dir_all(scratch));

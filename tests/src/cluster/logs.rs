@@ -1,7 +1,7 @@
 //! Checks for lines that must never appear in a server log, whatever faults the cluster suffers.
 //!
-//! A panic and "Cannot propose" (field report 003) are never expected. An ERROR line is also a defect,
-//! because losing peers, leaderships and clients is routine and is logged at WARN or below. A test that
+//! A panic and "Cannot propose" (field report 003) are never expected. An ERROR line is also a defect:
+//! routine events, such as losing a peer, a leadership or a client, are logged at WARN or below. A test that
 //! provokes a real error, such as a corrupt file, declares it with [`super::Cluster::expect_in_log`].
 
 /// Text that is always forbidden. No test can declare it as expected.
@@ -17,7 +17,7 @@ pub fn first_bad_line<'a>(log: &'a str, expected: &[String]) -> Option<&'a str> 
     })
 }
 
-/// Whether a line of the text format has the level ERROR: "TIME LEVEL target: message".
+/// Returns whether a server log line has the level ERROR. The line format is "TIME LEVEL target: message".
 fn is_error(line: &str) -> bool {
     line.split_whitespace().nth(1) == Some("ERROR")
 }

@@ -1,9 +1,9 @@
 //! A real cluster of `chronik-server` processes on loopback, each with its own node file, data directory and
 //! server log. Nodes can be killed, paused, stopped, wiped, isolated and restarted by node id.
 //!
-//! A cluster is owned by one test. Dropping a [`Cluster`] kills all its processes. Unless the test is already
-//! failing, the drop fails it if a server log contains a forbidden line (see [`logs`]). Node ids start at 1.
-//! With [`Options::cuts`], all traffic between nodes goes through [`crate::proxy`], which can block it.
+//! A cluster is owned by one test. Dropping a [`Cluster`] kills all its processes. It also fails the test if
+//! a server log contains a forbidden line (see [`logs`]), unless the test is already failing. Node ids start
+//! at 1. With [`Options::cuts`], all traffic between nodes goes through [`crate::proxy`], which can block it.
 //! Otherwise the nodes connect directly, as in production.
 
 pub mod logs;
@@ -26,8 +26,8 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use view::{Health, View};
 
-/// Time limit for the cluster to form. That takes one election; the rest is margin for a debug build on a
-/// machine that runs all tests at once.
+/// Time limit for the cluster to form. Forming takes only one election; the rest is a margin for a debug
+/// build on a machine that runs all tests at once.
 pub const FORM_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time limit for a stop by SIGTERM, which includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
@@ -45,18 +45,18 @@ pub struct Options {
     pub runtimes: Vec<Runtime>,
     /// Additional lines at the top of each node file.
     pub settings: Vec<String>,
-    /// Whether traffic between nodes can be cut.
+    /// Whether traffic between nodes goes through proxies, which can block it.
     pub cuts: bool,
     /// Non-default data directories, by node id.
     pub data_dirs: BTreeMap<i32, PathBuf>,
-    /// Racks by node.
+    /// The rack of each node, by node id.
     pub racks: BTreeMap<i32, String>,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        // Kafka waits three seconds for more members of a new consumer group. Tests do not need that delay,
-        // because they know when their members have joined.
+        // By default, Kafka waits three seconds for more members to join a new consumer group. Tests do not
+        // need that delay, because they know when their members have joined.
         let quick = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
         Self {
             shards: vec![2, 1, 2],
@@ -77,7 +77,8 @@ impl Options {
         crate::groups::QUICK.iter().fold(self, |options, (name, value)| options.kafka(name, value))
     }
 
-    /// Disables leader balancing, for a test that sends its own requests to a leader.
+    /// Disables leader balancing. A test that sends requests directly to a leader needs the leader to stay
+    /// the same.
     #[must_use]
     pub fn fixed_leaders(self) -> Self {
         self.kafka("auto.leader.rebalance.enable", "false")
@@ -145,7 +146,7 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster whose nodes have not been started.
+    /// Creates a cluster without starting its nodes.
     #[must_use]
     pub fn prepare(name: &str, options: Options) -> Self {
         let directory = paths::scratch(name);
@@ -166,7 +167,7 @@ impl Cluster {
         Self { nodes, proxies, cuts, directory, expected: Vec::new() }
     }
 
-    /// Starts all nodes and waits until each lists all of them as brokers.
+    /// Starts all nodes and waits until every node lists every node as a broker.
     pub fn start_all(&mut self) {
         for id in self.ids() {
             self.spawn(id);
@@ -182,7 +183,8 @@ impl Cluster {
         self.nodes.values_mut().for_each(|node| node.set_addresses(addresses.clone()));
     }
 
-    /// Runs `chronik-server` with these arguments against the cluster. It must succeed; returns its output.
+    /// Runs `chronik-server` with these arguments against the cluster, asserts that it succeeds, and returns
+    /// its output.
     #[expect(clippy::must_use_candidate, reason = "most commands are run for their effect")]
     pub fn command(&self, arguments: &str) -> String {
         let mut command = std::process::Command::new(server_binary());
@@ -196,7 +198,7 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// The ids of the nodes that run, paused ones included.
+    /// Returns the ids of the running nodes, including paused ones.
     #[must_use]
     pub fn running(&self) -> Vec<i32> {
         self.nodes.values().filter(|node| node.runs()).map(|node| node.id).collect()
@@ -296,7 +298,7 @@ impl Cluster {
         self.node(id).data_dir()
     }
 
-    /// A connection to a node.
+    /// Opens a connection to a node.
     #[must_use]
     pub fn connect(&self, id: i32) -> Connection {
         Connection::open(&self.address(id))
@@ -345,7 +347,7 @@ impl Cluster {
     pub fn describe(&self) -> String {
         let mut text = String::new();
         for node in self.nodes.values() {
-            let state = if node.runs() { "runs" } else { "does not run" };
+            let state = if node.runs() { "runs" } else { "is not running" };
             text += &format!("=== node {} {state}\n", node.id);
             if node.runs() {
                 text += &format!("health: {:?}\nview: {:?}\n", self.health(node.id), self.view(node.id));

@@ -17,7 +17,7 @@ pub struct NodeAddresses {
     pub admin: u16,
     /// The port on which the node listens for peer connections.
     pub raft_bound: u16,
-    /// The port advertised to peers, which is the proxy's if there is one.
+    /// The port advertised to peers. If the node is behind a proxy, this is the proxy's port.
     pub raft_advertised: u16,
 }
 
@@ -61,7 +61,7 @@ impl Node {
         addresses: BTreeMap<i32, NodeAddresses>,
         options: &Options,
     ) -> Self {
-        std::fs::create_dir_all(home).expect("a node's directory can be made");
+        std::fs::create_dir_all(home).expect("a node's directory can be created");
         let data = options.data_dirs.get(&id).cloned().unwrap_or_else(|| home.join("data"));
         let config = config_text(id, shards, &data, &addresses, options);
         Self { id, home: home.to_path_buf(), data, addresses, config, more: String::new(), process: None }
@@ -95,7 +95,7 @@ impl Node {
     }
 
     pub(super) fn process_id(&self) -> u32 {
-        self.process.as_ref().expect("the node runs").id()
+        self.process.as_ref().expect("the node is running").id()
     }
 
     pub(super) fn spawn(&mut self, binary: &Path) {
@@ -115,7 +115,7 @@ impl Node {
     }
 
     pub(super) fn kill(&mut self) {
-        self.process.as_mut().expect("the node runs").kill();
+        self.process.as_mut().expect("the node is running").kill();
         self.process = None;
     }
 
@@ -125,12 +125,12 @@ impl Node {
     }
 
     pub(super) fn signal(&self, signal: i32) {
-        self.process.as_ref().expect("the node runs").signal(signal);
+        self.process.as_ref().expect("the node is running").signal(signal);
     }
 
     pub(super) fn stop(&mut self, timeout: Duration) -> Duration {
         let started = Instant::now();
-        let process = self.process.as_mut().expect("the node runs");
+        let process = self.process.as_mut().expect("the node is running");
         process.signal(libc::SIGTERM);
         let Some(status) = process.wait(timeout) else {
             panic!("node {} is still running {timeout:?} after SIGTERM:\n{}", self.id, self.log_tail(60));
@@ -166,7 +166,7 @@ impl Node {
     }
 }
 
-/// The node file, as the manual shows it: the same list of peers on each node.
+/// Returns the text of a node file, in the form that the manual shows. Every node has the same list of peers.
 fn config_text(
     id: i32,
     shards: u16,

@@ -13,7 +13,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A partition as Metadata describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionView {
-    /// The partition's error code, which is `None` when it has a leader.
+    /// The partition's error code. It is `ErrorCode::None` if the partition has a leader.
     pub error: ErrorCode,
     /// Node id of the leader, −1 for none.
     pub leader: i32,
@@ -114,7 +114,7 @@ impl Health {
     /// If the endpoint is unreachable or its response is not JSON.
     pub fn of(address: &str) -> Result<Self> {
         let (status, body) = http::get(address, "/health")?;
-        let body = serde_json::from_str(&body).context("health is JSON")?;
+        let body = serde_json::from_str(&body).context("the /health response is not JSON")?;
         Ok(Self { ok: status == 200, body })
     }
 

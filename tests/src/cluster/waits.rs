@@ -28,7 +28,7 @@ impl Cluster {
                     );
                 }
             }
-            assert!(started.elapsed() < timeout, "not within {timeout:?}: {what}\n{}", self.describe());
+            assert!(started.elapsed() < timeout, "timed out after {timeout:?} waiting for this condition: {what}\n{}", self.describe());
             std::thread::sleep(POLL_INTERVAL);
         }
     }
@@ -60,7 +60,7 @@ impl Cluster {
             found = cluster.agreed_leaders(topic);
             found.is_some()
         });
-        found.expect("they agreed")
+        found.expect("the nodes agreed on the leaders")
     }
 
     /// Produces one batch to the partition's leader, retrying if the leader has just changed. Returns a
@@ -70,7 +70,7 @@ impl Cluster {
         loop {
             let leader = self.leader(topic, partition);
             let mut connection = self.connect(leader);
-            let answer = connection.produce(topic, partition, batch(values)).expect("an answer");
+            let answer = connection.produce(topic, partition, batch(values)).expect("a response");
             match answer.error {
                 ErrorCode::None => return (connection, answer.base_offset),
                 ErrorCode::NotLeaderOrFollower if Instant::now() < deadline => {}
@@ -79,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until all replicas of `topic` are in sync, as every running node sees it.
+    /// Waits until every running node reports that all replicas of `topic` are in sync.
     pub fn wait_in_sync(&mut self, topic: &str, timeout: Duration) -> Duration {
         self.wait(&format!("all replicas of {topic} in sync"), timeout, |cluster| {
             cluster.running().into_iter().all(|id| {
@@ -121,7 +121,7 @@ impl Cluster {
         agreed
     }
 
-    /// The leader of a partition.
+    /// Waits until the running nodes agree on the leaders of `topic`, and returns the leader of `partition`.
     pub fn leader(&mut self, topic: &str, partition: i32) -> i32 {
         self.wait_led(topic, FORM_TIMEOUT)[&partition]
     }

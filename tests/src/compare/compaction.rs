@@ -1,7 +1,7 @@
-//! Measures the compaction of a filled topic and its effect on producers.
+//! Measures how fast a full topic is compacted, and how compaction affects producers.
 //!
-//! The topic is filled under the `delete` policy. Its policy is then changed to `compact`, and the time is
-//! measured until its size stops changing.
+//! The topic is filled with `cleanup.policy=delete`. The policy is then changed to `compact`, and the
+//! scenario measures the time until the topic's size stops changing.
 
 use super::one::at;
 use super::side::Side;
@@ -17,15 +17,16 @@ use rand::{Rng, SeedableRng};
 use std::time::{Duration, Instant};
 
 const TOPIC: &str = "cleaned";
-const SCENARIO: &str = "compaction of --restart-gib in records of 1 KiB, as many keys as records";
+const SCENARIO: &str = "compaction of a topic (size set by --restart-gib) with 1 KiB records and as many possible keys as \
+     records";
 const VALUE_BYTES: usize = 1_000;
 const RECORDS_A_BATCH: u64 = 500;
-/// Time without a size change after which compaction is considered finished. Between two compaction rounds
-/// the broker reads the next keys, which does not change the size.
+/// Compaction is considered finished when the topic's size has not changed for this long. The size also stays
+/// constant between two compaction rounds, while the broker reads the next keys.
 const STILL: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Fills a topic, has it compacted, and produces to another one meanwhile.
+/// Fills a topic, enables compaction on it, and produces to a second topic while the compaction runs.
 pub fn run(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     side.create(TOPIC, 1, &[("segment.bytes", "67108864")]);
     side.create("beside", 6, &[]);
@@ -33,19 +34,19 @@ pub fn run(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let mut connection = Connection::open(&address);
     fill(&mut connection, plan.restart_bytes / 1_024);
     let filled = size(&mut connection);
-    assert!(filled > 0, "the topic has a size");
+    assert!(filled > 0, "the filled topic must not be empty");
     alter(&mut connection, TOPIC, &[("min.cleanable.dirty.ratio", "0.01"), ("cleanup.policy", "compact")]);
     let started = Instant::now();
     let (took, beside) = std::thread::scope(|scope| {
         let watcher = scope.spawn(|| wait_until_still(&address, started, filled));
         let beside = side.bench("beside", "-c 200 -s 256 --rate-limit 5000 --acks all -w 1s -d 8s");
-        (watcher.join().expect("the size is watched"), beside)
+        (watcher.join().expect("the thread that polls the size does not panic"), beside)
     });
     #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
     let rate = filled as f64 / 1e6 / took.as_secs_f64();
     vec![
-        Figure::new(SCENARIO, "log cleaned", "MB/s", rate).aims(Target::AtLeast(1.0)),
-        Figure::new(SCENARIO, "produce beside it, p99", "ms", at(&beside, "/latency/p99_ms"))
+        Figure::new(SCENARIO, "compaction throughput", "MB/s", rate).aims(Target::AtLeast(1.0)),
+        Figure::new(SCENARIO, "p99 produce latency during compaction", "ms", at(&beside, "/latency/p99_ms"))
             .aims(Target::AtMost(0.5)),
     ]
 }
@@ -60,7 +61,7 @@ fn fill(connection: &mut Connection, records: u64) {
             let key = rng.random_range(0..records).to_string();
             batch.push(now_ms(), Some(key.as_bytes()), Some(&value));
         }
-        let answer = connection.produce(TOPIC, 0, batch.build().expect("a batch")).expect("an answer");
+        let answer = connection.produce(TOPIC, 0, batch.build().expect("a batch")).expect("a response");
         assert_eq!(answer.error, ErrorCode::None);
     }
 }
@@ -70,7 +71,7 @@ fn wait_until_still(address: &str, started: Instant, filled: i64) -> Duration {
     let mut connection = Connection::open(address);
     let (mut last, mut changed) = (filled, started);
     while last == filled || changed.elapsed() < STILL {
-        assert!(started.elapsed() < TIMEOUT, "the topic is not compacted within {TIMEOUT:?}");
+        assert!(started.elapsed() < TIMEOUT, "compaction did not finish within {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(20));
         let now = size(&mut connection);
         if now != last {
@@ -80,11 +81,11 @@ fn wait_until_still(address: &str, started: Instant, filled: i64) -> Duration {
     changed - started
 }
 
-/// Bytes of the topic on the disk.
+/// Returns the topic's size on disk, in bytes.
 fn size(connection: &mut Connection) -> i64 {
     let request = DescribeLogDirsRequest::default().with_topics(None);
     let answer: DescribeLogDirsResponse =
-        connection.ask(ApiKey::DescribeLogDirs, 1, &request).expect("an answer");
+        connection.ask(ApiKey::DescribeLogDirs, 1, &request).expect("a response");
     let topics = answer.results.iter().flat_map(|directory| &directory.topics);
     let partitions = topics.filter(|topic| &**topic.name == TOPIC).flat_map(|topic| &topic.partitions);
     partitions.map(|partition| partition.partition_size).sum()

@@ -1,5 +1,5 @@
-//! Measures the disk without a broker, by writing and syncing blocks one at a time with direct IO. No broker
-//! that syncs can do better.
+//! Measures the raw disk, without a broker, by writing and syncing one block at a time with direct I/O. The
+//! results are an upper bound for any broker that syncs its writes.
 
 use super::Figure;
 use crate::paths;
@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 const FILE_BYTES: usize = 64 << 20;
 /// Pause between two writes, so that the loop adds no significant load.
 const PAUSE: Duration = Duration::from_millis(1);
-const SCENARIO: &str = "the disk by itself: 4 KiB written and synced, 1,000 a second";
+const SCENARIO: &str = "raw disk: latency of a 4 KiB write and sync, 1,000 writes per second";
 
-/// Size of a write in the rate measurement, equal to the largest WAL write.
+/// Size of each write in the throughput measurement, equal to the size of the largest WAL write.
 const PIECE_BYTES: usize = 4 << 20;
-/// Duration of a measurement of the rate.
+/// Duration of the throughput measurement.
 const RATE_TIME: Duration = Duration::from_secs(1);
 
 /// Creates a file for O_DIRECT writes and fills it, because the first write to a block is slower.
@@ -25,7 +25,7 @@ fn written_file(directory: &Path) -> File {
     let path = directory.join("blocks");
     std::fs::write(&path, vec![1; FILE_BYTES]).expect("a file of 64 MiB");
     let mut options = OpenOptions::new();
-    let file = options.write(true).custom_flags(libc::O_DIRECT).open(&path).expect("O_DIRECT works here");
+    let file = options.write(true).custom_flags(libc::O_DIRECT).open(&path).expect("the file system supports O_DIRECT");
     file.sync_all().expect("synced");
     file
 }
@@ -45,7 +45,7 @@ pub(super) fn rate() -> f64 {
     bytes as f64 / 1e6 / started.elapsed().as_secs_f64()
 }
 
-/// Measures the latency of a write and sync for the duration `time`.
+/// Repeatedly writes and syncs one block until `time` has elapsed, and returns the latency percentiles.
 pub(super) fn measure(time: Duration) -> Vec<Figure> {
     let directory = paths::scratch("compare-disk");
     let file = written_file(directory.path());

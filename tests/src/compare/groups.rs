@@ -1,9 +1,9 @@
-//! Scenarios for consumer groups with the new protocol and for share groups, with the brokers' default
-//! configs.
+//! Scenarios for share groups and for consumer groups that use the new rebalance protocol. The brokers use
+//! their default configs.
 //!
 //! Like the Java consumer, a member sends heartbeats at the interval that the broker requests, and
-//! immediately after its assignment changes. The members either share 100 connections or have one each. Each
-//! scenario runs several times before the measured run.
+//! immediately after its assignment changes. The members either share 100 connections or have one connection
+//! each. Each scenario runs several times as a warm-up before the measured run.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
@@ -23,7 +23,8 @@ use crate::{records, report};
 
 const THREADS: usize = 100;
 const HEARTBEAT: Duration = Duration::from_secs(5);
-/// Time without a group change after which chronik's members send no more heartbeats than Kafka's.
+/// Time to wait after a group has changed. chronik temporarily shortens the heartbeat interval after a
+/// change; after this time, members send no more heartbeats to chronik than to Kafka.
 const REST: Duration = Duration::from_secs(16);
 const BACKLOG: i64 = 10_000_000;
 
@@ -33,7 +34,7 @@ struct Crowd {
     group_size: usize,
     /// Number of partitions assigned to each member.
     shares: Vec<AtomicUsize>,
-    /// Number of members, counted from the first, that have left their group.
+    /// Number of members that have left their group. These are always the lowest-numbered members.
     away: AtomicUsize,
     has_ended: AtomicBool,
 }
@@ -93,7 +94,7 @@ impl Crowd {
                     let ModernResponse::ConsumerGroupHeartbeat(answer) =
                         connections[place].ask_modern(&ModernRequest::ConsumerGroupHeartbeat(request))
                     else {
-                        unreachable!("it is read as one")
+                        unreachable!("the response is decoded as a ConsumerGroupHeartbeat")
                     };
                     let stays = answer.fault.is_none() && !leaves;
                     *beat = if stays { following(beat, &answer) } else { join(*number) };
@@ -121,13 +122,13 @@ impl Crowd {
             shares().sum::<usize>() == partitions && shares().all(|share| share >= partitions / present.len())
         });
         self.has_ended.store(!is_settled, Relaxed);
-        assert!(is_settled, "the groups do not settle");
+        assert!(is_settled, "the groups did not reach an even assignment");
         started.elapsed().as_secs_f64()
     }
 }
 
-/// Creates the offsets topic, then `topic`. Otherwise Kafka would create the offsets topic only after the
-/// directories of all of `topic`'s partitions.
+/// Creates the offsets topic, then `topic`. In the opposite order, the offsets topic would have to wait until
+/// Kafka had created the directories of all partitions of `topic`.
 fn create_after_offsets(side: &Side, topic: &str, partitions: i32) {
     find_coordinator(&mut Connection::open(&side.addresses()[0]), 0, "any");
     side.create(topic, partitions, &[]);
@@ -135,7 +136,7 @@ fn create_after_offsets(side: &Side, topic: &str, partitions: i32) {
 
 /// Measures rebalances of a large consumer group.
 pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
-    const SCENARIO: &str = "1,000 members at rest, 5,000 partitions: until every partition is owned";
+    const SCENARIO: &str = "stable group of 1,000 members, 5,000 partitions: time until every partition is assigned";
     create_after_offsets(side, "wide", 5_000);
     let [gone, back] = Crowd::watch(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |crowd| {
         for away in [0, 100, 0, 100, 0] {
@@ -145,8 +146,8 @@ pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
         [100, 0].map(|away| crowd.settle(away, 5_000))
     });
     vec![
-        Figure::new(SCENARIO, "a tenth leaves", "s", gone),
-        Figure::new(SCENARIO, "and comes back then", "s", back),
+        Figure::new(SCENARIO, "after 10% of the members leave", "s", gone),
+        Figure::new(SCENARIO, "after these members rejoin", "s", back),
         Figure::new(SCENARIO, "both", "s", gone + back).aims(Target::AtMost(0.5)),
     ]
 }
@@ -155,7 +156,7 @@ pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
 pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let ways = [
         ("narrow", THREADS, "broker CPU, 100 connections"),
-        ("apart", 10_000, "broker CPU, a connection each"),
+        ("apart", 10_000, "broker CPU, one connection per member"),
     ];
     let measure = |(topic, connections, what)| {
         create_after_offsets(side, topic, 100);
@@ -167,7 +168,7 @@ pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
             }
             side.idle_percent(plan.idle)
         });
-        Figure::new("10,000 members at rest in 100 groups", what, "% of a core", percent)
+        Figure::new("heartbeats of 10,000 members in 100 stable groups", what, "% of a core", percent)
             .aims(Target::AtMost(0.3))
     };
     ways.map(measure).into()
@@ -180,16 +181,16 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         (Connection::open(&side.addresses()[0]), records::batch(&[[b'j'; 100]; 100]));
     for _ in 0..BACKLOG / 10_000 {
         let sent: Vec<_> = (0..100)
-            .map(|_| connection.produce_send("jobs", 0, batch.clone()).expect("it is sent"))
+            .map(|_| connection.produce_send("jobs", 0, batch.clone()).expect("the request can be sent"))
             .collect();
         sent.iter().for_each(|header| {
-            assert_eq!(connection.produce_answer(header).expect("an answer").error.code(), 0)
+            assert_eq!(connection.produce_answer(header).expect("a response").error.code(), 0)
         });
     }
     let mut figures = Vec::new();
     for (scenario, max_records) in [
-        ("share group of 50, one partition, 100 B, 500 records a fetch", 500),
-        ("the same, 10 records a fetch", 10),
+        ("share group of 50 members, one partition, 100 B records, 500 records per fetch", 500),
+        ("share group of 50 members, one partition, 100 B records, 10 records per fetch", 10),
     ] {
         // Repeat until four consecutive runs do not improve the rate.
         let mut runs: Vec<[f64; 2]> = Vec::new();
@@ -201,14 +202,15 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         let [rate, cpu] =
             [0, 1].map(|place| runs.iter().rev().take(4).map(|run| run[place]).sum::<f64>() / 4.0);
         figures.push(
-            Figure::new(scenario, "records acknowledged a second", "/s", rate).aims(Target::AtLeast(2.0)),
+            Figure::new(scenario, "records acknowledged per second", "/s", rate).aims(Target::AtLeast(2.0)),
         );
-        figures.push(Figure::new(scenario, "broker CPU a record", "µs", cpu));
+        figures.push(Figure::new(scenario, "broker CPU per record", "µs", cpu));
     }
     figures
 }
 
-/// Returns the records acknowledged per second, and the broker's CPU microseconds per record.
+/// Consumes the backlog with a new share group. Returns the number of records acknowledged per second, and
+/// the broker's CPU time per record in microseconds.
 fn work_off(side: &mut Side, group: &str, max_records: i32, time: Duration) -> [f64; 2] {
     let (addresses, done, has_ended) = (side.addresses(), AtomicI64::new(0), AtomicBool::new(false));
     alter_group(&mut Connection::open(&addresses[0]), group, &[FROM_START]);

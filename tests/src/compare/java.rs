@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use std::process::Command;
 use std::time::Duration;
 
-/// The tool's approximate rate on two cores. It converts a duration to a record count, because the tool stops
-/// only after a count.
+/// The tool's approximate rate on two cores. It is used to convert a duration to a record count, because the
+/// tool can only be told how many records to send.
 const RECORDS_PER_SECOND: u64 = 50_000;
 
 /// The heap and garbage collector options from the tool's script, and a locale that uses a decimal point.

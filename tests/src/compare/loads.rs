@@ -1,5 +1,5 @@
-//! Loads that are measured on warmed-up nodes. Both sides are started, each is loaded until it stops getting
-//! faster, and then they are measured alternately.
+//! Loads that are measured on warmed-up nodes. chronik and Kafka (the two *sides*) are started, warmed up
+//! until their throughput levels off, and then measured in alternation.
 //!
 //! Each run creates and deletes its own topic, so that no run reads or overwrites the data of another.
 
@@ -17,17 +17,18 @@ use std::time::Duration;
 /// Pause after each run, so that written data reaches the disk and deleted files are removed.
 const SETTLE: Duration = Duration::from_secs(2);
 
-/// Partition count from which Kafka is still creating or deleting files seconds after its response.
+/// With this many partitions or more, Kafka keeps creating or deleting files for seconds after it responds.
 const MANY_PARTITIONS: i32 = 100;
 
-/// Fraction of the raw disk's synced throughput at which a load with write caching also meets its target,
-/// regardless of the ratio to Kafka.
+/// A second throughput target for loads with write caching, as a fraction of the raw disk's synced
+/// throughput. A load that reaches this fraction passes, whatever its ratio to Kafka.
 const DISK_SHARE: f64 = 0.85;
 
-/// Argument that makes the last program that uses a topic delete it.
+/// The chronik-bench argument that deletes the topic after the run. It is passed to the last run that uses
+/// the topic.
 const AND_DELETE: &str = " --delete-topic-after";
 
-/// One load.
+/// A producer workload and its performance targets.
 pub struct Load {
     /// The load's name in the table.
     pub scenario: &'static str,
@@ -38,11 +39,13 @@ pub struct Load {
     partitions: i32,
     /// Duration of a measured run, if it differs from the plan's.
     time: Option<Duration>,
-    /// Targets against Kafka's defaults.
+    /// Targets for the comparison with Kafka's default configuration.
     aims: Aims,
-    /// Targets against Kafka with `flush.messages=1`. A load that has them is measured in four columns.
+    /// Targets for the comparison with Kafka's `flush.messages=1`. If they are set, the load is run in four
+    /// configurations: each broker with and without a sync before the acknowledgement.
     durable_aims: Option<Aims>,
-    /// Payload bytes of a message, if the disk limits the load.
+    /// Payload size of a message in bytes. Set only for loads that are limited by the disk, to compare their
+    /// throughput with that of the raw disk.
     message_bytes: Option<u32>,
     counted: Counted,
     /// The clients that read the data back afterwards.
@@ -56,7 +59,7 @@ pub(super) struct Aims {
     pub(super) p99: Option<f64>,
 }
 
-/// The program that writes a load.
+/// The program that produces a load's messages.
 #[derive(Clone, Copy)]
 enum Producer {
     Bench,
@@ -74,7 +77,7 @@ enum Counted {
 pub(super) struct Reader {
     pub(super) measures: [&'static str; 2],
     pub(super) arguments: &'static str,
-    /// Targets for the rate and the CPU time.
+    /// Targets for the throughput and the broker's CPU time, as ratios to Kafka's values.
     pub(super) aims: Option<(f64, f64)>,
 }
 
@@ -101,7 +104,7 @@ pub(super) const fn load(
     }
 }
 
-/// Transactions of 100 messages. Their latency lasts until the commit.
+/// Loads with transactions of 100 messages each. Latency is measured up to the transaction's commit.
 pub const TRANSACTIONS: &[Load] = &[
     load(
         "transactions of 100 × 1 KiB, one producer, 6 partitions",
@@ -111,7 +114,7 @@ pub const TRANSACTIONS: &[Load] = &[
         (2.0, 1.0, 0.5),
     ),
     load(
-        "the same, 50 producers",
+        "transactions of 100 × 1 KiB, 50 producers, 6 partitions",
         "txn-50",
         "--transaction-size 100 -s 1024 --clients 50",
         6,
@@ -126,19 +129,21 @@ impl Load {
         self
     }
 
-    /// Measures the load in bytes and reads it back.
+    /// Reports the load's throughput in bytes instead of messages, and has `readers` consume the data
+    /// afterwards.
     pub(super) const fn read_back(mut self, readers: &'static [Reader]) -> Self {
         self.readers = readers;
         self
     }
 
-    /// Sets the targets against Kafka's defaults.
+    /// Sets the targets for the comparison with Kafka's default configuration.
     pub(super) const fn aiming(mut self, aims: Aims) -> Self {
         self.aims = aims;
         self
     }
 
-    /// Measures the load in four columns, with targets for each pair.
+    /// Compares both durable mode and write caching with the matching Kafka configuration, each with its own
+    /// targets.
     pub(super) const fn paired(mut self, durable: Aims, cached: Aims) -> Self {
         self.durable_aims = Some(durable);
         self.aiming(cached)
@@ -150,13 +155,13 @@ impl Load {
         self
     }
 
-    /// Writes the load with `kafka-producer-perf-test.sh`.
+    /// Uses `kafka-producer-perf-test.sh` as the producer.
     pub(super) const fn by_java_producer(mut self) -> Self {
         self.producer = Producer::Java;
         self
     }
 
-    /// A variant of the load with a fixed duration and its own name.
+    /// Returns a variant of the load that has a fixed duration and its own name.
     pub(super) const fn lasting(
         mut self,
         time: Duration,
@@ -164,7 +169,8 @@ impl Load {
         scenario: &'static str,
     ) -> Self {
         (self.time, self.topic, self.scenario) = (Some(time), name, scenario);
-        // The disk is still busy deleting the gigabytes of such a run when it would be measured.
+        // Skip the raw disk measurement. It would run while the disk is still busy deleting the gigabytes
+        // that such a long run writes.
         self.message_bytes = None;
         self
     }
@@ -175,13 +181,15 @@ impl Load {
         self.topic
     }
 
-    /// Returns the pairings in which the load is measured. The pairing with Kafka's defaults comes last.
+    /// Returns the pairs of chronik and Kafka configurations to compare for this load. The pair with Kafka's
+    /// default configuration comes last.
     #[must_use]
     pub fn pairings(&self) -> &'static [Pairing] {
         if self.durable_aims.is_some() { &[Pairing::Durable, Pairing::Cached] } else { &[Pairing::Defaults] }
     }
 
-    /// Loads a side until it stops getting faster. Returns false if it reached the run limit first.
+    /// Warms up a side by running the load until the throughput levels off. Returns false if the maximum
+    /// number of warm-up runs was reached first.
     #[must_use]
     pub fn warm(&self, side: &mut Side, plan: &Plan, mut say: impl FnMut(&str)) -> bool {
         let kind = side.kind();
@@ -195,11 +203,12 @@ impl Load {
                 pairing.column(kind),
                 super::table::number(first)
             ));
-            // For a rate-limited load the first figure is a cost, so lower is better.
+            // For a rate-limited load, the first figure is the CPU time per message, so lower is better.
             if self.is_paced() { first.recip() } else { first }
         };
         let (last, others) = self.pairings().split_last().expect("a load has a pairing");
-        // Run the other pairings first, because a new code path makes the JVM discard compiled code.
+        // Run the other configurations first, because the JVM discards compiled code when it takes a new code
+        // path.
         for pairing in others {
             rate_of_run(*pairing);
         }
@@ -214,21 +223,21 @@ impl Load {
         rule.is_warm(&rates)
     }
 
-    /// One measured run.
+    /// Runs the load once and returns the measured figures.
     pub fn run(&self, side: &mut Side, pairing: Pairing, plan: &Plan) -> Vec<Figure> {
         let mut figures = self.run_for(side, pairing, self.time.unwrap_or(plan.load));
         if let Some(bytes) = self.message_bytes.filter(|_| side.kind() == Kind::Chronik) {
             let (own, of_disk) = (figures[0].value * f64::from(bytes) / 1e6, disk::rate());
-            let share = Figure::new(self.scenario, "payload, as a share of that", "", own / of_disk);
+            let share = Figure::new(self.scenario, "payload throughput / raw disk throughput", "", own / of_disk);
             let target = (pairing == Pairing::Cached).then_some(Target::AtLeastAbsolute(DISK_SHARE));
-            figures.push(Figure::new(self.scenario, "the disk by itself", "MB/s", of_disk));
+            figures.push(Figure::new(self.scenario, "raw disk throughput", "MB/s", of_disk));
             figures.push(Figure { target, ..share });
         }
         figures
     }
 
-    /// Runs the load for `time`. The first figure returned is the one used to decide whether the side is
-    /// warm.
+    /// Runs the load for `time` and returns the figures. The warm-up uses the first figure to decide whether
+    /// performance has levelled off.
     fn run_for(&self, side: &mut Side, pairing: Pairing, time: Duration) -> Vec<Figure> {
         side.create(self.topic, self.partitions, pairing.topic_configs(side.kind()));
         self.wait_for_partitions(side);
@@ -237,7 +246,7 @@ impl Load {
         let mut figures = self.figures(aims, &found, cpu_seconds);
         for (left, reader) in (0..self.readers.len()).rev().zip(self.readers) {
             let read = reader.run(self, side, if left == 0 { AND_DELETE } else { "" });
-            // The targets of readers are against Kafka's defaults.
+            // The readers' targets apply only to the comparison with Kafka's default configuration.
             figures.extend(read.map(|figure| Figure {
                 target: figure.target.filter(|_| pairing != Pairing::Durable),
                 ..figure
@@ -259,7 +268,8 @@ impl Load {
         self.arguments.contains("--rate-limit")
     }
 
-    /// Returns the producer's report and the CPU seconds of all nodes. Deletes the topic unless it is read back.
+    /// Runs the producer. Returns its report and the CPU seconds that all nodes used. Deletes the topic,
+    /// unless readers will consume it.
     fn produce(&self, side: &mut Side, time: Duration) -> (Value, f64) {
         match self.producer {
             Producer::Bench => {
@@ -269,8 +279,8 @@ impl Load {
                 if self.partitions < MANY_PARTITIONS {
                     return measured(side, self.topic, &format!("{arguments}{end}"));
                 }
-                // Delete the topic afterwards, so that the CPU time for deleting many partitions is not
-                // charged to the messages.
+                // Delete the topic after the measurement, so that the CPU time for deleting many partitions
+                // is not counted in the cost per message.
                 let result = measured(side, self.topic, &arguments);
                 self.delete(side);
                 result
@@ -307,12 +317,12 @@ impl Load {
             if self.counted == Counted::Connections {
                 let [full, resumed] =
                     ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| at(found, path));
-                figures.push(figure("of them resumed", "%", resumed / (full + resumed) * 100.0));
+                figures.push(figure("connections that resumed a TLS session", "%", resumed / (full + resumed) * 100.0));
             }
         } else {
             figures.push(rate("in", "MB/s", "/megabytes_per_second"));
             figures
-                .push(figure("broker CPU a GB in", "s", cpu_seconds * 1e9 / at(found, "/bytes")).aims(cost));
+                .push(figure("broker CPU per GB produced", "s", cpu_seconds * 1e9 / at(found, "/bytes")).aims(cost));
         }
         figures.push(figure("p50", "ms", at(found, "/latency/p50_ms")));
         let p99 = figure("p99", "ms", at(found, "/latency/p99_ms"));
@@ -325,15 +335,15 @@ impl Load {
 impl Counted {
     fn rate(self) -> (&'static str, &'static str) {
         match self {
-            Self::Messages => ("messages a second", "msg/s"),
-            Self::Connections => ("connections a second", "/s"),
+            Self::Messages => ("messages per second", "msg/s"),
+            Self::Connections => ("connections per second", "/s"),
         }
     }
 
     fn cost(self) -> &'static str {
         match self {
-            Self::Messages => "broker CPU a message",
-            Self::Connections => "broker CPU a connection",
+            Self::Messages => "broker CPU per message",
+            Self::Connections => "broker CPU per connection",
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Compares chronik with Apache Kafka on this machine. The two systems, called sides, run the same scenarios
-//! alternately (A B A B), and the result is a table of medians and ratios. Only `bench/compare`
-//! (`src/bin/compare.rs`) runs the comparison.
+//! Compares chronik with Apache Kafka on this machine. The two systems, called *sides*, take turns running
+//! the same scenarios (Kafka, chronik, Kafka, chronik). The result is a table of medians and ratios. Only
+//! `bench/compare` (`src/bin/compare.rs`) runs the comparison.
 //!
 //! Suggested reading order:
 //!
@@ -8,14 +8,14 @@
 //! - [`secured`]: TLS and ACLs for those nodes
 //! - [`loads`]: loads that are measured on warmed-up nodes
 //! - [`produce`]: the produce loads
-//! - [`one`] and [`three`]: the other scenarios for one node and for three
-//! - `disk`: the disk's performance without a broker
+//! - [`one`] and [`three`]: the other scenarios, for one node and for three nodes
+//! - `disk`: the performance of the raw disk, without a broker
 //! - [`table`]: medians, ratios and targets
 //!
-//! By default chronik acknowledges a record only after fdatasync (on a majority, with three nodes), whereas
-//! Kafka does not flush at all. The produce loads therefore compare configurations with equal durability
-//! guarantees ([`Pairing`]). All other scenarios compare the defaults. Kafka runs with the settings of its
-//! own start scripts.
+//! By default chronik acknowledges a record only after fdatasync (on a majority of the replicas, if there are
+//! three nodes), whereas Kafka does not sync at all. The produce loads therefore compare configurations with
+//! equal durability guarantees ([`Pairing`]). All other scenarios compare the default configurations. Kafka
+//! runs with the settings of its own start scripts.
 
 mod compaction;
 mod disk;
@@ -37,7 +37,7 @@ use std::time::Duration;
 /// The settings of a comparison.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// One node or three.
+    /// Number of nodes per side: 1 or 3.
     pub nodes: usize,
     /// Number of times each scenario group runs on each side.
     pub rounds: usize,
@@ -47,19 +47,21 @@ pub struct Plan {
     pub idle: Duration,
     /// The only scenario group to run, if set.
     pub only: Option<String>,
-    /// The only produce loads to run, each on the number of nodes it is defined for. If empty, `nodes` and
-    /// `only` select the scenarios.
+    /// Names of the produce loads to run instead of the scenario groups. Each load runs on the number of
+    /// nodes that it is defined for. If the list is empty, `nodes` and `only` select the scenarios.
     pub loads: Vec<String>,
-    /// Number of chronik leaders to kill, summed over all rounds. A fifth as many Kafka leaders are killed.
+    /// Number of times to kill a partition leader in chronik, summed over all rounds. Kafka's leader is
+    /// killed a fifth as often.
     pub kills: usize,
-    /// Bytes of data to write before the restart.
+    /// Bytes of data to write for the restart and compaction scenarios.
     pub restart_bytes: u64,
 }
 
-/// The topic configs with which the two sides are compared.
+/// A pair of configurations to compare: one for chronik and one for Kafka. They are set through topic
+/// configs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pairing {
-    /// Each side has its defaults.
+    /// Both sides use their default configuration.
     Defaults,
     /// Both sides sync before they acknowledge.
     Durable,
@@ -76,7 +78,7 @@ impl Pairing {
         }
     }
 
-    /// Heading of a side's column.
+    /// Returns the heading of the table column that shows this configuration of the side `kind`.
     fn column(self, kind: Kind) -> &'static str {
         match (self, kind) {
             (Self::Defaults, Kind::Chronik) => "chronik",
@@ -89,7 +91,7 @@ impl Pairing {
     }
 }
 
-/// One measured figure.
+/// One measured value, with the labels of its table row.
 #[derive(Debug, Clone)]
 pub struct Figure {
     /// The scenario's name.
@@ -117,7 +119,7 @@ pub enum Target {
     AtLeastAbsolute(f64),
 }
 
-/// A group of scenarios that run on the same started nodes.
+/// A group of scenarios that run one after another on the same nodes.
 pub struct Group {
     /// The group's name for `--only`.
     pub name: &'static str,
@@ -154,7 +156,7 @@ pub fn groups(plan: &Plan) -> Vec<(usize, Group)> {
     of_one.chain(of_three).filter(wanted).collect()
 }
 
-/// Runs a plan. `say` receives a progress line for each figure as it is measured.
+/// Runs a plan. `say` is called with a progress line for each value that is measured.
 #[must_use]
 pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
     let mut table = table::Table::default();
@@ -181,7 +183,7 @@ pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
     table
 }
 
-/// Warms up both sides with a load, then measures each of the load's columns once per round.
+/// Warms up both sides with a load, then measures each of the load's configurations once per round.
 fn measure(
     load: &loads::Load,
     sides: &mut [Side; 2],
@@ -189,11 +191,11 @@ fn measure(
     table: &mut table::Table,
     say: &mut impl FnMut(&str),
 ) {
-    // chronik first: if it rejects a topic config, the run fails before Kafka's long warm-up.
+    // Warm up chronik first. If it rejects a topic config, the run then fails before Kafka's long warm-up.
     for side in sides.iter_mut().rev() {
         if !load.warm(side, plan, &mut *say) {
             table.note(format!(
-                "{}: {} was still getting faster at the limit of warm-up runs.",
+                "{}: {} was still getting faster after the maximum number of warm-up runs.",
                 load.scenario,
                 side.kind()
             ));
@@ -224,7 +226,7 @@ fn record(
 }
 
 impl Figure {
-    /// A figure without a target.
+    /// Creates a figure without a target.
     #[must_use]
     pub fn new(scenario: &'static str, measure: &'static str, unit: &'static str, value: f64) -> Self {
         Self { scenario, measure, unit, value, target: None }

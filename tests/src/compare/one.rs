@@ -1,4 +1,4 @@
-//! The single-node scenarios other than the loads.
+//! The single-node scenarios, other than the loads that run on warmed-up nodes.
 
 use super::secured::{self, Security};
 use super::side::Side;
@@ -10,8 +10,8 @@ const TOPICS: usize = 3_000;
 const THREADS: usize = 100;
 /// Topic configs that make retention delete data during the run: at most four segments of 16 MiB.
 const DELETING: [(&str, &str); 2] = [("segment.bytes", "16777216"), ("retention.bytes", "67108864")];
-const STEADY: &str = "20,000 msg/s of 256 B, retention deleting, end to end";
-const MANY: &str = "3,000 topics from 100 connections";
+const STEADY: &str = "end-to-end latency at 20,000 msg/s, 256 B messages, while retention deletes segments";
+const MANY: &str = "creating 3,000 topics from 100 connections";
 
 /// Returns the scenario groups in table order.
 #[must_use]
@@ -60,8 +60,8 @@ fn partitions(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let seconds = plan.load.as_secs();
     let load = format!("-c 2000 -s 256 --key-pattern random --acks all -w 3s -d {seconds}s");
     let rate = at(&side.bench("wide", &load), "/messages_per_second");
-    let scenario = "1,000 partitions, small batches to all";
-    vec![Figure::new(scenario, "messages a second", "msg/s", rate).aims(Target::AtLeast(3.0))]
+    let scenario = "small batches produced to 1,000 partitions";
+    vec![Figure::new(scenario, "messages per second", "msg/s", rate).aims(Target::AtLeast(3.0))]
 }
 
 fn start(side: &mut Side, plan: &Plan) -> Vec<Figure> {
@@ -70,7 +70,7 @@ fn start(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     std::thread::sleep(plan.idle / 3);
     let memory = side.resident_mebibytes();
     vec![
-        Figure::new("start to the first Metadata answer", "", "s", took.as_secs_f64())
+        Figure::new("time from startup to the first Metadata response", "", "s", took.as_secs_f64())
             .aims(Target::AtMost(0.05)),
         Figure::new("idle", "memory", "MiB", memory).aims(Target::AtMostAbsolute(64.0)),
         Figure::new("idle", "CPU", "% of a core", side.idle_percent(plan.idle)),
@@ -82,7 +82,7 @@ fn topics(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     std::thread::sleep(plan.idle);
     vec![
         Figure::new(MANY, "time", "s", took).aims(Target::AtMost(0.15)),
-        Figure::new(MANY, "then idle: CPU", "% of a core", side.idle_percent(plan.idle))
+        Figure::new(MANY, "idle CPU afterwards", "% of a core", side.idle_percent(plan.idle))
             .aims(Target::AtMost(0.5)),
         Figure::new(MANY, "memory", "MiB", side.resident_mebibytes()),
     ]
@@ -96,9 +96,9 @@ fn restart(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let _ = side.bench("log", &load);
     side.kill(1);
     let took = side.restart(1).as_secs_f64();
-    let scenario = "kill -9 and restart with the log of --restart-gib";
+    let scenario = "restart after kill -9 (data size set by --restart-gib)";
     vec![
-        Figure::new(scenario, "until it answers", "s", took).aims(Target::AtMostAbsolute(2.0)),
+        Figure::new(scenario, "time to the first response", "s", took).aims(Target::AtMostAbsolute(2.0)),
         Figure::new(scenario, "memory", "MiB", side.resident_mebibytes()),
     ]
 }

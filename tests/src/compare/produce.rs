@@ -1,30 +1,31 @@
-//! The produce loads for one node and for three. Each is measured twice per side: with and without a sync
-//! before every acknowledgement. A load's topic name is also its name for `--loads`.
+//! The produce loads for one node and for three nodes. Each load is measured twice on each broker: with and
+//! without a sync before every acknowledgement. A load's topic name is also its name for `--loads`.
 
 use super::loads::{Aims, Load, Reader, load};
 use std::time::Duration;
 
-/// Duration of the long loads. It includes the kernel's writeback of dirty pages, which starts after 30 s.
+/// Duration of the long loads. It is long enough to include the kernel's writeback of dirty pages, which
+/// starts after 30 s.
 const LONG: Duration = Duration::from_secs(60);
 
 const NATIVE_READER: &str = "-c 2 --client native";
 
-/// The readers, in order. chronik reads from the disk for the first two, and fills the page cache for the
-/// third.
+/// The consumers that read the data back, in order. chronik serves the first two from the disk. It fills the
+/// page cache while it serves the third, so the fourth is served from the page cache.
 const READERS: &[Reader] = &[
-    Reader { measures: ["out", "broker CPU a GB out"], arguments: "-c 2", aims: Some((1.1, 0.6)) },
+    Reader { measures: ["out", "broker CPU per GB consumed"], arguments: "-c 2", aims: Some((1.1, 0.6)) },
     Reader {
-        measures: ["out, native client", "broker CPU a GB out, native client"],
+        measures: ["consume throughput, native client", "broker CPU per GB consumed, native client"],
         arguments: NATIVE_READER,
         aims: None,
     },
     Reader {
-        measures: ["out, third reader", "broker CPU a GB out, third reader"],
+        measures: ["consume throughput, third consumer", "broker CPU per GB consumed, third consumer"],
         arguments: NATIVE_READER,
         aims: None,
     },
     Reader {
-        measures: ["out of the page cache", "broker CPU a GB out of the page cache"],
+        measures: ["consume throughput from the page cache", "broker CPU per GB consumed from the page cache"],
         arguments: NATIVE_READER,
         aims: Some((1.2, 0.6)),
     },
@@ -33,15 +34,15 @@ const READERS: &[Reader] = &[
 const FEW_OUTSTANDING: &str = "--client native --clients 4 -c 200 -s 256";
 const MANY_OUTSTANDING: &str = "--client native -c 2000 -s 256";
 
-const A: Load = named("A", "A: 256 B, 200 outstanding on 4 native clients, 6 partitions", FEW_OUTSTANDING, 6)
+const A: Load = named("A", "A: 256 B messages, 200 in flight, 4 native clients, 6 partitions", FEW_OUTSTANDING, 6)
     .paired(durable(Some(3.0)), Aims { p99: Some(1.0), ..cached(1.2) });
 const B: Load =
-    named("B", "B: 256 B, 2,000 outstanding on one native client, 6 partitions", MANY_OUTSTANDING, 6)
+    named("B", "B: 256 B messages, 2,000 in flight, one native client, 6 partitions", MANY_OUTSTANDING, 6)
         .beside_disk(256)
         .paired(durable(Some(1.6)), cached(1.1));
 const C: Load = named(
     "C",
-    "C: 100 B, 20,000 outstanding on 2 native clients, 6 partitions",
+    "C: 100 B messages, 20,000 in flight, 2 native clients, 6 partitions",
     "--client native --clients 2 -c 20000 -s 100",
     6,
 )
@@ -49,7 +50,7 @@ const C: Load = named(
 .paired(durable(Some(2.0)), cached(1.1));
 const D: Load = named(
     "D",
-    "D: 1 KiB, 4,000 outstanding on 2 native clients, 6 partitions",
+    "D: 1 KiB messages, 4,000 in flight, 2 native clients, 6 partitions",
     "--client native --clients 2 -c 4000 -s 1024",
     6,
 )
@@ -57,14 +58,14 @@ const D: Load = named(
 .paired(durable(Some(1.4)), cached(1.1));
 const E: Load = named(
     "E",
-    "E: 256 B, 4,000 outstanding on one native client, 1,000 partitions, random keys",
+    "E: 256 B messages, 4,000 in flight, one native client, 1,000 partitions, random keys",
     "--client native -c 4000 -s 256 --key-pattern random",
     1_000,
 )
 .paired(durable(Some(50.0)), cached(2.0));
 const F: Load = named(
     "F",
-    "F: Kafka's Java perf producer with its defaults, 1 KiB, one partition",
+    "F: kafka-producer-perf-test with default settings, 1 KiB messages, one partition",
     "--record-size 1024",
     1,
 )
@@ -72,14 +73,14 @@ const F: Load = named(
 .paired(durable(Some(2.0)), Aims { p99: Some(1.0), ..cached(1.2) });
 const G: Load = named(
     "G",
-    "G: three nodes, 256 B, 200 outstanding on 4 native clients, 6 partitions",
+    "G: three nodes, 256 B messages, 200 in flight, 4 native clients, 6 partitions",
     FEW_OUTSTANDING,
     6,
 )
 .paired(durable(Some(3.0)), cached(1.5));
 const H: Load = named(
     "H",
-    "H: three nodes, 256 B, 2,000 outstanding on one native client, 6 partitions",
+    "H: three nodes, 256 B messages, 2,000 in flight, one native client, 6 partitions",
     MANY_OUTSTANDING,
     6,
 )
@@ -95,13 +96,13 @@ pub const ONE: &[Load] = &[
     D,
     E,
     F,
-    named("one-256", "256 B, 128 outstanding on one librdkafka client", "-c 128 -s 256", 1)
+    named("one-256", "256 B messages, 128 in flight, one librdkafka client", "-c 128 -s 256", 1)
         .paired(durable(None), LIBRDKAFKA_CACHED),
-    named("one-1024", "1 KiB, 128 outstanding on one librdkafka client", "-c 128 -s 1024", 1)
+    named("one-1024", "1 KiB messages, 128 in flight, one librdkafka client", "-c 128 -s 1024", 1)
         .paired(durable(None), LIBRDKAFKA_CACHED),
     named(
         "paced",
-        "256 B, 20,000 a second from one librdkafka client",
+        "256 B messages, 20,000 per second, one librdkafka client",
         "-c 128 -s 256 --rate-limit 20000",
         1,
     )
@@ -136,17 +137,17 @@ pub fn names() -> Vec<&'static str> {
     [ONE, ONE_LONG, THREE, THREE_LONG].into_iter().flatten().map(Load::name).collect()
 }
 
-/// A load whose targets [`Load::paired`] sets.
+/// Creates a load with placeholder targets. The caller sets the real targets with [`Load::paired`].
 const fn named(name: &'static str, scenario: &'static str, arguments: &'static str, partitions: i32) -> Load {
     load(scenario, name, arguments, partitions, (0.0, 0.0, 0.0))
 }
 
-/// Targets against Kafka with `flush.messages=1`.
+/// Returns the targets for durable mode, which is compared with Kafka's `flush.messages=1`.
 const fn durable(rate: Option<f64>) -> Aims {
     Aims { rate, cpu: 0.4, p99: None }
 }
 
-/// Targets of write caching against Kafka's defaults.
+/// Returns the targets for write caching, which is compared with Kafka's default configuration.
 const fn cached(rate: f64) -> Aims {
     Aims { rate: Some(rate), cpu: 0.5, p99: None }
 }

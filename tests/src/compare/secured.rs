@@ -1,8 +1,9 @@
-//! Security settings for both sides, and the loads measured with them. A secured node has either an
-//! additional TLS listener or ACLs.
+//! Security settings for chronik and Kafka, and the loads that are measured with those settings. A secured
+//! node has either an additional TLS listener or ACLs.
 //!
-//! The certificates come from `chronik-server security init`, and both sides use the same TLS version and
-//! cipher suite. The client is chronik-bench's native client, because its librdkafka is built without TLS.
+//! The certificates come from `chronik-server security init`, and both brokers use the same TLS version and
+//! cipher suite. The loads use chronik-bench's native client, because the librdkafka in chronik-bench is
+//! built without TLS.
 
 use super::loads::{Aims, Load, Reader, load};
 use super::one::at;
@@ -53,10 +54,10 @@ pub const TLS: &[Load] = &[
     )
     .aiming(Aims { rate: Some(1.1), cpu: 0.4, p99: None })
     .read_back(READERS),
-    load("new TLS connections, each with a request", "tls-full", "-m handshakes -c 32", 1, (3.0, 0.6, 1.0))
+    load("new TLS connections with full handshakes, one request per connection", "tls-full", "-m handshakes -c 32", 1, (3.0, 0.6, 1.0))
         .of_connections(),
     load(
-        "the same with resumed sessions",
+        "new TLS connections with resumed sessions, one request per connection",
         "tls-resumed",
         "-m handshakes --resume-sessions -c 32",
         1,
@@ -69,10 +70,10 @@ const SMALL: &str = "--client native --clients 4 -c 200 -s 256";
 
 /// The baseline load without ACLs.
 pub const WITHOUT_RULES: &[Load] =
-    &[load("256 B, 200 outstanding, plain, without ACLs", "rules-none", SMALL, 6, (1.1, 0.6, 1.0))];
+    &[load("256 B messages, 200 in flight, plaintext, no ACLs", "rules-none", SMALL, 6, (1.1, 0.6, 1.0))];
 
 /// The load with ACLs.
-pub const WITH_RULES: &[Load] = &[load("the same with 1,000 ACLs", "rules-many", SMALL, 6, (1.1, 0.6, 1.0))];
+pub const WITH_RULES: &[Load] = &[load("256 B messages, 200 in flight, plaintext, 1,000 ACLs", "rules-many", SMALL, 6, (1.1, 0.6, 1.0))];
 
 impl Security {
     /// Returns the broker configs for both sides, under their Kafka names.
@@ -81,7 +82,8 @@ impl Security {
         let configs: &[(&str, &str)] = match self {
             Self::None => &[],
             Self::Tls => &[("ssl.enabled.protocols", VERSION), ("ssl.cipher.suites", CIPHER)],
-            // Anyone may create topics until topic ACLs exist. Cluster and group resources stay open.
+            // Anyone may create topics until topic ACLs exist. The cluster and the groups get no ACLs, so
+            // they stay accessible to everyone.
             Self::Rules => &[
                 ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
                 ("allow.everyone.if.no.acl.found", "true"),
@@ -106,7 +108,7 @@ impl TlsListener {
         let mut command = Command::new(server_binary());
         command.args(["security", "init", "--dir"]).arg(listener.directory.path().join("secured"));
         run("chronik-server security init", &mut command);
-        let part = |name| std::fs::read_to_string(listener.file(name)).expect("it has been made");
+        let part = |name| std::fs::read_to_string(listener.file(name)).expect("security init has created the file");
         // Kafka needs the key and the certificate in one file.
         let both = part("node.key") + &part("node.pem");
         std::fs::write(listener.file("store.pem"), both).expect("the store can be written");
@@ -121,7 +123,7 @@ impl TlsListener {
         self.file(name).display().to_string()
     }
 
-    /// Arguments of chronik-server.
+    /// Returns the chronik-server arguments that enable this listener.
     #[must_use]
     pub fn of_chronik(&self) -> Vec<String> {
         let listener = format!("TLS=127.0.0.1:{},security_protocol=SSL", self.port);
@@ -130,7 +132,7 @@ impl TlsListener {
         ["--listener".to_string(), listener].into_iter().chain(files).collect()
     }
 
-    /// Configs of Apache Kafka.
+    /// Returns the Apache Kafka broker configs that enable this listener.
     #[must_use]
     pub fn of_kafka(&self) -> Vec<(&'static str, String)> {
         let (plain, tls) = ("PLAINTEXT://127.0.0.1:{port}", format!("TLS://127.0.0.1:{}", self.port));
@@ -146,7 +148,7 @@ impl TlsListener {
         ]
     }
 
-    /// Arguments of chronik-bench.
+    /// Returns the chronik-bench arguments for connecting to this listener.
     #[must_use]
     pub fn of_client(&self) -> Vec<String> {
         let authority = format!("ssl.ca.location={}", self.path("ca.pem"));
@@ -164,8 +166,8 @@ pub(super) fn check(report: &Value) {
     assert!(at(report, "/messages") > 0.0, "{report}");
 }
 
-/// Creates the ACLs. One allows the load. The rest are for other users and topics, and half of those are
-/// prefixed.
+/// Creates the ACLs. One ACL allows the load's requests. The rest are for other users and topics, and half of
+/// those use prefixed resource patterns.
 pub(super) fn make_rules(connection: &mut Connection) {
     let rule = |name: &str, user: &str, operation| {
         acls::rule(ResourceType::Topic, name, user, operation, Permission::Allow)
@@ -176,5 +178,5 @@ pub(super) fn make_rules(connection: &mut Connection) {
             .with_resource_pattern_type(pattern.code())
     });
     let rules: Vec<_> = std::iter::once(rule("*", "ANONYMOUS", Operation::All)).chain(of_others).collect();
-    rules.chunks(RULES_AT_ONCE).for_each(|some| acls::create(connection, some).expect("the rules are taken"));
+    rules.chunks(RULES_AT_ONCE).for_each(|some| acls::create(connection, some).expect("the ACLs are created"));
 }

@@ -1,4 +1,4 @@
-//! The nodes of one side of the comparison: one or three nodes of chronik or Apache Kafka, behind a common
+//! One side of the comparison: one or three nodes of either chronik or Apache Kafka, behind a common
 //! interface for measurements.
 
 use super::secured::{self, Security, TlsListener};
@@ -24,9 +24,9 @@ const IDLE_WINDOW: Duration = Duration::from_secs(1);
 /// Maximum wait for idle nodes. After it, the nodes are measured anyway.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Broker configs for both sides. Retention runs within a run instead of after five minutes, and deleted
-/// segments are removed within a second. Compaction checks for work more often, with the key buffer size that
-/// both sides have by default.
+/// Broker configs for both sides. Retention is checked often enough to take effect during a run (the default
+/// is every five minutes), and deleted segments are removed within a second. Compaction checks for work more
+/// often than by default. Its key buffer has the size that is the default in both brokers.
 const CONFIGS: [(&str, &str); 4] = [
     ("log.retention.check.interval.ms", "2000"),
     ("log.segment.delete.delay.ms", "1000"),
@@ -52,7 +52,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Running nodes to measure.
+/// The running nodes of one side.
 #[derive(Debug)]
 pub struct Side {
     nodes: Nodes,
@@ -138,12 +138,12 @@ impl Side {
         }
     }
 
-    /// Returns the view of the first node that responds.
+    /// Returns the cluster metadata from the first node that responds.
     fn view(&self) -> Option<View> {
         self.addresses().iter().find_map(|address| View::of(address).ok())
     }
 
-    /// The leader of a partition, once all of the topic's replicas are in sync.
+    /// Waits until all replicas of the topic are in sync, and returns the leader of `partition`.
     #[must_use]
     pub fn settled_leader(&self, topic: &str, partition: i32) -> i32 {
         let nodes = self.addresses().len();
@@ -163,7 +163,7 @@ impl Side {
         let mut connection = Connection::open(&addresses[0]);
         let replicas = i16::try_from(addresses.len()).expect("a few nodes");
         let code = create_replicated_code(&mut connection, topic, partitions, replicas, configs);
-        assert_eq!(code, 0, "topic {topic}");
+        assert_eq!(code, 0, "cannot create topic {topic}");
         let _ = self.settled_leader(topic, 0);
     }
 
@@ -202,7 +202,7 @@ impl Side {
         started.elapsed()
     }
 
-    /// CPU seconds of all running nodes so far.
+    /// Returns the total CPU seconds that the running nodes have used so far.
     pub fn cpu_seconds(&mut self) -> f64 {
         self.process_ids().into_iter().map(cpu_seconds).sum()
     }
@@ -262,7 +262,7 @@ impl Side {
                     for n in (thread..topics).step_by(threads) {
                         let name = format!("many-{n}");
                         let code = create_replicated_code(&mut connection, &name, 1, replicas, &[]);
-                        assert_eq!(code, 0, "topic {name}");
+                        assert_eq!(code, 0, "cannot create topic {name}");
                     }
                 });
             }
@@ -271,7 +271,7 @@ impl Side {
             let names = view.topics.keys().filter(|name| name.starts_with("many-"));
             names.filter(|name| view.leaders(name).is_some()).count()
         };
-        eventually("all topics are led", SETTLE_TIMEOUT, || {
+        eventually("all topics have leaders", SETTLE_TIMEOUT, || {
             self.view().is_some_and(|view| led(view) == topics)
         });
         started.elapsed()
@@ -282,17 +282,17 @@ fn number(id: i32) -> usize {
     usize::try_from(id).expect("node ids are positive")
 }
 
-/// User and system time of a process and all its threads.
+/// Returns the user and system CPU time of a process and all its threads, in seconds.
 #[must_use]
 pub fn cpu_seconds(process_id: u32) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{process_id}/stat")).expect("the process runs");
+    let stat = std::fs::read_to_string(format!("/proc/{process_id}/stat")).expect("the process is running");
     // The command name is in parentheses and may contain any character. utime and stime are the 12th and 13th
     // fields after it.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| fields[at].parse::<f64>().expect("a number");
-    // SAFETY: sysconf only reads a number of the system.
+    // SAFETY: sysconf has no preconditions and only reads a system constant.
     let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    #[allow(clippy::cast_precision_loss, reason = "a hundred or so")]
+    #[allow(clippy::cast_precision_loss, reason = "the value is typically 100")]
     let per_second = per_second as f64;
     (ticks(11) + ticks(12)) / per_second
 }

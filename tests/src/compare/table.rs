@@ -1,5 +1,5 @@
-//! Renders the medians of both sides, their ratio, and whether the target was met, as Markdown for the
-//! manual.
+//! Renders the results as Markdown tables for the manual. Each row has the medians of chronik and Kafka,
+//! their ratio, and whether the target was met.
 
 use super::side::Kind;
 use super::{Figure, Pairing, Target};
@@ -20,7 +20,7 @@ struct Row {
     pairs: [Pair; 3],
 }
 
-/// The values of both sides in one pairing.
+/// The values of chronik and Kafka for one pair of configurations.
 #[derive(Debug, Default)]
 struct Pair {
     target: Option<Target>,
@@ -50,7 +50,8 @@ impl Table {
         self.notes.push(text);
     }
 
-    /// Markdown: a table of the produce loads, a table of all other scenarios, and the notes.
+    /// Renders the results as Markdown: a table of the produce loads, a table of all other scenarios, and the
+    /// notes.
     #[must_use]
     pub fn markdown(&self) -> String {
         let tables = [self.section(&[Pairing::Durable, Pairing::Cached]), self.section(&[Pairing::Defaults])];
@@ -58,7 +59,8 @@ impl Table {
         tables.into_iter().flatten().chain(notes).collect::<Vec<_>>().join("\n")
     }
 
-    /// The table of the rows that have values in `pairings`, if there are any.
+    /// Renders a table of the rows that have values for any of `pairings`. Returns `None` if there are no
+    /// such rows.
     fn section(&self, pairings: &[Pairing]) -> Option<String> {
         let has_values = |row: &&Row| pairings.iter().any(|pairing| !row.pairs[*pairing as usize].is_empty());
         let rows: Vec<&Row> = self.rows.iter().filter(has_values).collect();
@@ -91,7 +93,8 @@ impl Pair {
         self.chronik.is_empty() && self.kafka.is_empty()
     }
 
-    /// The two medians, their ratio and the verdict.
+    /// Returns four cells: chronik's median, Kafka's median, their ratio, and the target with whether it was
+    /// met.
     fn cells(&self, unit: &str) -> [String; 4] {
         let (chronik, kafka) = (median(&self.chronik), median(&self.kafka));
         let comparable = chronik.zip(kafka).filter(|(_, theirs)| *theirs > 0.0);

@@ -1,4 +1,5 @@
-//! The three-node scenarios other than the loads, with replication factor 3 and `min.insync.replicas` 2.
+//! The three-node scenarios, other than the loads that run on warmed-up nodes. They use replication factor 3
+//! and `min.insync.replicas` 2.
 
 use super::one::at;
 use super::side::{Kind, Side};
@@ -12,10 +13,10 @@ const TOPICS: usize = 3_000;
 const GAP_WINDOW: Duration = Duration::from_secs(40);
 /// Maximum time between the last acknowledgement before a kill and the kill itself, in a healthy cluster.
 const APART: Duration = Duration::from_millis(100);
-const LARGE: &str = "4 KiB, 2,000 outstanding, linger 10, 6 partitions";
-const KILL: &str = "kill -9 of the leader under load: time without a success";
+const LARGE: &str = "4 KiB messages, 2,000 in flight, linger.ms=10, 6 partitions";
+const KILL: &str = "kill -9 of the leader under load: time without an acknowledgement";
 const ROLLING: &str = "rolling restart under load";
-const MANY: &str = "3,000 topics × 3 replicas from 100 connections";
+const MANY: &str = "creating 3,000 topics with 3 replicas from 100 connections";
 
 /// Returns the scenario groups in table order.
 #[must_use]
@@ -37,7 +38,7 @@ fn large(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let load = format!("-c 2000 -s 4096 --linger-ms 10 --acks all -w 0s -d {seconds}s");
     let (found, cpu_seconds) = loads::measured(side, "large", &load);
     let cost = cpu_seconds / (at(&found, "/bytes") / 1e9);
-    let measure = "CPU of all three nodes a GB in";
+    let measure = "CPU of all three nodes per GB produced";
     vec![
         Figure::new(LARGE, "in", "MB/s", at(&found, "/megabytes_per_second")),
         Figure::new(LARGE, measure, "s", cost).aims(Target::AtMost(0.25)),
@@ -50,7 +51,7 @@ fn produce(side: &Side, topic: &str) -> Load {
     let mut options = workload::Options::usual(&side.addresses().join(","), topic, 1);
     (options.producers, options.readers, options.members) = (2, 0, 0);
     let load = Load::start(&options);
-    load.wait_progress("the load begins", 500, GAP_WINDOW);
+    load.wait_progress("at the start of the load", 500, GAP_WINDOW);
     load
 }
 
@@ -69,13 +70,14 @@ fn kills(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         let leader = side.settled_leader("kills", 0);
         killed_at.push(load.now());
         side.kill(leader);
-        load.wait_progress("the leader was killed", 200, GAP_WINDOW);
+        load.wait_progress("after the leader was killed", 200, GAP_WINDOW);
         let _ = side.restart(leader);
     }
     let finished = load.finish(&side.addresses());
     finished.assert_no_anomaly();
     let place = ("kills".to_string(), 0);
-    // Search for each kill's gap only until shortly before the next kill.
+    // Find the longest time without an acknowledgement after each kill. The search ends shortly before the
+    // next kill.
     let ends = killed_at.iter().skip(1).map(|next| next.saturating_sub(APART)).chain([Duration::MAX]);
     let gap = |(at, end): (&Duration, Duration)| {
         longest_gap(&finished.history, &place, *at, end.min(*at + GAP_WINDOW / 3)).length
@@ -95,7 +97,7 @@ fn rolling_restart(side: &mut Side) -> Vec<Figure> {
     for id in 1..=3 {
         let _ = side.settled_leader("rolling", 0);
         side.stop(id);
-        load.wait_progress("a node was stopped", 200, GAP_WINDOW);
+        load.wait_progress("after a node was stopped", 200, GAP_WINDOW);
         let _ = side.restart(id);
     }
     let _ = side.settled_leader("rolling", 0);
@@ -106,10 +108,10 @@ fn rolling_restart(side: &mut Side) -> Vec<Figure> {
     let mut times: Vec<Duration> = acknowledged.map(|send| send.completed - send.invoked).collect();
     times.sort_unstable();
     let tail = times[times.len() * 999 / 1000];
-    #[allow(clippy::cast_precision_loss, reason = "a few")]
+    #[allow(clippy::cast_precision_loss, reason = "the count is small")]
     let errors = finished.producer_errors.len() as f64;
     vec![
-        Figure::new(ROLLING, "p99.9 during it", "s", tail.as_secs_f64()).aims(Target::AtMostAbsolute(1.0)),
+        Figure::new(ROLLING, "p99.9 produce latency during the restart", "s", tail.as_secs_f64()).aims(Target::AtMostAbsolute(1.0)),
         Figure::new(ROLLING, "client errors", "", errors).aims(Target::AtMostAbsolute(0.0)),
     ]
 }
@@ -121,8 +123,8 @@ fn topics(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let memory = side.resident_mebibytes();
     vec![
         Figure::new(MANY, "time", "s", took).aims(Target::AtMost(0.2)),
-        Figure::new(MANY, "then idle: CPU of all three", "% of a core", idle)
+        Figure::new(MANY, "idle CPU afterwards, all three nodes", "% of a core", idle)
             .aims(Target::AtMostAbsolute(5.0)),
-        Figure::new(MANY, "memory of a node", "MiB", memory).aims(Target::AtMostAbsolute(256.0)),
+        Figure::new(MANY, "memory per node (highest)", "MiB", memory).aims(Target::AtMostAbsolute(256.0)),
     ]
 }

@@ -1,20 +1,23 @@
-//! Decides when a side is warm: its rate has stopped rising, or the limit of warm-up runs is reached.
+//! Decides when the warm-up of a side (chronik or Kafka) is over: when its throughput has stopped rising, or
+//! when the maximum number of warm-up runs is reached.
 
 use super::Plan;
 use std::time::Duration;
 
-/// Number of consecutive runs that must not beat the earlier best by more than [`BEST_GAIN_MAX`] for a side
-/// to be warm. Two similar runs are not enough, because a JVM gets faster in steps.
+/// A side is warm when this many consecutive runs have not beaten the earlier best run by more than
+/// [`BEST_GAIN_MAX`]. Two similar runs are not enough, because a JVM gets faster in steps.
 const STEADY_RUNS: usize = 3;
 const BEST_GAIN_MAX: f64 = 0.05;
 
-/// Number of runs whose mean must also be within [`MEAN_GAIN_MAX`] of the previous mean for a Kafka cluster
-/// to be warm. Three JVMs that share a few cores with the client keep compiling for minutes, and their gain
-/// over three runs is smaller than the variation between runs.
+/// Number of runs per window in the additional rule for a Kafka cluster. The cluster is warm only if the mean
+/// of the last window exceeds the mean of the previous window by at most [`MEAN_GAIN_MAX`].
+///
+/// The rule is needed because three JVMs that share a few cores with the client keep compiling for minutes.
+/// Their gain over three runs is smaller than the variation between runs.
 const CLUSTER_WINDOW_RUNS: usize = 6;
 const MEAN_GAIN_MAX: f64 = 0.02;
-/// Duration of a warm-up run of a Kafka cluster. It is fixed so that a window is a minute of load even with a
-/// short `--seconds`.
+/// Duration of each warm-up run of a Kafka cluster. It is fixed, so that [`CLUSTER_WINDOW_RUNS`] runs add up
+/// to a minute of load even with a short `--seconds`.
 const CLUSTER_RUN_TIME: Duration = Duration::from_secs(10);
 
 /// Maximum number of warm-up runs. A side that never becomes steady is still measured, with a note below the
@@ -77,7 +80,7 @@ mod tests {
         assert!(!is_warm(&[]));
         assert!(!is_warm(&[100.0, 100.0, 100.0]));
         assert!(is_warm(&[100.0, 100.0, 104.0, 90.0]));
-        // Early runs agree by chance, and then JIT compilation finishes.
+        // The first runs have similar rates by chance, and then JIT compilation raises the rate.
         assert!(!is_warm(&[100.0, 100.0, 99.0, 150.0]));
         assert!(is_warm(&[100.0, 150.0, 99.0, 140.0, 151.0]));
     }

@@ -23,7 +23,7 @@ pub struct Page {
     pub text: String,
 }
 
-/// Every page of the repository.
+/// Reads every Markdown page of the repository.
 #[must_use]
 pub fn pages() -> Vec<Page> {
     let mut found = Vec::new();
@@ -96,7 +96,7 @@ impl Page {
     pub fn links(&self) -> Vec<(usize, String)> {
         let mut links = Vec::new();
         for (number, line) in self.prose() {
-            // Every second piece is inline code.
+            // After splitting at backticks, every second piece is inline code, which is skipped.
             let text: String = line.split('`').step_by(2).collect::<Vec<_>>().join("`");
             let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
             links.extend(targets.map(|target| (number, target.to_owned())));
@@ -134,7 +134,7 @@ impl Page {
         let (begin, end) = (format!("<!-- table: {name} -->\n"), "<!-- end -->");
         let start = self.text.find(&begin).unwrap_or_else(|| panic!("{} has no table {name}", self.path))
             + begin.len();
-        let length = self.text[start..].find(end).expect("a table ends");
+        let length = self.text[start..].find(end).expect("the table has an end marker");
         if self.text[start..start + length] == *table {
             return;
         }

@@ -25,7 +25,7 @@ fn table<const COLUMNS: usize>(
     text
 }
 
-/// The APIs of Kafka's protocol and their versions.
+/// Renders the table of supported Kafka APIs and their versions.
 #[must_use]
 pub fn apis() -> String {
     let rows = SUPPORTED.iter().map(|range| {
@@ -38,7 +38,7 @@ pub fn apis() -> String {
     table(["key", "API", "versions"], rows)
 }
 
-/// Kafka's default, as the manual shows it.
+/// Formats the default value of a config for the manual.
 fn default(definition: &ConfigDefinition) -> String {
     match definition.default {
         None => "none".to_owned(),
@@ -48,7 +48,7 @@ fn default(definition: &ConfigDefinition) -> String {
     }
 }
 
-/// The topic configs that take effect, or are accepted and ignored.
+/// Renders the table of topic configs, including those that are accepted but ignored.
 #[must_use]
 pub fn topics() -> String {
     let taken = topic_configs().iter().filter(|config| config.support != Support::Unsupported);
@@ -57,7 +57,7 @@ pub fn topics() -> String {
     table(["topic config", "default", "meaning"], rows)
 }
 
-/// The group configs.
+/// Renders the table of group configs.
 #[must_use]
 pub fn groups() -> String {
     let rows = group_configs()
@@ -66,7 +66,7 @@ pub fn groups() -> String {
     table(["group config", "default", "meaning"], rows)
 }
 
-/// The broker configs that have an effect.
+/// Renders the table of the broker configs that have an effect.
 #[must_use]
 pub fn brokers() -> String {
     let rows = broker_configs().iter().filter(|config| config.support == Support::Honoured).map(|config| {
@@ -79,7 +79,7 @@ pub fn brokers() -> String {
     table(["broker config", "default", "can be changed", "meaning"], rows)
 }
 
-/// The broker configs that have a key of their own in the node file.
+/// Renders the table of the Kafka broker configs that are replaced by a key in the node file.
 #[must_use]
 pub fn elsewhere() -> String {
     let rows = broker_configs().iter().filter_map(|config| match config.support {
@@ -89,7 +89,7 @@ pub fn elsewhere() -> String {
     table(["Kafka broker config", "node file key"], rows)
 }
 
-/// Every command of `chronik-server`, with its flags.
+/// Renders the reference of all `chronik-server` commands and their flags.
 #[must_use]
 pub fn commands() -> String {
     let mut server = Cli::command().bin_name("chronik-server");
@@ -167,8 +167,8 @@ fn sentence(text: &str) -> String {
     if text.is_empty() || text.ends_with(['.', ':', '`']) { text.to_owned() } else { format!("{text}.") }
 }
 
-/// The series of `/metrics`. Each name and the help text after it are extracted from the admin endpoint's
-/// source.
+/// Renders the table of the series in `/metrics`. The names and help texts are extracted from the source code
+/// of the admin endpoint.
 #[must_use]
 pub fn metrics() -> String {
     let mut files = Vec::new();
@@ -177,7 +177,7 @@ pub fn metrics() -> String {
     for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
         let source = fs::read_to_string(file).expect("a source file can be read");
         let source = source.split("#[cfg(test)]").next().unwrap_or_default();
-        // Every second piece is a string literal.
+        // After splitting at double quotes, every second piece is a string literal.
         let pieces: Vec<&str> = source.split('"').collect();
         for at in (1..pieces.len().saturating_sub(2)).step_by(2) {
             let (name, between, help) = (pieces[at], pieces[at + 1].trim(), pieces[at + 2]);

@@ -37,7 +37,7 @@ pub fn issue(authority: &Path, directory: &Path, name: &str, time: Time) -> File
 /// the two can be distinguished.
 pub fn renew(authority: &Path, node: &Path) {
     let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let mut params = CertificateParams::new(hosts.to_vec()).expect("names of hosts");
+    let mut params = CertificateParams::new(hosts.to_vec()).expect("valid host names");
     params.distinguished_name = named(&hosts[0]).distinguished_name;
     let purposes = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let (certificate, key) = sign(authority, params, Time::Good, purposes);
@@ -50,9 +50,9 @@ fn sign(
     time: Time,
     purposes: Vec<ExtendedKeyUsagePurpose>,
 ) -> (String, KeyPair) {
-    let read = |file: &str| std::fs::read_to_string(authority.join(file)).expect("the authority's file");
-    let key = KeyPair::from_pem(&read("ca.key")).expect("the authority's key");
-    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), key).expect("the authority's certificate");
+    let read = |file: &str| std::fs::read_to_string(authority.join(file)).expect("the CA's file can be read");
+    let key = KeyPair::from_pem(&read("ca.key")).expect("the CA's key");
+    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), key).expect("the CA's certificate");
     let now = std::time::SystemTime::UNIX_EPOCH.elapsed().expect("a clock past 1970");
     let day = Duration::from_secs(24 * 60 * 60);
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
@@ -65,7 +65,7 @@ fn sign(
 
 /// Creates an unrelated CA, as `ca.pem` and `ca.key` in `directory`.
 pub fn authority(directory: &Path) {
-    std::fs::create_dir_all(directory).expect("the directory can be made");
+    std::fs::create_dir_all(directory).expect("the directory can be created");
     let mut params = named("somebody else");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];

@@ -1,5 +1,5 @@
-//! Runs client programs that produce 0, 1, 2… with acks=all over TLS and SASL while the cluster is disturbed,
-//! and verifies that no record was lost, duplicated or reordered.
+//! Runs client programs that produce the values 0, 1, 2… with acks=all over TLS and SASL while a test
+//! disrupts the cluster. Afterwards, verifies that no record was lost, duplicated or reordered.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -67,7 +67,7 @@ impl Load {
         Self { topic, process, acknowledged, reader }
     }
 
-    /// How many records have been acknowledged.
+    /// Returns the number of acknowledged records.
     #[must_use]
     pub fn count(&self) -> usize {
         self.acknowledged.lock().expect("no thread panics").len()
@@ -82,7 +82,8 @@ impl Load {
         assert!(self.count() >= wanted, "{} has exited: {what}", self.topic);
     }
 
-    /// Stops the program, which must have had no failure, and reads everything back.
+    /// Stops the program and asserts that it exits successfully. Then reads the whole topic and verifies its
+    /// records.
     pub fn finish(mut self, cluster: &Secured) {
         let mut input = self.process.child().stdin.take().expect("standard input is a pipe");
         // Some programs wait for a line, others for end of input.
@@ -97,7 +98,7 @@ impl Load {
         let read: Vec<(u64, u64)> = read.lines().map(|line| pair(line, '=').expect("a record")).collect();
         for (index, (offset, value)) in read.iter().enumerate() {
             let due = u64::try_from(index).expect("a small number");
-            assert_eq!((*offset, *value), (due, due), "{}: each once, in order", self.topic);
+            assert_eq!((*offset, *value), (due, due), "{}: each value must be stored once, in order", self.topic);
         }
         let acknowledged = self.acknowledged.lock().expect("no thread panics");
         assert_eq!(acknowledged.len(), read.len(), "{}: every record is acknowledged and stored", self.topic);
@@ -105,7 +106,7 @@ impl Load {
     }
 }
 
-/// "acked VALUE OFFSET".
+/// Parses an output line of the form "acked VALUE OFFSET".
 fn acked(line: &str) -> Option<(u64, u64)> {
     pair(line.strip_prefix("acked ")?, ' ')
 }

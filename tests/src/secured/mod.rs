@@ -1,9 +1,9 @@
 //! A secured cluster on free local ports. It uses the files that `chronik-server security init` creates, plus
 //! extra listeners, so that clients can connect with every supported security configuration.
 //!
-//! A cluster is owned by one test. Dropping a [`Secured`] kills its processes. Unless the test is already
-//! failing, the drop fails it if a server log contains a forbidden line. The cluster is administered as the
-//! administrator user, with `chronik-server` commands.
+//! A cluster is owned by one test. Dropping a [`Secured`] kills its processes. It also fails the test if a
+//! server log contains a forbidden line, unless the test is already failing. Tests manage the cluster with
+//! `chronik-server` commands, which authenticate as the administrator.
 
 pub mod certificates;
 mod load;
@@ -25,8 +25,8 @@ pub use load::{Load, RENEWING, Sender};
 use node::Ports;
 pub use ways::{Listener, WAYS, Way};
 
-/// Time limit for the cluster to form. That takes one election; the rest is margin for a debug build on a
-/// machine that runs all tests at once.
+/// Time limit for the cluster to form. Forming takes only one election; the rest is a margin for a debug
+/// build on a machine that runs all tests at once.
 pub const FORM_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time limit for a stop by SIGTERM, which includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,8 +40,8 @@ pub struct Options {
     pub kafka: Vec<(&'static str, &'static str)>,
     /// The server log filter.
     pub log: &'static str,
-    /// A directory that holds the `keys.json` of the OAuth issuer `ours`, and the `secret` for delegation
-    /// tokens.
+    /// A directory with two files: `keys.json`, the key set of the test OAuth issuer (named `ours`), and
+    /// `secret`, the secret for delegation tokens.
     pub tokens: Option<PathBuf>,
 }
 
@@ -49,8 +49,8 @@ impl Options {
     /// Returns the default options for a cluster of `nodes` nodes.
     #[must_use]
     pub fn nodes(nodes: i32) -> Self {
-        // Kafka waits three seconds for more members of a new consumer group. Tests do not need that delay,
-        // because they know when their members have joined.
+        // By default, Kafka waits three seconds for more members to join a new consumer group. Tests do not
+        // need that delay, because they know when their members have joined.
         Self { nodes, kafka: vec![("group.initial.rebalance.delay.ms", "200")], log: "info", tokens: None }
     }
 
@@ -137,7 +137,7 @@ impl Secured {
 
     /// Sends SIGTERM and asserts that the node exits successfully.
     pub fn stop(&mut self, id: i32) {
-        let mut process = self.processes.remove(&id).expect("the node runs");
+        let mut process = self.processes.remove(&id).expect("the node is running");
         process.signal(libc::SIGTERM);
         let status = process.wait(STOP_TIMEOUT).unwrap_or_else(|| panic!("node {id} is still running"));
         assert!(status.success(), "node {id} exited with {status}:\n{}", self.log_tail(id));
@@ -162,7 +162,7 @@ impl Secured {
         format!("localhost:{}", self.ports[&id].of(listener))
     }
 
-    /// The addresses of all nodes.
+    /// Returns the addresses of `listener` on all nodes, as a `bootstrap.servers` value.
     #[must_use]
     pub fn bootstrap(&self, listener: Listener) -> String {
         let addresses: Vec<String> = self.ids().into_iter().map(|id| self.address(id, listener)).collect();
@@ -235,9 +235,9 @@ pub fn command_as(properties: &Path, words: &[&str]) -> Command {
 /// Returns the password in a client properties file that `chronik-server` wrote.
 #[must_use]
 pub fn password_in(properties: &Path) -> String {
-    let text = std::fs::read_to_string(properties).expect("a file of properties");
+    let text = std::fs::read_to_string(properties).expect("the properties file can be read");
     let password = text.split("password=\"").nth(1).and_then(|rest| rest.split('"').next());
-    password.expect("a password is in it").to_owned()
+    password.expect("the properties file contains a password").to_owned()
 }
 
 fn succeeded(what: &str, output: Output) -> String {

@@ -31,9 +31,10 @@ impl Ports {
     }
 }
 
-/// Changes the file that `security init` has written: another admin port, more mechanisms, two more listeners.
+/// Modifies the node file that `security init` wrote: changes the admin port, enables more SASL mechanisms,
+/// and adds two listeners.
 pub(super) fn adapt(file: &Path, ports: Ports, options: &Options) {
-    let text = std::fs::read_to_string(file).expect("security init has made a node file");
+    let text = std::fs::read_to_string(file).expect("security init has created a node file");
     let mechanisms = "sasl_mechanisms = [\"SCRAM-SHA-512\"]";
     assert!(text.contains(mechanisms), "{text}");
     let mut adapted = format!("shards = 2\nlog = \"{}\"\n", options.log);

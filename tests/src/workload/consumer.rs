@@ -112,14 +112,14 @@ impl Reader {
             .set("auto.offset.reset", "error")
             .set("fetch.wait.max.ms", "100");
         let client: BaseConsumer<Quiet> =
-            config.create_with_context(Quiet::default()).expect("a consumer can be made");
+            config.create_with_context(Quiet::default()).expect("a consumer can be created");
         let (places, shared) = (places.to_vec(), Arc::clone(shared));
         Self { thread: std::thread::spawn(move || read_and_jump(id, &client, &places, &shared)) }
     }
 
     /// Waits for the reader to finish and returns the errors that it received.
     pub(super) fn join(self) -> Vec<String> {
-        self.thread.join().expect("a reader ends well")
+        self.thread.join().expect("the reader thread does not panic")
     }
 }
 
@@ -143,10 +143,11 @@ fn read_and_jump(id: u32, client: &BaseConsumer<Quiet>, places: &[Place], shared
             // Seek back only a little. Otherwise a reader would never reach the end of a long history again.
             let back = random.random_range(0..500);
             let targets = offsets(places, |place| (seen.next.get(place).copied().unwrap_or(0) - back).max(0));
-            // Seek instead of reassigning. Reassigning stops the partitions, and a client that is closed
-            // meanwhile stops them twice and aborts (`rd_kafka_assignment_partition_stopped`, as of 2.12.1).
-            // After this call returns, records fetched earlier are not delivered.
-            client.seek_partitions(targets, Duration::ZERO).expect("assigned partitions can be sought in");
+            // Seek instead of reassigning the partitions. Reassigning stops the partitions, and if the client
+            // is closed at that moment, librdkafka stops them twice and aborts
+            // (`rd_kafka_assignment_partition_stopped`, as of 2.12.1). After this call returns, records that
+            // were fetched earlier are not delivered.
+            client.seek_partitions(targets, Duration::ZERO).expect("seeking in assigned partitions succeeds");
         }
     }
     shared.recorder.polls(seen.polls);
@@ -157,7 +158,7 @@ fn offsets(places: &[Place], offset: impl Fn(&Place) -> i64) -> TopicPartitionLi
     let mut list = TopicPartitionList::new();
     for place in places {
         let at = Offset::Offset(offset(place));
-        list.add_partition_offset(&place.0, place.1, at).expect("a sound partition");
+        list.add_partition_offset(&place.0, place.1, at).expect("a valid partition");
     }
     list
 }
@@ -193,7 +194,7 @@ impl Member {
         let rebalances = Arc::new(AtomicU64::new(0));
         let context = Quiet { rebalances: Arc::clone(&rebalances) };
         let client: BaseConsumer<Quiet> =
-            config.create_with_context(context).expect("a consumer can be made");
+            config.create_with_context(context).expect("a consumer can be created");
         let topics: Vec<String> = options.topics.iter().map(|(topic, _)| topic.clone()).collect();
         let (shared, counter) = (Arc::clone(shared), Arc::clone(&rebalances));
         let thread = std::thread::spawn(move || read_as_member(id, &client, &topics, &shared, &counter));
@@ -205,7 +206,7 @@ impl Member {
     }
 
     pub(super) fn join(self) -> GroupReport {
-        self.thread.join().expect("a member ends well")
+        self.thread.join().expect("the member thread does not panic")
     }
 }
 
@@ -252,7 +253,7 @@ fn commit(client: &BaseConsumer<Quiet>, report: &mut GroupReport) {
         if let Offset::Offset(offset) = element.offset() {
             let added =
                 list.add_partition_offset(element.topic(), element.partition(), Offset::Offset(offset));
-            added.expect("a sound partition");
+            added.expect("a valid partition");
         }
     }
     if list.count() == 0 || client.commit(&list, CommitMode::Sync).is_err() {
@@ -270,7 +271,7 @@ fn commit(client: &BaseConsumer<Quiet>, report: &mut GroupReport) {
 /// Fetches a group's committed offsets with a client that was never a member.
 pub(super) fn committed(bootstrap: &str, group: &str, places: &[Place]) -> BTreeMap<Place, i64> {
     let mut config = client_config(bootstrap, "committed");
-    let client: BaseConsumer = config.set("group.id", group).create().expect("a consumer can be made");
+    let client: BaseConsumer = config.set("group.id", group).create().expect("a consumer can be created");
     let mut list = TopicPartitionList::new();
     for (topic, partition) in places {
         list.add_partition(topic, *partition);

@@ -32,7 +32,7 @@ const GROUP_SETTLED: Duration = Duration::from_secs(2);
 /// Maximum time that the final read of a partition may spend finding its leader.
 const LAST_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The size and target of a load.
+/// The clients of a load, and the cluster and topics that they use.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The clients' `bootstrap.servers`.
@@ -47,14 +47,14 @@ pub struct Options {
     pub members: u32,
     /// Records per second per producer.
     pub records_per_second: u32,
-    /// Bytes of a record's value.
+    /// Size of a record's value in bytes.
     pub value_bytes: usize,
     /// Additional client configs for the producers.
     pub producer_configs: Vec<(String, String)>,
 }
 
 impl Options {
-    /// Three producers, two readers and three members of a group on one topic.
+    /// Returns the options for three producers, two readers and three consumer group members on one topic.
     #[must_use]
     pub fn usual(bootstrap: &str, topic: &str, partitions: i32) -> Self {
         Self {
@@ -131,7 +131,7 @@ impl Load {
         Self { shared, places, group_id, producers, readers, members }
     }
 
-    /// Returns the time since the load started, which is the clock of its history.
+    /// Returns the time since the load started. All times in the load's history use this clock.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.shared.recorder.now()
@@ -161,14 +161,15 @@ impl Load {
         self.members.iter().map(Member::rebalances).sum()
     }
 
-    /// Waits until all group members have an assignment and none has changed for two seconds. A member that
-    /// joins while its coordinator shuts down gets NOT_COORDINATOR, as it does with Kafka, and librdkafka
-    /// passes that error to the application.
+    /// Waits until all group members have an assignment and no assignment has changed for two seconds.
+    ///
+    /// Call this before stopping a node. A member that joins while its coordinator shuts down gets
+    /// NOT_COORDINATOR, as it does with Kafka, and librdkafka passes that error to the application.
     pub fn wait_group_settled(&self, timeout: Duration) {
         let started = Instant::now();
         let mut seen = (0, Instant::now());
         while self.members.iter().any(|member| member.rebalances() == 0) || seen.1.elapsed() < GROUP_SETTLED {
-            assert!(started.elapsed() < timeout, "the group does not settle within {timeout:?}");
+            assert!(started.elapsed() < timeout, "the consumer group did not become stable within {timeout:?}");
             std::thread::sleep(Duration::from_millis(20));
             let now = self.rebalances();
             if now != seen.0 {
@@ -205,7 +206,7 @@ impl Load {
             let records = read_partition(addresses, &place);
             shared.recorder.last_read(place, records);
         }
-        let shared = Arc::try_unwrap(shared).expect("all clients have ended");
+        let shared = Arc::try_unwrap(shared).expect("all client threads have finished");
         Report { history: shared.recorder.finish(), producer_errors, consumer_errors, group, committed }
     }
 }
@@ -222,7 +223,7 @@ impl Report {
         let findings = check(&self.history);
         findings.assert_clean(least);
         assert_eq!(self.producer_errors, Vec::<String>::new(), "no record may fail");
-        assert_eq!(self.consumer_errors, Vec::<String>::new(), "no consumer may be given an error");
+        assert_eq!(self.consumer_errors, Vec::<String>::new(), "no consumer may receive an error");
         for (place, offset) in self.group.iter().flat_map(|member| &member.commits) {
             let now = self.committed.get(place).copied().unwrap_or(-1);
             assert!(
@@ -252,16 +253,17 @@ pub fn read_partition(addresses: &[String], place: &Place) -> Vec<(i64, u64)> {
 fn try_read_partition(address: &str, (topic, partition): &Place) -> Result<Vec<(i64, u64)>> {
     let view = View::of(address)?;
     let leaders = view.leaders(topic).context("the topic has no leaders")?;
-    let leader = leaders.get(partition).context("an unknown partition")?;
-    let leader = view.brokers.get(leader).context("an unknown leader")?;
+    let leader = leaders.get(partition).context("the metadata does not list the partition")?;
+    let leader = view.brokers.get(leader).context("the metadata does not list the leader as a broker")?;
     let mut connection = Connection::try_open(leader)?;
     let records = records::read_all(&mut connection, topic, *partition)?;
     records.iter().map(|record| Ok((record.offset, value_of(&record.value)?))).collect()
 }
 
-/// The value of a record of the load: its first eight bytes.
+/// Returns the number that identifies a record of the load, which is stored in the first eight bytes of its
+/// payload.
 fn value_of(payload: &[u8]) -> Result<u64> {
-    let first = payload.first_chunk().context("a record of fewer than eight bytes")?;
+    let first = payload.first_chunk().context("the record is shorter than eight bytes")?;
     Ok(u64::from_be_bytes(*first))
 }
 
@@ -288,8 +290,8 @@ pub struct Gap {
     pub length: Duration,
 }
 
-/// Returns the longest gap that begins before `until` and ends after `from`. This is the outage that a fault
-/// at `from` caused for the producers of one partition.
+/// Returns the longest interval without an acknowledgement that begins before `until` and ends after `from`.
+/// If a fault was injected at `from`, this is the outage that the partition's producers experienced.
 #[must_use]
 pub fn longest_gap(history: &History, place: &Place, from: Duration, until: Duration) -> Gap {
     let acknowledged = history

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Maximum number of unacknowledged records per producer. The limit bounds memory and ensures that each fault
-/// hits recently sent records.
+/// Maximum number of unacknowledged records per producer. The limit bounds memory use, and ensures that the
+/// records in flight during a fault were sent recently.
 const OUTSTANDING_MAX: i32 = 500;
 /// Time within which every outstanding record is acknowledged or times out in the client.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(130);
@@ -61,7 +61,7 @@ impl ProducerContext for Outcomes {
                 Outcome::Acknowledged(Some(message.offset()).filter(|offset| *offset >= 0))
             }
             Err((error, message)) => {
-                // SAFETY: the message is librdkafka's own and lives for this callback.
+                // SAFETY: librdkafka owns the message and keeps it alive for the duration of this callback.
                 let status = unsafe { rd_kafka_message_status(message.ptr()) };
                 let value = sends.0[index].value;
                 sends.1.push(format!("record {value}: {error} ({status:?})"));
@@ -94,7 +94,7 @@ impl Producer {
         }
         let outcomes = Outcomes { id, shared: Arc::clone(shared), sends: Mutex::default() };
         let client: BaseProducer<Outcomes> =
-            config.create_with_context(outcomes).expect("a producer can be made");
+            config.create_with_context(outcomes).expect("a producer can be created");
         let worker = Worker {
             id,
             client,
@@ -108,7 +108,7 @@ impl Producer {
 
     /// Waits for the producer to finish and returns the errors that it received.
     pub(super) fn join(self) -> Vec<String> {
-        self.thread.join().expect("a producer ends well")
+        self.thread.join().expect("the producer thread does not panic")
     }
 }
 

@@ -1,5 +1,5 @@
-//! Checks the manual's backup page. Its commands are run as written, and a single node that is restored on
-//! its own must exit.
+//! Checks the manual's backup page by running its commands as written. Also checks that a node exits if it is
+//! restored from a backup while the other nodes keep their data.
 
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl Machine {
     fn spawn(&self, line: &str, id: usize) -> Process {
         let mut command = self.command(&format!("exec {}", line.trim_end_matches('&')));
         Process::start("chronik-server", &mut command, &self.0.path().join(format!("{id}.log")))
-            .expect("it starts")
+            .expect("chronik-server starts")
     }
 
     fn node(&self, id: usize) -> Process {
@@ -66,7 +66,7 @@ impl Machine {
 
 fn stop(nodes: &mut [Process]) {
     nodes.iter().for_each(|node| node.signal(libc::SIGTERM));
-    nodes.iter_mut().for_each(|node| assert!(node.wait(TIMEOUT).expect("it ends").success()));
+    nodes.iter_mut().for_each(|node| assert!(node.wait(TIMEOUT).expect("the node exits").success()));
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl Witness {
     fn start(name: &str) -> Self {
         let mut subject = Subject::start(name);
         let mut other = Connection::open(&subject.address());
-        other.metadata_all().expect("the broker answers");
+        other.metadata_all().expect("the broker responds");
         let resident_before = subject.process().resident_bytes();
         Self { subject, other, resident_before }
     }
@@ -36,7 +36,8 @@ impl Witness {
         Connection::open(&self.subject.address())
     }
 
-    /// The broker is up, the old connection is served, and memory has not grown beyond its bound.
+    /// Asserts that the broker is running, that it still serves the original connection, and that its memory
+    /// use is within the limit.
     fn unharmed(&mut self) {
         assert!(self.subject.process().exited().is_none(), "the broker is up");
         self.other.metadata_all().expect("the other connection still works");
@@ -79,7 +80,7 @@ fn half_a_frame_harms_no_other_connection() {
         let mut connection = witness.connect();
         connection.send_raw(&1000_i32.to_be_bytes()[..1 + n % 4]).expect("a few bytes can be sent");
         if n % 4 == 3 {
-            connection.send_raw(&[0; 10]).expect("a few bytes more can be sent");
+            connection.send_raw(&[0; 10]).expect("a few more bytes can be sent");
         }
         halves.push(connection);
     }
@@ -94,12 +95,13 @@ fn frames_beyond_the_limit_close_the_connection() {
     for length in [104_857_601, i32::MAX, -1, i32::MIN] {
         let mut connection = witness.connect();
         connection.send_raw(&length.to_be_bytes()).expect("a length can be sent");
-        assert!(connection.closes_within(PATIENCE), "a frame of {length} bytes is refused at once");
+        assert!(connection.closes_within(PATIENCE), "a frame of {length} bytes must be rejected immediately");
     }
     witness.unharmed();
 }
 
-/// CVE-2022-34917: the broker must not allocate memory for bytes that a frame length only announces.
+/// CVE-2022-34917: the broker must not allocate memory for a frame's declared length before the bytes have
+/// arrived.
 #[test]
 fn announced_frame_length_allocates_no_memory() {
     let mut witness = Witness::start("announced");
@@ -124,12 +126,12 @@ fn unknown_apis_and_versions_close_the_connection() {
         frame.extend(i16::to_be_bytes(version));
         frame.extend([0, 0, 0, 7, 0xff, 0xff, 0, 0, 0, 0]);
         connection.send_frame(&frame).expect("a frame can be sent");
-        assert!(connection.closes_within(PATIENCE), "API {key} version {version} gets no answer");
+        assert!(connection.closes_within(PATIENCE), "API {key} version {version} must close the connection without a response");
     }
     witness.unharmed();
 }
 
-/// A Java client that is newer than the broker starts with an ApiVersions version that the broker does not
+/// A Java client that is newer than the broker first sends ApiVersions in a version that the broker does not
 /// know. The response must use version 0 and list the supported range.
 #[test]
 fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
@@ -140,7 +142,7 @@ fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
         frame.extend(version.to_be_bytes());
         frame.extend([0, 0, 0, 9, 0xff, 0xff, 0, 1, 1, 0]);
         connection.send_frame(&frame).expect("a frame can be sent");
-        let answer = connection.receive().expect("ApiVersions is always answered");
+        let answer = connection.receive().expect("ApiVersions always gets a response");
         assert_eq!(answer[..], [0, 0, 0, 9, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4], "version {version}");
         connection.metadata_all().expect("the connection still works");
     }
@@ -158,7 +160,7 @@ fn hostile_lengths_in_every_api() {
         &[0xff, 0xff, 0xff, 0xff],                   // −1
         &[0x80, 0, 0, 0],                            // INT_MIN
         &[0xff, 0xff, 0xff, 0xff, 0x07],             // INT_MAX as a varint
-        &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f], // a varint without an end
+        &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f], // an unterminated varint
     ];
     let (mut answered, mut closed) = (0, 0);
     let started = Instant::now();
@@ -175,7 +177,7 @@ fn hostile_lengths_in_every_api() {
         }
         witness.unharmed();
     }
-    report(&format!("{answered} answered, {closed} closed, in {:?}", started.elapsed()));
+    report(&format!("{answered} requests got a response and {closed} closed the connection, in {:?}", started.elapsed()));
     assert!(closed > answered, "most of these requests are invalid");
 }
 
@@ -193,13 +195,13 @@ fn hostile(witness: &Witness, api: ApiKey, version: i16, zeros: usize, fill: &[u
     connection.stream().shutdown(Shutdown::Write).expect("a socket can be shut");
     connection.stream().set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
     let mut answer = Vec::new();
-    // A request that waits (JoinGroup, Fetch) is abandoned by closing the connection. Later connections show
-    // that this did no harm.
+    // A request that the broker holds, such as JoinGroup or Fetch, is abandoned by closing the connection.
+    // Later connections verify that the broker still works.
     let _ = connection.stream().read_to_end(&mut answer);
     !answer.is_empty()
 }
 
-/// A body of no bytes.
+/// An empty request body.
 struct NoBody;
 
 impl kafka_protocol::protocol::Encodable for NoBody {

@@ -12,8 +12,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// Time limit for a rejection on a busy machine. Rejections are logged immediately, except for a duplicate
-/// node id, which must persist for five seconds.
+/// Time limit for a rejection to be logged on a busy machine. Rejections are logged immediately, except that
+/// a duplicate node id is logged only after the conflict has lasted five seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The magic number of a peer frame, followed by a plausible partial header.
 const BEGUN_FRAME: &[u8] = b"CHRK\x00\x01\x02\x03";
@@ -44,7 +44,7 @@ fn listed(cluster: &Cluster, ids: &[i32]) -> Vec<(i32, String, String)> {
 fn wait_for_line(broker: &Broker, text: &str) -> String {
     eventually(&format!("a line with '{text}'"), PATIENCE, || broker.log().contains(text));
     let log = broker.log();
-    log.lines().find(|line| line.contains(text)).expect("it is there").to_owned()
+    log.lines().find(|line| line.contains(text)).expect("the line is in the server log").to_owned()
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     let mut foreign = Broker::prepare("foreign", outsider_options(4, raft_port, &[]));
     foreign.restart();
     let id_now = || View::of(&foreign.address()).ok().and_then(|view| view.cluster_id);
-    eventually("a cluster of its own", PATIENCE, || id_now().is_some());
-    let id = id_now().expect("it has one");
+    eventually("the foreign node forms its own cluster", PATIENCE, || id_now().is_some());
+    let id = id_now().expect("the foreign node has a cluster id");
     foreign.stop_cleanly();
     let data = foreign.data_dir();
     let options = outsider_options(4, raft_port, &listed(&cluster, &[1, 2, 3])).data_dir(&data);
@@ -70,11 +70,11 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     let line = wait_for_line(&foreign_again, "belongs to cluster");
     assert!(line.contains(&id) && line.contains("correct the peer list"), "{line}");
     for member in cluster.ids() {
-        eventually("each member refuses it", PATIENCE, || cluster.log(member).contains("belongs to cluster"));
+        eventually("each member rejects the foreign node", PATIENCE, || cluster.log(member).contains("belongs to cluster"));
     }
     foreign_again.kill();
 
-    // A second node 2, with a disk of its own.
+    // A second node with id 2 and its own data directory.
     let mut double = outsider("double", 2, &listed(&cluster, &[1, 3]));
     double.spawn();
     let line = wait_for_line(&double, "is already connected");
@@ -93,12 +93,12 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
 
     for rogue in [&foreign_again, &double, &confused] {
         let count = rogue.log().lines().filter(|line| line.contains("peer connection refused")).count();
-        // Each of the three nodes may reject it for one reason, which is logged as that node's message and as
-        // its own.
+        // The bad node may log up to two lines for each of the three members: the member's reason for
+        // rejecting the connection, and its own.
         assert!((1..=6).contains(&count), "rejections must not be logged repeatedly:\n{}", rogue.log_tail());
     }
     for id in cluster.ids() {
-        let view = cluster.view(id).expect("an answer");
+        let view = cluster.view(id).expect("a response");
         assert!([1, 2, 3].iter().all(|id| view.brokers.contains_key(id)), "{view:?}");
         assert_ne!(cluster.log(id).lines().filter(|line| line.contains("ERROR")).count(), 0);
     }
@@ -135,7 +135,7 @@ fn garbage_on_the_raft_port_does_not_affect_the_cluster() {
         }
     }
     for id in cluster.ids() {
-        assert_eq!(cluster.view(id).expect("an answer").brokers.len(), 3);
+        assert_eq!(cluster.view(id).expect("a response").brokers.len(), 3);
     }
     let warnings =
         cluster.log(1).lines().filter(|line| line.contains("is a client using the raft port?")).count();

@@ -60,8 +60,8 @@ fn wrong_batches() -> Vec<(&'static str, BytesMut, ErrorCode)> {
     future.push(now_ms() + 7_200_000, None, Some(b"two hours ahead"));
     vec![
         ("wrong CRC", flipped, ErrorCode::CorruptMessage),
-        ("size beyond the end", put_i32(sound(), LENGTH_AT, length + 100), ErrorCode::InvalidRecord),
-        ("size of nothing", put_i32(sound(), LENGTH_AT, 0), ErrorCode::CorruptMessage),
+        ("size larger than the batch", put_i32(sound(), LENGTH_AT, length + 100), ErrorCode::InvalidRecord),
+        ("size zero", put_i32(sound(), LENGTH_AT, 0), ErrorCode::CorruptMessage),
         ("negative size", put_i32(sound(), LENGTH_AT, -1), ErrorCode::CorruptMessage),
         ("two batches", two, ErrorCode::InvalidRecord),
         ("magic 1", old_magic, ErrorCode::InvalidRecord),
@@ -70,13 +70,13 @@ fn wrong_batches() -> Vec<(&'static str, BytesMut, ErrorCode)> {
         ("count INT_MAX", with_crc(put_i32(sound(), COUNT_AT, i32::MAX)), ErrorCode::InvalidRecord),
         ("negative count", with_crc(put_i32(sound(), COUNT_AT, -1)), ErrorCode::InvalidRecord),
         ("last offset too large", with_crc(put_i32(sound(), LAST_DELTA_AT, 9)), ErrorCode::InvalidRecord),
-        ("a time two hours ahead", future.build().expect("a sound batch"), ErrorCode::InvalidTimestamp),
+        ("a timestamp two hours ahead", future.build().expect("a valid batch"), ErrorCode::InvalidTimestamp),
         ("too large", batch(&[vec![7; 1_100_000]]), ErrorCode::MessageTooLarge),
     ]
 }
 
 fn produce(connection: &mut Connection, topic: &str, batch: BytesMut) -> ProducePartitionResponse {
-    connection.produce(topic, 0, batch).expect("the request is answered")
+    connection.produce(topic, 0, batch).expect("a response")
 }
 
 #[test]
@@ -107,7 +107,7 @@ const CODECS: [Compression; 5] =
 fn wrongly_headed(codec: Compression, now: i64, max_timestamp: i64) -> BytesMut {
     let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
     builder.push(now, None, Some(b"new")).push(now - HOUR_MS, None, Some(b"late"));
-    let mut made = builder.build().expect("a sound batch");
+    let mut made = builder.build().expect("a valid batch");
     made[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&max_timestamp.to_be_bytes());
     with_crc(made)
 }
@@ -118,12 +118,12 @@ fn offset_by_time(connection: &mut Connection, topic: &str, timestamp: i64) -> i
     let topic =
         ListOffsetsTopic::default().with_name(TopicName(text(topic))).with_partitions(vec![partition]);
     let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
-    let answer: ListOffsetsResponse = connection.ask(ApiKey::ListOffsets, 7, &request).expect("an answer");
+    let answer: ListOffsetsResponse = connection.ask(ApiKey::ListOffsets, 7, &request).expect("a response");
     answer.topics[0].partitions[0].offset
 }
 
-/// kafkajs uses the last record's timestamp as the batch's maximum, and sarama before 1.45.1 does not set
-/// one.
+/// Some clients send a wrong maximum timestamp in the batch header. kafkajs uses the last record's timestamp,
+/// and sarama before 1.45.1 does not set the field.
 #[test]
 fn wrong_max_timestamp_is_corrected() {
     let subject = Subject::start("greatest-timestamp");
@@ -137,7 +137,7 @@ fn wrong_max_timestamp_is_corrected() {
             assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, 0), "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now - 60_000), 0, "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now + 1), -1, "{topic}");
-            assert_eq!(offset_by_time(&mut connection, &topic, -3), 0, "{topic}: the newest");
+            assert_eq!(offset_by_time(&mut connection, &topic, -3), 0, "{topic}: the offset of the record with the highest timestamp");
         }
         let topic = format!("{codec:?}-bounded");
         create(&mut connection, &topic, 1, &[("message.timestamp.before.max.ms", "60000")]);
@@ -147,8 +147,8 @@ fn wrong_max_timestamp_is_corrected() {
     }
 }
 
-/// Uses batches with a valid CRC but a payload that is garbage or truncated, or a header whose record count
-/// is wrong.
+/// Uses batches that have a valid CRC but one of these defects: a garbage payload, a truncated payload, or a
+/// wrong record count in the header.
 #[test]
 fn compressed_records_that_cannot_be_read_are_refused() {
     let subject = Subject::start("unreadable");
@@ -197,22 +197,22 @@ fn a_decompression_bomb_costs_no_memory() {
     let before = subject.process().peak_resident_bytes();
     for codec in [Compression::Gzip, Compression::Zstd] {
         let answer = produce(&mut connection, "bomb", bomb(codec));
-        assert_ne!(answer.error, ErrorCode::None, "a bomb of {codec:?} is refused");
+        assert_ne!(answer.error, ErrorCode::None, "a {codec:?} decompression bomb must be rejected");
     }
     let growth = subject.process().peak_resident_bytes() - before;
     if matches!(subject, Subject::Chronik(_)) {
         // Decompression of a batch is limited to 128 MiB.
         assert!(growth < 192 << 20, "memory grew by {} MiB", growth >> 20);
     }
-    assert_eq!(produce(&mut connection, "bomb", sound()).error, ErrorCode::None, "the next is taken");
+    assert_eq!(produce(&mut connection, "bomb", sound()).error, ErrorCode::None, "the next batch must be accepted");
 }
 
-/// One record of 300 MB of zeros, compressed to less than max.message.bytes.
+/// Builds a batch with one record of 300 MB of zeros, which compresses to less than max.message.bytes.
 fn bomb(codec: Compression) -> BytesMut {
     let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
     let zeros = vec![0; 300_000_000];
     builder.push(now_ms(), None, Some(&zeros));
-    let bomb = builder.build().expect("a sound batch");
+    let bomb = builder.build().expect("a valid batch");
     assert!(bomb.len() < 1_000_000, "the bomb of {codec:?} has {} bytes", bomb.len());
     bomb
 }
@@ -223,24 +223,24 @@ fn unknown_partitions_bad_offsets_and_invalid_acks_are_rejected() {
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("known");
     let answer = produce(&mut connection, "unknown", sound());
-    assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "a topic that is not there");
-    let answer = connection.produce("known", 7, sound()).expect("an answer");
-    assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "a partition that is not there");
-    let answer = connection.produce("known", -1, sound()).expect("an answer");
+    assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "a topic that does not exist");
+    let answer = connection.produce("known", 7, sound()).expect("a response");
+    assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "a partition that does not exist");
+    let answer = connection.produce("known", -1, sound()).expect("a response");
     assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "a negative partition");
     let header = connection.header(ApiKey::Produce, 9);
     let frame = produce_request("known", 0, sound(), 5).encode(&header).expect("a frame");
     connection.send_raw(&frame.to_contiguous()).expect("a frame can be sent");
-    let answer = connection.produce_answer(&header).expect("an answer");
+    let answer = connection.produce_answer(&header).expect("a response");
     assert_eq!(answer.error, ErrorCode::InvalidRequiredAcks, "acks=5");
     for (offset, expected) in
         [(-1, ErrorCode::OffsetOutOfRange), (1, ErrorCode::OffsetOutOfRange), (0, ErrorCode::None)]
     {
-        let answer = connection.fetch("known", 0, offset, 0).expect("an answer");
+        let answer = connection.fetch("known", 0, offset, 0).expect("a response");
         assert_eq!(answer.error, expected, "fetch at {offset} of an empty partition");
     }
     for (topic, partition) in [("unknown", 0), ("known", 7)] {
-        let answer = connection.fetch(topic, partition, 0, 0).expect("an answer");
+        let answer = connection.fetch(topic, partition, 0, 0).expect("a response");
         assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "fetch of {topic}-{partition}");
     }
 }
@@ -256,12 +256,12 @@ fn rejects_batch_attributes_that_the_request_does_not_allow() {
         let header = connection.header(ApiKey::Produce, version);
         let frame = produce_request("allowed", 0, batch, -1).encode(&header).expect("a frame");
         connection.send_raw(&frame.to_contiguous()).expect("a frame can be sent");
-        let answer = connection.produce_answer(&header).expect("an answer");
+        let answer = connection.produce_answer(&header).expect("a response");
         (answer.error, answer.base_offset)
     };
     let built = |mut builder: BatchBuilder| {
         builder.push(now_ms(), None, Some(b"value"));
-        builder.build().expect("a sound batch")
+        builder.build().expect("a valid batch")
     };
     let with = |codec| built(BatchBuilder::new().compression(codec, CompressionLevels::default()));
     for version in [3, 6] {
@@ -273,9 +273,9 @@ fn rejects_batch_attributes_that_the_request_does_not_allow() {
     for version in [3, 9] {
         let batch = built(BatchBuilder::new().producer(id, 0, 0).transactional());
         let refused = (ErrorCode::TransactionalIdAuthorizationFailed, -1);
-        assert_eq!(send(version, batch), refused, "a transaction that the request does not name");
+        assert_eq!(send(version, batch), refused, "a transactional batch in a request without a transactional id");
     }
-    let answer = connection.fetch("allowed", 0, 0, 0).expect("an answer");
+    let answer = connection.fetch("allowed", 0, 0, 0).expect("a response");
     assert_eq!(answer.high_watermark, 2, "no rejected batch was appended");
 }
 
@@ -303,15 +303,15 @@ fn special_timestamps_are_rejected_before_their_list_offsets_version() {
             ListOffsetsTopic::default().with_name(TopicName(text("times"))).with_partitions(vec![partition]);
         let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
         let answer: ListOffsetsResponse =
-            connection.ask(ApiKey::ListOffsets, version, &request).expect("an answer");
+            connection.ask(ApiKey::ListOffsets, version, &request).expect("a response");
         let row = &answer.topics[0].partitions[0];
         (row.error_code, row.offset)
     };
     let unsupported = (ErrorCode::UnsupportedVersion.code(), -1);
     for (timestamp, from, offset) in [(-1, 1, 3), (-2, 1, 0), (-3, 7, 0), (-4, 8, 0), (-5, 9, -1)] {
-        assert_eq!(ask(from, timestamp), (0, offset), "{timestamp} from version {from} on");
+        assert_eq!(ask(from, timestamp), (0, offset), "timestamp {timestamp} must be supported in version {from}");
         if from > 1 {
-            assert_eq!(ask(from - 1, timestamp), unsupported, "{timestamp} before version {from}");
+            assert_eq!(ask(from - 1, timestamp), unsupported, "timestamp {timestamp} must be rejected before version {from}");
         }
     }
     assert_eq!([ask(10, -6), ask(10, -7)], [unsupported; 2]);
@@ -335,12 +335,12 @@ fn sequences_out_of_order() {
         assert_eq!(send(0, n * 2), (ErrorCode::None, i64::from(n) * 2), "in order");
     }
     assert_eq!(send(0, 10), (ErrorCode::None, 10), "a duplicate of the last batch gets its original offset");
-    assert_eq!(send(0, 2), (ErrorCode::None, 2), "the fifth last is remembered");
-    assert_eq!(send(0, 20).0, ErrorCode::OutOfOrderSequenceNumber, "a gap");
+    assert_eq!(send(0, 2), (ErrorCode::None, 2), "a duplicate of the fifth most recent batch gets its original offset");
+    assert_eq!(send(0, 20).0, ErrorCode::OutOfOrderSequenceNumber, "a sequence gap is rejected");
     assert_eq!(send(0, 12), (ErrorCode::None, 12), "the next sequence is accepted");
-    assert_eq!(send(1, 0), (ErrorCode::None, 14), "a newer epoch begins at 0");
+    assert_eq!(send(1, 0), (ErrorCode::None, 14), "a newer epoch must start at sequence 0");
     assert_eq!(send(0, 14).0, ErrorCode::InvalidProducerEpoch, "the older epoch is fenced");
-    assert_eq!(send(2, 5).0, ErrorCode::OutOfOrderSequenceNumber, "a newer epoch does not begin at 5");
+    assert_eq!(send(2, 5).0, ErrorCode::OutOfOrderSequenceNumber, "a newer epoch must not start at sequence 5");
 }
 
 #[test]
@@ -350,7 +350,7 @@ fn wrong_names_and_configs() {
     let long = "x".repeat(250);
     for name in ["..", ".", "", "a/b", "../../etc/passwd", "a b", "ü", "a\0b", long.as_str()] {
         assert_eq!(create_code(&mut connection, name, 1, &[]), 17, "topic {name:?}");
-        let answer = connection.metadata(name, true).expect("metadata is answered");
+        let answer = connection.metadata(name, true).expect("a Metadata response");
         assert_eq!(answer.topics[0].error, ErrorCode::InvalidTopicException, "metadata of {name:?}");
     }
     create(&mut connection, "with_one.dot", 1, &[]);
@@ -388,7 +388,7 @@ fn alter_code(connection: &mut Connection, topic: &str, (name, value): (&str, &s
         .with_configs(vec![config]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let answer: IncrementalAlterConfigsResponse =
-        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("an answer");
+        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
     answer.responses[0].error_code
 }
 

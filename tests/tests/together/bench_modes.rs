@@ -9,8 +9,8 @@ use chronik_tests::topics::create;
 #[test]
 fn a_group_shares_the_partitions_and_commits_unless_it_is_told_not_to() {
     let _machine = lock::beside_others();
-    // Delay the first rebalance. A second member that joined late would receive records that the first had
-    // read but not committed.
+    // Delay the first rebalance until both members have joined. Otherwise the second member would receive
+    // records that the first had already read but not committed.
     let options = Options::default().kafka("group.initial.rebalance.delay.ms", "3000");
     let broker = Broker::start_with("bench-modes-group", options);
     create(&mut broker.connect(), "grouped", 4, &[]);
@@ -34,7 +34,7 @@ fn a_group_shares_the_partitions_and_commits_unless_it_is_told_not_to() {
 fn topics_are_created_and_deleted_or_kept() {
     let _machine = lock::beside_others();
     let broker = Broker::start("bench-modes-topics");
-    let count = || broker.connect().metadata_all().expect("an answer").topics.len();
+    let count = || broker.connect().metadata_all().expect("a response").topics.len();
     for client in ["librdkafka", "native"] {
         let line = format!("--client {client} -m topics -t many -n 40 -c 8 --clients 2 -p 3 -r 1");
         let run = bench(&broker, &line).succeeded();
@@ -63,7 +63,8 @@ fn topic_is_created_from_the_flags_and_deleted_afterwards() {
     assert!(missing.error_text().contains("there is no topic gone"), "{}", missing.error_text());
 }
 
-/// Runs both clients against chronik in the modes that produce and consume at the same time.
+/// Runs chronik-bench's two clients (librdkafka and native) against chronik, in the modes that produce and
+/// consume at the same time.
 #[test]
 fn both_clients_send_and_receive_at_once() {
     let _machine = lock::beside_others();
@@ -75,7 +76,8 @@ fn both_clients_send_and_receive_at_once() {
         assert_eq!((round.number("messages"), round.found("checked")), (3000, 3000), "{client}");
         let rated = format!("{with} -t follow -m end-to-end -d 2s -w 500ms --rate-limit 400");
         let rated = bench(&broker, &rated).succeeded();
-        // Validation covers the whole schedule, including the warm-up. Latency covers only the measurement.
+        // Validation covers all messages, including those of the warm-up. Latency covers only the messages
+        // after the warm-up.
         assert_eq!((rated.found("checked"), rated.report["latency"]["count"].as_u64()), (1000, Some(800)));
         assert_eq!(rated.report["beside"][0]["latency"]["count"], 800, "{client}");
         let behind = format!("{with} -t behind -m backlog -n 9000 -d 60s --consumers 3 --rate-limit 200");

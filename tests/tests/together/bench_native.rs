@@ -1,6 +1,6 @@
-//! Tests chronik-bench's native client (`--client native`) against a real broker and against librdkafka. Each
-//! client reads what the other wrote, every acks level provides its guarantee, and a broker can be killed
-//! under load.
+//! Tests chronik-bench's native client (`--client native`) against a real broker. The native client and
+//! librdkafka must each read what the other wrote, every acks level must provide its guarantee, and the
+//! client must survive a broker kill under load.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::bench_run::{bench, broker_with, end, start};
@@ -17,7 +17,8 @@ use std::time::Duration;
 
 /// Time limit for any run, on a machine busy with other tests.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time within which records sent with acks=0 arrive, although that is not guaranteed.
+/// Time limit for records sent with acks=0 to arrive. They are expected to arrive, although acks=0 does not
+/// guarantee it.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn record_count(broker: &Broker, topic: &str, partitions: i32) -> usize {
@@ -26,7 +27,7 @@ fn record_count(broker: &Broker, topic: &str, partitions: i32) -> usize {
 }
 
 fn next_offset(broker: &Broker, topic: &str) -> i64 {
-    let answer = broker.connect().fetch(topic, 0, 0, 0).expect("an answer");
+    let answer = broker.connect().fetch(topic, 0, 0, 0).expect("a response");
     assert_eq!(answer.error, ErrorCode::None);
     answer.high_watermark
 }
@@ -70,7 +71,7 @@ fn every_acks_level_delivers_all_messages() {
     }
     let line = "--client native -t acks0 -p 3 -c 50 -s 100 -n 5000 -d 60s -w 0s --acks 0";
     assert_eq!(bench(&broker, line).succeeded().number("messages"), 5000);
-    eventually("what acks=0 sent has arrived", ARRIVAL_TIMEOUT, || record_count(&broker, "acks0", 3) == 5000);
+    eventually("all records sent with acks=0 have arrived", ARRIVAL_TIMEOUT, || record_count(&broker, "acks0", 3) == 5000);
 }
 
 #[test]
@@ -125,9 +126,9 @@ fn batches_respect_batch_size_and_linger() {
     let mut connection = broker.connect();
     let (mut offset, mut sizes) = (0, Vec::new());
     while offset < 2000 {
-        let answer = connection.fetch("sized", 0, offset, 0).expect("an answer");
+        let answer = connection.fetch("sized", 0, offset, 0).expect("a response");
         for batch in chronik_wal::batch::batches(&answer.records.concat()) {
-            let (info, _) = batch.expect("a sound batch");
+            let (info, _) = batch.expect("a valid batch");
             offset = info.next_offset().0;
             sizes.push(info.size_bytes);
         }
@@ -158,10 +159,10 @@ fn a_broker_killed_under_load_loses_nothing_that_was_acknowledged() {
     let mut child = start(&broker.address(), line, &directory);
     eventually("records arrive", RUN_TIMEOUT, || next_offset(&broker, "killed") > 5_000);
     broker.kill();
-    assert!(child.try_wait().expect("its state").is_none(), "the kill must come under load");
+    assert!(child.try_wait().expect("the process can be polled").is_none(), "the load must still be running at the kill");
     broker.restart();
     let run = end(child, &directory);
-    assert!(run.error_text().contains("native: "), "it says that it lost the broker: {}", run.error_text());
+    assert!(run.error_text().contains("native: "), "the client must report the lost connection: {}", run.error_text());
     let run = run.succeeded();
     assert_eq!((run.number("messages"), run.found("checked")), (150_000, 150_000));
     // The exit code already implies this, but these assertions name what was wrong.
@@ -185,11 +186,11 @@ fn leaders_may_move_under_load() {
         ids.into_iter().map(|id| stored(&mut cluster.connect(id), "moved", 6)).sum::<i64>() > 3_000
     });
     cluster.kill(killed);
-    assert!(child.try_wait().expect("its state").is_none(), "the kill must come under load");
+    assert!(child.try_wait().expect("the process can be polled").is_none(), "the load must still be running at the kill");
     cluster.wait_led("moved", RUN_TIMEOUT);
     cluster.restart(killed);
     let run = end(child, &directory).succeeded();
-    assert!(run.error_text().contains("native: "), "it says that it lost a broker: {}", run.error_text());
+    assert!(run.error_text().contains("native: "), "the client must report the lost connection: {}", run.error_text());
     assert_eq!((run.number("messages"), run.found("checked"), run.found("lost")), (200_000, 200_000, 0));
 
     let directory = tempfile::tempdir().expect("a directory");
@@ -198,9 +199,9 @@ fn leaders_may_move_under_load() {
     assert_eq!((run.number("messages"), run.found("checked")), (200_000, 200_000));
 }
 
-/// Runs the native client against Apache Kafka, whose protocol the codecs were written from. Covers all acks
-/// levels, an idempotent producer, reading back, producing and consuming at the same time, Metadata, and
-/// topic creation and deletion.
+/// Runs the native client against Apache Kafka, the reference for its codecs. Covers all acks levels, an
+/// idempotent producer, reading back, producing and consuming at the same time, Metadata, and topic creation
+/// and deletion.
 #[test]
 fn native_client_works_with_apache_kafka() {
     if !Toolchain::Java.ready() {
@@ -237,7 +238,7 @@ fn native_client_works_with_apache_kafka() {
 
 /// Returns the number of records in the partitions that this node leads.
 fn stored(connection: &mut Connection, topic: &str, partitions: i32) -> i64 {
-    let high_watermark = |at| connection.fetch(topic, at, 0, 0).expect("an answer").high_watermark.max(0);
+    let high_watermark = |at| connection.fetch(topic, at, 0, 0).expect("a response").high_watermark.max(0);
     (0..partitions).map(high_watermark).sum()
 }
 

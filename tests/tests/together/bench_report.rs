@@ -9,8 +9,9 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A script that collects what only a browser can compute: the size of each path, and the tooltip shown when
-/// the pointer is over the middle of a chart. It writes the results into the page.
+/// The probe: a script that is injected into the page to collect values that only a browser can compute.
+/// These are the size of each SVG path, and the tooltip shown when the pointer is over the middle of a chart.
+/// The script appends the results to the page.
 const PROBE: &str = r#"<script>
 document.querySelectorAll(".plot svg").forEach((svg) => {
   const box = svg.getBoundingClientRect();
@@ -60,7 +61,7 @@ fn rendered(page: &Path, directory: &Path) -> String {
     let source = std::fs::read_to_string(page).expect("chronik-bench writes its page");
     let (before, after) = source.rsplit_once("</body>").expect("a page has a body");
     std::fs::write(&probed, format!("{before}{PROBE}</body>{after}")).expect("the page can be copied");
-    let profile = tempfile::tempdir_in(directory).expect("a profile can be made");
+    let profile = tempfile::tempdir_in(directory).expect("a browser profile directory can be created");
     let mut command = Command::new("chromium");
     command.args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run"]);
     command.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
@@ -78,7 +79,7 @@ fn probe(dom: &str, chart: &str) -> Value {
     let mut found = texts.map(|text| serde_json::from_str::<Value>(&text).expect("the probe writes JSON"));
     found
         .find(|answer| answer["chart"] == chart)
-        .unwrap_or_else(|| panic!("no drawn chart {chart} in\n{dom}"))
+        .unwrap_or_else(|| panic!("the chart {chart} was not drawn in\n{dom}"))
 }
 
 /// Asserts that the chart has the lines `names`, each with `point_count` points, a width and a colour, and
@@ -93,12 +94,12 @@ fn assert_drawn(dom: &str, chart: &str, names: &[&str], point_count: usize) {
         assert_eq!(line["width"].as_f64() > Some(0.0), point_count > 1, "{answer}");
         assert!(line["stroke"].as_str().is_some_and(|stroke| stroke.starts_with("rgb")), "{answer}");
     }
-    let tip = answer["tip"].as_str().unwrap_or_else(|| panic!("no values under the pointer: {answer}"));
+    let tip = answer["tip"].as_str().unwrap_or_else(|| panic!("no tooltip under the pointer: {answer}"));
     assert!(tip.contains(|c: char| c.is_ascii_digit()), "{answer}");
 }
 
-/// Returns the number of time line intervals that have a latency. An interval without one is a gap in the
-/// line.
+/// Returns how many intervals of the report's `time_line` have a latency value. An interval without a value
+/// is drawn as a gap in the chart.
 fn latency_point_count(report: &Value) -> usize {
     let time_line = report["time_line"].as_array().expect("a time line");
     time_line.iter().filter(|interval| !interval["p50_ms"].is_null()).count()
@@ -134,17 +135,18 @@ fn chromium_draws_every_chart_of_a_report() {
     let compared = bench(&mut broker, directory.path(), "compared", &arguments);
     let dom = rendered(&compared.page, directory.path());
     assert_all_drawn(&compared, &dom);
-    assert!(!dom.contains("<b id=\"injected\""), "a setting became an element:\n{dom}");
+    assert!(!dom.contains("<b id=\"injected\""), "a setting was inserted as HTML, without escaping:\n{dom}");
     assert!(dom.contains("&lt;b id="), "the setting is shown as text:\n{dom}");
     assert!(dom.contains("id=\"comparison\"") && dom.contains("These settings differ"), "{dom}");
 
     let version = concat!("chronik-server ", env!("CARGO_PKG_VERSION"));
-    assert_eq!(compared.report["broker_version"], version, "read from the running broker");
+    assert_eq!(compared.report["broker_version"], version, "the version must be read from the running broker");
     assert!(dom.contains(version), "{dom}");
     assert!(compared.report["broker_file_system"].is_string(), "{}", compared.report);
 }
 
-/// Checks that script errors are recorded, since otherwise their absence would prove nothing.
+/// Checks that the page records script errors. Otherwise, the other test's check that there are no errors
+/// would prove nothing.
 #[test]
 fn an_error_of_a_script_is_recorded_in_the_page() {
     if !Toolchain::Chromium.ready() {

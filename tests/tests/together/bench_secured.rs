@@ -36,8 +36,8 @@ fn every_native_client_mode_works_with_a_secured_node() {
     let _node = Process::start("chronik-server", &mut start, &log).expect("chronik-server starts");
     eventually("the node listens", Duration::from_secs(20), || TcpStream::connect(address(port)).is_ok());
 
-    // Each run is limited by a count, because one SCRAM authentication can take 250 ms in a debug build on a
-    // busy machine.
+    // Each run is limited by a message count rather than by time, because one SCRAM authentication can take
+    // 250 ms in a debug build on a busy machine.
     for arguments in [
         "-p 3 -c 64 -s 1000 -n 500 -d 60s --validate --topic-config retention.ms=600000",
         "-c 8 -s 100000 -n 40 -d 60s --payload-pattern zeros",

@@ -31,9 +31,9 @@ fn streams() {
     scenario(Toolchain::Java, java, "streams");
 }
 
-/// kafka-topics, kafka-configs, console producer and consumer, kafka-consumer-groups, kafka-get-offsets,
-/// kafka-delete-records, kafka-log-dirs, both perf tests, end-to-end latency, kafka-cluster,
-/// kafka-broker-api-versions.
+/// Runs kafka-topics, kafka-configs, the console producer and consumer, kafka-consumer-groups,
+/// kafka-get-offsets, kafka-delete-records, kafka-log-dirs, both performance tests, the end-to-end latency
+/// tool, kafka-cluster and kafka-broker-api-versions.
 #[test]
 fn console_tools() {
     scenario(Toolchain::Java, java, "tools");
@@ -53,7 +53,7 @@ fn kafka_dump_log_reads_our_files() {
     broker.connect().ensure_topic("dumped");
     for n in 0..100 {
         let value = format!("value {n}");
-        broker.connect().produce("dumped", 0, records::batch(&[value])).expect("a batch is taken");
+        broker.connect().produce("dumped", 0, records::batch(&[value])).expect("a Produce response");
     }
     broker.wait_for_file("dumped", 0, b"value 99");
     broker.stop_cleanly();
@@ -86,15 +86,15 @@ fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
     let value = vec![b'v'; 100_000];
     for n in 0..40 {
         let batch = records::idempotent_batch(4711, 0, n, &[&value]);
-        let answer = connection.produce("rolled", 0, batch).expect("an answer");
+        let answer = connection.produce("rolled", 0, batch).expect("a response");
         assert_eq!(answer.error, chronik_net::codec::ErrorCode::None);
     }
     let data = broker.data_dir().join("data");
     let snapshots = || all_files(&data, "rolled-0", ".snapshot");
-    eventually("snapshots beside rolled segments", Duration::from_secs(15), || snapshots().len() >= 3);
+    eventually("the rolled segments have producer snapshots", Duration::from_secs(15), || snapshots().len() >= 3);
     broker.stop_cleanly();
     let segments = all_files(&data, "rolled-0", ".log");
-    assert!(segments.len() >= 3, "4 MB in segments of 1 MiB: {segments:?}");
+    assert!(segments.len() >= 3, "4 MB must fill at least three segments of 1 MiB: {segments:?}");
     dump(&segments, &["--deep-iteration"]);
     assert!(dump(&snapshots(), &[]).contains("producerId: 4711"), "the producer is in the snapshots");
 }

@@ -36,8 +36,8 @@ fn kafka_python_offsets() {
     kafka_python("offsets");
 }
 
-/// In the report, kafka-python saw no brokers, its AdminClient could not create topics, and creating 3,000
-/// topics timed out.
+/// In field report 004, kafka-python saw no brokers, its AdminClient could not create topics, and creating
+/// 3,000 topics timed out.
 #[test]
 fn field_report_004_standard_clients_see_brokers_and_create_topics() {
     kafka_python("field_report_004");

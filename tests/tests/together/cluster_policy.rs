@@ -1,11 +1,11 @@
-//! The replica assignment of a new topic follows the cluster's metadata, and `cluster health` warns about
-//! risky configurations.
+//! Tests that a drained node gets no replicas of new partitions, and that `cluster health` warns about risky
+//! configurations.
 
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::lock;
 use std::collections::BTreeSet;
 
-/// The nodes with replicas of a topic, and its replication factor.
+/// Returns the nodes that host replicas of a topic, and the topic's replication factor.
 fn replicas(cluster: &mut Cluster, topic: &str) -> (Vec<i32>, usize) {
     cluster.wait_led(topic, FORM_TIMEOUT);
     let partitions = &cluster.view(1).unwrap().topics[topic];

@@ -6,7 +6,7 @@ use chronik_tests::{http, lock};
 
 const RECORDS: usize = 600;
 
-/// A cluster with records in six partitions.
+/// Starts a cluster and produces records to six partitions.
 fn filled(name: &str) -> Cluster {
     let mut cluster = Cluster::start(name);
     cluster.command("topic create kept --partitions 6");
@@ -44,13 +44,14 @@ fn all_nodes_return_at_new_addresses() {
     assert_whole(&mut cluster);
 }
 
-/// Mimics a StatefulSet with ephemeral volumes, which wipes the next node as soon as the previous one is
-/// ready.
+/// Mimics a rolling restart of a Kubernetes StatefulSet with ephemeral volumes: each node is wiped as soon as
+/// the previous node is ready.
 #[test]
 fn rolling_restart_gated_on_readiness_loses_nothing_on_empty_disks() {
     let _machine = lock::beside_others();
     let mut cluster = filled("rollout");
-    // The last node starts from a metadata image that names the old disks of the others.
+    // Node 3 is wiped a second time. It then starts from a metadata image that still has the other nodes' old
+    // directory ids.
     for id in [3, 2, 1, 3] {
         cluster.stop(id);
         cluster.wipe(id);

@@ -1,5 +1,6 @@
-//! Each of three nodes, queried on its own, must report all nodes and the current leaders, even when the
-//! majority is down. All checks share one cluster and run in the order of the test function.
+//! Tests that each of three nodes reports all nodes and the current leaders in its Metadata responses, even
+//! when the other two are down. All checks share one cluster and run in the order in which the test function
+//! calls them.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::view::View;
@@ -14,7 +15,7 @@ const TOPIC: &str = "spread";
 const PARTITIONS: i32 = 6;
 /// Time limit for waits. The measured times are printed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Number of attempts at a check that a concurrent change can disturb.
+/// Number of attempts for a check that can fail because a leader changes while it runs.
 const LOOKS: usize = 5;
 /// Time limit for leadership to move to the preferred replicas, a few partitions at a time.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,15 +38,15 @@ fn each_alone_names_all(cluster: &mut Cluster) {
     cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
     let expected: BTreeMap<i32, String> =
         cluster.ids().into_iter().map(|id| (id, cluster.address(id))).collect();
-    let views: Vec<View> = cluster.ids().iter().map(|id| cluster.view(*id).expect("an answer")).collect();
+    let views: Vec<View> = cluster.ids().iter().map(|id| cluster.view(*id).expect("a response")).collect();
     for view in &views {
-        assert_eq!(view.brokers, expected, "all nodes with their own addresses");
-        assert_eq!(view.cluster_id, views[0].cluster_id, "one cluster");
+        assert_eq!(view.brokers, expected, "every node must be listed with its own address");
+        assert_eq!(view.cluster_id, views[0].cluster_id, "all nodes must report the same cluster id");
         assert!(view.cluster_id.is_some() && expected.contains_key(&view.controller), "{view:?}");
         let replicas = |view: &View| -> Vec<Vec<i32>> {
             view.topics[TOPIC].values().map(|partition| partition.replicas.clone()).collect()
         };
-        assert_eq!(replicas(view), replicas(&views[0]), "the same replica assignment");
+        assert_eq!(replicas(view), replicas(&views[0]), "all nodes must report the same replica assignment");
         assert!(replicas(view).iter().all(|nodes| nodes.len() == 3), "three replicas by default: {view:?}");
     }
     cluster.wait_in_sync(TOPIC, CHANGE_TIMEOUT);
@@ -70,7 +71,7 @@ fn leaders_are_real(cluster: &mut Cluster) {
         for id in cluster.ids() {
             let mut connection = cluster.connect(id);
             for (partition, leader) in &leaders {
-                let answer = connection.produce(TOPIC, *partition, batch(&["x"])).expect("an answer").error;
+                let answer = connection.produce(TOPIC, *partition, batch(&["x"])).expect("a response").error;
                 let expected = if *leader == id { ErrorCode::None } else { ErrorCode::NotLeaderOrFollower };
                 if answer != expected {
                     return Err(format!("node {id}, partition {partition} led by {leader}: {answer:?}"));
@@ -92,7 +93,7 @@ fn a_change_is_known_everywhere(cluster: &mut Cluster) {
         let killed = Instant::now();
         let lost = |leaders: &BTreeMap<i32, i32>| leaders.values().any(|leader| *leader == victim);
         if !lost(&before) {
-            report(&format!("node {victim} led nothing"));
+            report(&format!("node {victim} led no partition"));
         }
         let moved = |id: i32| {
             let leaders = View::of(&cluster.address(id)).ok().and_then(|view| view.leaders(TOPIC));
@@ -107,7 +108,8 @@ fn a_change_is_known_everywhere(cluster: &mut Cluster) {
         }
         let (first, last) = (first.unwrap_or_default(), killed.elapsed());
         report(&format!(
-            "node {victim} killed: one other names new leaders after {first:?}, both after {last:?}"
+            "node {victim} killed: the first remaining node reported new leaders after {first:?}, and both \
+             after {last:?}"
         ));
         cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
         cluster.restart(victim);
@@ -132,12 +134,13 @@ fn a_node_that_comes_back_knows_what_was_made_without_it(cluster: &mut Cluster) 
         }
     };
     let (answered, at_first) = (started.elapsed(), known(&first));
-    cluster.wait("it knows all new topics", CHANGE_TIMEOUT, |cluster| {
+    cluster.wait("the restarted node lists all new topics", CHANGE_TIMEOUT, |cluster| {
         cluster.view(3).is_some_and(|view| known(&view) == 20)
     });
     let all = started.elapsed();
     report(&format!(
-        "first answer {answered:?} after the start, with {at_first} of 20 new topics; all after {all:?}"
+        "the first response came {answered:?} after the restart and listed {at_first} of 20 new topics; all \
+         were listed after {all:?}"
     ));
     cluster.wait_formed(FORM_TIMEOUT);
 }
@@ -149,26 +152,26 @@ fn with_the_majority_gone(cluster: &mut Cluster) {
     cluster.kill(1);
     cluster.kill(3);
     let lost = Instant::now();
-    cluster.wait("health says that most nodes are gone", CHANGE_TIMEOUT, |cluster| {
+    cluster.wait("/health reports that the majority is down", CHANGE_TIMEOUT, |cluster| {
         let health = cluster.health(left);
         health.is_some_and(|health| !health.ok && !health.reasons().is_empty())
     });
-    let reasons = cluster.health(left).expect("an answer").reasons();
+    let reasons = cluster.health(left).expect("a response").reasons();
     report(&format!("health after {:?}: {reasons:?}", lost.elapsed()));
     let mut longest = Duration::ZERO;
     while lost.elapsed() < Duration::from_secs(4) {
         let asked = Instant::now();
-        let view = View::of(&cluster.address(left)).expect("Metadata is answered");
+        let view = View::of(&cluster.address(left)).expect("a Metadata response");
         longest = longest.max(asked.elapsed());
-        assert_eq!(view.brokers.len(), 3, "all nodes are named: {view:?}");
+        assert_eq!(view.brokers.len(), 3, "all nodes must be listed: {view:?}");
         // A node that knows no leader closes the connection after its response, so that clients try another
         // node.
         let mut connection = cluster.connect(left);
-        let answer = connection.produce_within(TOPIC, 0, batch(&["refused"]), 500).expect("an answer");
-        assert_ne!(answer.error, ErrorCode::None, "one node of three acknowledges nothing");
+        let answer = connection.produce_within(TOPIC, 0, batch(&["refused"]), 500).expect("a response");
+        assert_ne!(answer.error, ErrorCode::None, "a node without a majority must not acknowledge records");
         assert!(answer.error.retriable(), "{:?} must be retriable", answer.error);
     }
-    report(&format!("Metadata took {longest:?} at most"));
+    report(&format!("the slowest Metadata response took {longest:?}"));
     cluster.spawn(1);
     cluster.spawn(3);
     cluster.wait_formed(FORM_TIMEOUT);

@@ -1,5 +1,6 @@
-//! Validates the workload and checks of the cluster suites against a single-node cluster and, on demand,
-//! against three Apache Kafka nodes. Any anomaly found here would be a bug in the workload or the checks.
+//! Tests the workload and the history checks that the cluster tests rely on. They run against a single
+//! chronik node and, on demand, against three Apache Kafka nodes. Any anomaly found here would be a bug in
+//! the workload or the checks.
 
 use chronik_tests::cluster::{Cluster, Options};
 use chronik_tests::reference::ReferenceKafka;
@@ -42,7 +43,7 @@ fn apache_kafka_history_has_no_anomalies_across_kills() {
     for number in [1, 2, 3] {
         load.wait_progress("before a kill", 1000, PROGRESS_TIMEOUT);
         kafka.kill(number);
-        load.wait_progress("with one node less", 600, PROGRESS_TIMEOUT);
+        load.wait_progress("with one node down", 600, PROGRESS_TIMEOUT);
         kafka.spawn(number);
         kafka.wait_until_ready(number);
         std::thread::sleep(Duration::from_secs(5));

@@ -54,7 +54,7 @@ fn write(addresses: &[String], stop: &AtomicBool) -> (Newest, u64) {
 pub(super) fn read_replica(connection: &mut Connection) -> (Newest, u64) {
     let (mut newest, mut count, mut offset) = (Newest::new(), 0, 0);
     loop {
-        let answer = connection.fetch(TOPIC, 0, offset, 0).expect("an answer");
+        let answer = connection.fetch(TOPIC, 0, offset, 0).expect("a response");
         if answer.error != ErrorCode::None {
             // The replica does not know its leader yet.
             return Default::default();
@@ -109,7 +109,7 @@ fn every_replica_keeps_the_latest_value_of_each_key_across_kills() {
             (found, count) = read_replica(&mut connection);
             found == wanted && count < written / 2
         });
-        assert!(is_right, "node {id}: {count} records of {written}, {found:?} where {wanted:?} should be");
-        report(&format!("node {id}: {count} records of {written}"));
+        assert!(is_right, "node {id} has {count} of the {written} records written; found {found:?}, expected {wanted:?}");
+        report(&format!("node {id} has {count} of the {written} records written"));
     }
 }

@@ -25,7 +25,7 @@ fn keyed(key: &str, value: &str, timestamp: i64) -> BytesMut {
 }
 
 fn produce(connection: &mut Connection, key: &str, value: &str, timestamp: i64) {
-    let answer = connection.produce(TOPIC, 0, keyed(key, value, timestamp)).expect("an answer");
+    let answer = connection.produce(TOPIC, 0, keyed(key, value, timestamp)).expect("a response");
     assert_eq!(answer.error, ErrorCode::None);
 }
 

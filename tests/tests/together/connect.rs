@@ -1,6 +1,6 @@
-//! Runs Kafka Connect in distributed mode, as its users do. Its connector configs, offsets and statuses are
-//! in compacted topics and must survive a restart. A source connector writes its records and its offset in
-//! one transaction, so each line is written exactly once even if a worker is killed.
+//! Runs Kafka Connect in distributed mode, as in production. Connect keeps its connector configs, offsets and
+//! statuses in compacted topics, and they must survive a restart. A source connector writes its records and
+//! its offset in one transaction, so each line is written exactly once even if a worker is killed.
 
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::process::{Process, eventually, free_port};
@@ -12,7 +12,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Time limit for a worker to start. The JVM scans for plugins, on two busy cores.
+/// Time limit for a worker to start. The worker scans for plugins at startup, which is slow on two busy
+/// cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const WORK_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -50,7 +51,7 @@ impl Worker {
         let mut command = java_service("org.apache.kafka.connect.cli.ConnectDistributed");
         let process = Process::start("connect", command.arg(&configuration), &directory.join("connect.log"));
         let worker = Self { _process: process.expect("java starts"), address };
-        eventually("Connect answers", START_TIMEOUT, || {
+        eventually("Connect responds", START_TIMEOUT, || {
             worker.ask("GET", "/connectors", "").is_some_and(|(status, _)| status == 200)
         });
         worker
@@ -71,7 +72,7 @@ impl Worker {
         if class == "Source" {
             body["config"]["exactly.once.support"] = "required".into();
         }
-        let (status, answer) = self.ask("POST", "/connectors", &body.to_string()).expect("an answer");
+        let (status, answer) = self.ask("POST", "/connectors", &body.to_string()).expect("a response");
         assert_eq!(status, 201, "{answer}");
     }
 }
@@ -99,7 +100,7 @@ fn connect_keeps_its_connectors_and_positions() {
     worker.make("source", "Source", "lines", &from);
     worker.make("sink", "Sink", "lines", &to);
     let wanted = |count: u32| (0..count).map(|number| format!("line {number}")).collect::<Vec<_>>();
-    eventually("the lines come through", WORK_TIMEOUT, || lines(&to) == wanted(500));
+    eventually("the lines reach the sink file", WORK_TIMEOUT, || lines(&to) == wanted(500));
     // Kill the worker in the middle of its work.
     append(&from, 500..5000);
     std::thread::sleep(Duration::from_millis(500));
@@ -107,9 +108,9 @@ fn connect_keeps_its_connectors_and_positions() {
 
     append(&from, 5000..6000);
     let worker = Worker::start(&broker, directory.path());
-    let (_, connectors) = worker.ask("GET", "/connectors", "").expect("an answer");
+    let (_, connectors) = worker.ask("GET", "/connectors", "").expect("a response");
     assert!(connectors.contains("source") && connectors.contains("sink"), "{connectors}");
-    eventually("the new lines come through", WORK_TIMEOUT, || lines(&to).last() == wanted(6000).last());
+    eventually("the new lines reach the sink file", WORK_TIMEOUT, || lines(&to).last() == wanted(6000).last());
     let written = committed_lines(&broker.address(), "lines");
-    assert!(written == wanted(6000), "{} lines are in the topic, not each line once", written.len());
+    assert!(written == wanted(6000), "the topic has {} lines, but must have each line exactly once", written.len());
 }

@@ -1,4 +1,5 @@
-//! A connection moves to the shard that its requests are for, without producers or consumers noticing.
+//! Tests that a connection moves to the shard that owns the partition that it uses, without producers or
+//! consumers noticing.
 
 use chronik_net::codec::{
     ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FrameReader, StrBytes,
@@ -19,25 +20,29 @@ const SHARDS: usize = 2;
 /// Number of connections per test. They are assigned to the shards round-robin, so half start on the wrong
 /// shard.
 const CONNECTIONS: usize = 6;
-/// Number of producers in the test that stops the broker. Their decision windows end one after another.
+/// Number of producers in the test that stops the broker. Their connections move at slightly different times,
+/// so that the stop happens while some are moving.
 const PRODUCERS: usize = 16;
 /// Pause between two requests to the broker, across all clients. A shard that is more than 70 percent busy
-/// accepts no moved connection. A debug build on a slow machine reaches that at a thousand requests per
-/// second, and this pace is a fifth of that.
+/// does not accept a moving connection. A debug build on a slow machine reaches that load at a thousand
+/// requests per second, and this pause limits the rate to a fifth of that.
 const PACE: Duration = Duration::from_millis(5);
-/// Number of batches per producer, more than the window over which a move is decided.
+/// Number of batches per producer. It exceeds the number of requests that the broker observes before it
+/// decides to move a connection.
 const BATCHES: i32 = 150;
 /// Number of batches that a producer keeps in flight, the most that clients allow for an idempotent producer.
 const UNDER_WAY: usize = 5;
-/// Number of fetches per consumer, more than the window over which a move is decided.
+/// Number of fetches per consumer. It exceeds the number of requests that the broker observes before it
+/// decides to move a connection.
 const FETCHES: i32 = 100;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A broker with a topic of one partition, and the shard that owns it.
+/// Starts a broker and creates a topic with one partition. Returns the broker and the shard that owns the
+/// partition.
 fn start(name: &str) -> (Broker, usize) {
     let broker = Broker::start_with(name, Options::default().shards(2));
     create(&mut broker.connect(), TOPIC, 1, &[]);
-    let (status, body) = http::get(&broker.admin_address(), "/v1/partitions").expect("an answer");
+    let (status, body) = http::get(&broker.admin_address(), "/v1/partitions").expect("a response");
     assert_eq!(status, 200, "{body}");
     let body: serde_json::Value = serde_json::from_str(&body).expect("JSON");
     let rows = body["partitions"].as_array().expect("rows");
@@ -46,13 +51,14 @@ fn start(name: &str) -> (Broker, usize) {
     (broker, usize::try_from(group).expect("a small number") % SHARDS)
 }
 
-/// Sleeps between two requests of one of `clients` concurrent clients.
+/// Pauses one of `clients` concurrent clients between two of its requests, so that together they send one
+/// request per `PACE`.
 fn pause_of_one_of(clients: usize) {
     std::thread::sleep(PACE * u32::try_from(clients).expect("a small number"));
 }
 
 fn metric(broker: &Broker, series: &str) -> usize {
-    let (_, text) = http::get(&broker.admin_address(), "/metrics").expect("an answer");
+    let (_, text) = http::get(&broker.admin_address(), "/metrics").expect("a response");
     let value =
         text.lines().find_map(|line| line.strip_prefix(series)).unwrap_or_else(|| panic!("no {series}"));
     value.trim().parse().expect("a number")
@@ -71,12 +77,12 @@ fn have_moved_to(owner: usize, broker: &Broker) -> bool {
 }
 
 fn assert_none_is_gone(broker: &Broker) {
-    assert_eq!(metric(broker, "chronik_connections "), CONNECTIONS, "a move neither opens nor closes any");
+    assert_eq!(metric(broker, "chronik_connections "), CONNECTIONS, "a move must not open or close any connection");
 }
 
-/// Repeats `work` until half of the connections have moved, and asserts that none was closed. A shard that is
-/// too busy rejects a move, and the connection retries with a request a few seconds later. Returns the number
-/// of repetitions.
+/// Repeats `work` until half of the connections have moved, and asserts that none was closed. Returns the
+/// number of repetitions. Repeating is necessary because a busy shard rejects a move, and the move is retried
+/// only when a request arrives a few seconds later.
 fn work_until_moved_to(owner: usize, broker: &Broker, mut work: impl FnMut()) -> usize {
     let mut rounds = 0;
     let has_moved = soon(TIMEOUT, || {
@@ -84,7 +90,7 @@ fn work_until_moved_to(owner: usize, broker: &Broker, mut work: impl FnMut()) ->
         rounds += 1;
         have_moved_to(owner, broker)
     });
-    assert!(has_moved, "{:?} connections have moved to each shard", moved(broker));
+    assert!(has_moved, "connections moved to each shard: {:?}", moved(broker));
     assert_none_is_gone(broker);
     rounds
 }
@@ -101,7 +107,7 @@ fn producers_keep_order_acks_and_sequences() {
             let mut under_way = VecDeque::new();
             let mut last_offset = -1;
             let mut take = |connection: &mut Connection, header| {
-                let answer = connection.produce_answer(&header).expect("an answer");
+                let answer = connection.produce_answer(&header).expect("a response");
                 assert_eq!(answer.error, ErrorCode::None);
                 assert!(answer.base_offset > last_offset, "batches of one connection are in order");
                 last_offset = answer.base_offset;
@@ -114,7 +120,7 @@ fn producers_keep_order_acks_and_sequences() {
                 sent += 1;
                 pause_of_one_of(CONNECTIONS);
                 if under_way.len() == UNDER_WAY {
-                    let header = under_way.pop_front().expect("one is under way");
+                    let header = under_way.pop_front().expect("a request is in flight");
                     take(&mut connection, header);
                 }
             }
@@ -126,7 +132,7 @@ fn producers_keep_order_acks_and_sequences() {
         let has_moved = soon(TIMEOUT, || have_moved_to(owner, &broker));
         is_enough.store(true, Ordering::Relaxed);
         let producers: Vec<_> = producing.into_iter().map(|one| one.join().expect("a producer")).collect();
-        assert!(has_moved, "{:?} connections have moved to each shard", moved(&broker));
+        assert!(has_moved, "connections moved to each shard: {:?}", moved(&broker));
         assert_none_is_gone(&broker);
         producers.into_iter().map(|(_, sent)| sent).collect()
     });
@@ -141,8 +147,8 @@ fn producers_keep_order_acks_and_sequences() {
     }
 }
 
-/// State shared between shards would be a point of contention with many cores, so a request that arrives on
-/// its own shard must not involve any other shard.
+/// A request that arrives on the shard that owns its partition must not involve any other shard. With many
+/// cores, any state shared between shards would be a point of contention.
 #[test]
 fn requests_on_their_own_shard_send_no_cross_shard_messages() {
     for shards in [2, 8] {
@@ -153,11 +159,11 @@ fn requests_on_their_own_shard_send_no_cross_shard_messages() {
         let mut work = || {
             for connection in &mut connections {
                 for _ in 0..BATCHES {
-                    let answer = connection.produce(TOPIC, 0, batch(&[b"one"])).expect("an answer");
+                    let answer = connection.produce(TOPIC, 0, batch(&[b"one"])).expect("a response");
                     assert_eq!(answer.error, ErrorCode::None);
                     pause_of_one_of(1);
                 }
-                connection.fetch(TOPIC, 0, 0, 0).expect("an answer");
+                connection.fetch(TOPIC, 0, 0, 0).expect("a response");
             }
         };
         let series = |name: &str, shard| metric(&broker, &format!("chronik_{name}{{shard=\"{shard}\"}}"));
@@ -188,11 +194,11 @@ fn producers_with_acks_0_lose_nothing() {
             for number in 0..BATCHES {
                 let header = connection.header(ApiKey::Produce, 9);
                 let request = produce_request(TOPIC, 0, batch(&[number.to_be_bytes()]), 0);
-                let frame = request.encode(&header).expect("a sound request");
+                let frame = request.encode(&header).expect("a valid request");
                 connection.send_raw(&frame.to_contiguous()).expect("sent");
                 pause_of_one_of(1);
             }
-            let answer = connection.produce(TOPIC, 0, batch(&[b"last"])).expect("an answer");
+            let answer = connection.produce(TOPIC, 0, batch(&[b"last"])).expect("a response");
             assert_eq!(answer.error, ErrorCode::None);
         }
     });
@@ -214,11 +220,11 @@ fn a_stop_while_connections_move_loses_nothing_acknowledged() {
                     .produce(TOPIC, 0, batch(&[value]))
                     .is_ok_and(|answer| answer.error == ErrorCode::None)
             };
-            i32::try_from((0..i32::MAX).take_while(produce).count()).expect("not so many")
+            i32::try_from((0..i32::MAX).take_while(produce).count()).expect("the count fits in an i32")
         };
         let producing: Vec<_> =
             connections.into_iter().enumerate().map(|one| scope.spawn(move || produce(one))).collect();
-        eventually("the first have moved", TIMEOUT, || moved(&broker).iter().sum::<usize>() > 0);
+        eventually("the first connection has moved", TIMEOUT, || moved(&broker).iter().sum::<usize>() > 0);
         broker.stop_cleanly();
         producing.into_iter().map(|one| one.join().expect("a producer")).collect()
     });
@@ -228,7 +234,7 @@ fn a_stop_while_connections_move_loses_nothing_acknowledged() {
     for (number, acknowledged) in acknowledged.into_iter().enumerate() {
         let missing =
             (0..acknowledged).find(|sequence| !values.contains(format!("{number} {sequence}").as_bytes()));
-        assert_eq!(missing, None, "producer {number} had {acknowledged} acknowledged");
+        assert_eq!(missing, None, "producer {number} lost one of its {acknowledged} acknowledged records");
     }
 }
 
@@ -259,9 +265,9 @@ fn fetch(
         forgotten_topics: Vec::new(),
         rack_id: StrBytes::default(),
     };
-    let frame = request.encode(&header).expect("a sound request");
+    let frame = request.encode(&header).expect("a valid request");
     connection.send_raw(&frame.to_contiguous()).expect("sent");
-    let mut reader = FrameReader::new(connection.receive().expect("an answer"), false);
+    let mut reader = FrameReader::new(connection.receive().expect("a response"), false);
     let correlation_id = header.decode_response_header(&mut reader).expect("a header");
     assert_eq!(correlation_id, header.correlation_id);
     FetchResponse::decode(&mut reader, 12).expect("a response")
@@ -289,7 +295,7 @@ fn consumers_keep_their_fetch_sessions() {
                 *epoch += 1;
                 let has_news = *epoch % 10 == 0;
                 if has_news {
-                    let answer = connection.produce(TOPIC, 0, batch(&[b"news"])).expect("an answer");
+                    let answer = connection.produce(TOPIC, 0, batch(&[b"news"])).expect("a response");
                     assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, produced));
                 }
                 // The client sends a new fetch offset only after it has received records.

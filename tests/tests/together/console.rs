@@ -64,7 +64,7 @@ impl Shell {
         // A command that rejects its flags does not read its input.
         let _ = stdin.write_all(input);
         drop(stdin);
-        child.wait_with_output().expect("it ends")
+        child.wait_with_output().expect("the command exits")
     }
 
     fn produce(&self, line: &str, input: &[u8]) -> String {
@@ -125,7 +125,7 @@ fn topics(shell: &Shell) {
     assert_eq!(told["configs"], serde_json::json!({ "max.message.bytes": "2000" }));
     assert!(shell.refused("topic alter orders --partitions 2").contains("INVALID_PARTITIONS"));
     assert!(shell.refused("topic alter orders --replicas 2").contains("add nodes first"));
-    assert!(shell.refused("topic alter orders").contains("--partitions"), "it says what can be changed");
+    assert!(shell.refused("topic alter orders").contains("--partitions"), "the error must list the settings that can be changed");
     assert!(shell.refused("topic describe order").contains("there is no topic 'order' (there is 'orders')"));
 
     assert_eq!(shell.done("topic delete orders"), "topic orders is deleted\n");
@@ -160,7 +160,7 @@ fn records_in_and_out(shell: &Shell) {
         .collect();
     assert_eq!(raw, expected, "{}", raw.escape_ascii());
 
-    // JSON output preserves everything, even when it is produced into another topic.
+    // The JSON output is lossless: producing it to another topic creates an identical copy.
     let json = shell.done("consume mixed --until-end --json");
     shell.done("topic create copy");
     shell.produce("produce copy --from-json", json.as_bytes());
@@ -173,7 +173,7 @@ fn records_in_and_out(shell: &Shell) {
     assert_eq!(shell.done("consume mixed --from end --until-end"), "");
     assert_eq!(shell.done("consume mixed --from 2100-01-01 --until-end"), "");
 
-    // A whole file as one record.
+    // With an empty delimiter, the whole input is one record.
     let whole = shell.produce("produce copy --delimiter '' --json", b"one\ntwo\n");
     assert!(whole.contains("\"stored\": 1"), "{whole}");
     assert_eq!(shell.done("consume copy --from -1 --until-end --delimiter ''"), "one\ntwo\n");
@@ -184,33 +184,33 @@ fn pipes(shell: &Shell) {
     shell.done("topic create pipe");
     let mut consume = shell.command("consume pipe --from beginning");
     consume.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut consumer = Process::spawn("consume", &mut consume).expect("it starts");
+    let mut consumer = Process::spawn("consume", &mut consume).expect("the command starts");
     let mut output = BufReader::new(consumer.child().stdout.take().expect("a pipe"));
     // The producer's input stays open, and each line is stored as soon as it is read.
     let mut produce = shell.command("produce pipe");
     produce.stdin(Stdio::piped()).stdout(Stdio::null());
-    let mut producer = Process::spawn("produce", &mut produce).expect("it starts");
+    let mut producer = Process::spawn("produce", &mut produce).expect("the command starts");
     let mut input = producer.child().stdin.take().expect("a pipe");
     for line in ["first\n", "second\n"] {
-        input.write_all(line.as_bytes()).expect("it reads");
+        input.write_all(line.as_bytes()).expect("the producer reads its input");
         let mut read = String::new();
-        output.read_line(&mut read).expect("it writes");
+        output.read_line(&mut read).expect("the consumer prints the record");
         assert_eq!(read, line);
     }
     drop(output);
-    let status = consumer.wait(TIMEOUT).expect("it ends though no record comes");
+    let status = consumer.wait(TIMEOUT).expect("the consumer exits when its output is closed, even if no record arrives");
     let mut said = String::new();
     std::io::Read::read_to_string(&mut consumer.child().stderr.take().expect("a pipe"), &mut said)
         .expect("text");
     assert!(status.success() && said.is_empty(), "{status}: {said}");
     drop(input);
-    assert!(producer.wait(TIMEOUT).expect("its input has ended").success());
+    assert!(producer.wait(TIMEOUT).expect("the producer exits at the end of its input").success());
 
     for line in ["topic list", "consume numbers --from beginning", "topic --help"] {
         let mut command = shell.command(line);
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command starts");
         drop(child.stdout.take());
-        let output = child.wait_with_output().expect("it ends");
+        let output = child.wait_with_output().expect("the command exits");
         assert!(output.stderr.is_empty(), "{line}: {output:?}");
     }
 }
@@ -235,7 +235,7 @@ fn refusals(shell: &Shell) {
     let mut server = Command::new(server_binary());
     server.args(["--kafka", "127.0.0.1:0", "--log", "inof"]);
     let said =
-        |command: &mut Command| String::from_utf8(command.output().expect("it starts").stderr).expect("text");
+        |command: &mut Command| String::from_utf8(command.output().expect("the command starts").stderr).expect("text");
     assert!(said(&mut server).ends_with("did you mean info?\n"));
     let variable = said(server.env(["CHRONIK", "DATADIR"].join("_"), "x"));
     assert!(variable.ends_with("did you mean CHRONIK_DATA_DIR?\n"), "{variable}");
@@ -273,19 +273,19 @@ fn groups(shell: &Shell) {
     assert_eq!(shell.done("consume mixed --group readers --until-end --format %o"), "8\n9\n");
     assert!(shell.refused("group reset nobody --to 8").contains("there is no group 'nobody'"));
 
-    // A group with an active member cannot be reset or deleted. On SIGINT, the member commits what it has
-    // printed and leaves.
+    // A group with an active member cannot be reset or deleted. On SIGINT, the member commits the offsets of
+    // the records that it has printed, and leaves the group.
     let mut consume = shell.command("consume numbers --group shared --format %p");
-    let mut one = Process::spawn("consume", consume.stdout(Stdio::piped())).expect("it starts");
+    let mut one = Process::spawn("consume", consume.stdout(Stdio::piped())).expect("the command starts");
     let mut output = BufReader::new(one.child().stdout.take().expect("a pipe"));
-    output.read_line(&mut String::new()).expect("it writes");
+    output.read_line(&mut String::new()).expect("the consumer prints a record");
     assert!(shell.refused("group reset shared --to latest").contains("stop them before resetting"));
     assert!(shell.refused("group delete shared").contains("it has members"));
     one.signal(libc::SIGINT);
-    let drained = std::io::copy(&mut output, &mut std::io::sink()).expect("it ends");
-    assert!(one.wait(TIMEOUT).expect("it ends").success(), "{drained}");
+    let drained = std::io::copy(&mut output, &mut std::io::sink()).expect("the consumer closes its output");
+    assert!(one.wait(TIMEOUT).expect("the consumer exits").success(), "{drained}");
     let state = &shell.json("group describe shared")["groups"][0]["state"];
-    assert_eq!(state, "Empty", "it has left");
+    assert_eq!(state, "Empty", "the member must have left the group");
 
     assert_eq!(shell.done("group delete readers"), "group readers is deleted\n");
     assert!(shell.refused("group describe readers").contains("there is no group 'readers'"));
@@ -335,7 +335,7 @@ fn control_characters_in_a_group_id(shell: &Shell) {
     check(shell.refused(&format!("group reset '{group}' --to earliest")));
 }
 
-/// As in Kafka, DeleteRecords is refused only where compaction is the sole policy.
+/// As in Kafka, DeleteRecords is rejected only if the topic's sole cleanup policy is `compact`.
 fn an_empty_cleanup_policy(broker: &Broker, shell: &Shell) {
     let mut connection = broker.connect();
     for (topic, policy, code) in

@@ -1,10 +1,10 @@
-//! Every client reads every kind of partition log from three nodes: empty, compacted, truncated by
-//! DeleteRecords, transactional, and combinations of these.
+//! Tests that every client can read every kind of partition log from a three-node cluster: empty, compacted,
+//! truncated by DeleteRecords, transactional, and combinations of these.
 //!
-//! The partition logs are written once. Then one reader per client and isolation level follows all of them
-//! and prints `topic offset key value` lines. When the readers have caught up, the open transactions are
-//! committed and each partition gets one more record. That last step exposes any reader that stalled, rewound
-//! or overshot at the end of a partition.
+//! The partition logs are written once. The test then starts one reader for each client and isolation level.
+//! Each reader consumes all the partitions and prints `topic offset key value` lines. When the readers have
+//! caught up, the open transactions are committed and each partition gets one more record. That last step
+//! exposes any reader that stalled, rewound or overshot at the end of a partition.
 
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
@@ -31,38 +31,41 @@ use std::time::{Duration, Instant};
 
 use Step::{Abort, Commit, DeleteBefore, Gzip, Idempotent, Large, Plain, Roll, Tombstones, Transactional};
 
-/// Segments roll by record timestamps, which [`Roll`] advances by more than this. Markers carry the wall
-/// time, so it must exceed the test's duration. Timestamps may be an hour ahead, which allows eleven rolls.
+/// The topics' `segment.ms`. Segments roll by record timestamp, so [`Roll`] advances the timestamps by more
+/// than this value. Transaction markers use the wall-clock time, so the value must exceed the test's
+/// duration. The broker accepts timestamps up to an hour in the future, which allows eleven rolls.
 const SEGMENT_MS: i64 = 300_000;
-/// The smallest `segment.bytes`. Compaction does not join two segments that each hold a [`Large`] record.
+/// The smallest allowed `segment.bytes`. With it, compaction does not merge two segments that each hold a
+/// [`Large`] record.
 const SEGMENT_BYTES: usize = 1 << 20;
 /// How long the readers together may take to catch up on a busy machine.
 const READ_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long the readers stay at the end of the logs: several fetches for each.
+/// How long the readers stay idle at the end of the partitions. Each reader sends several fetches in this
+/// time.
 const IDLE: Duration = Duration::from_millis(1_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// One step in writing a log. A string lists the keys of one batch; a number selects a transactional
-/// producer.
+/// One step in writing a partition log. A string argument lists the record keys of one batch, and a number
+/// selects a transactional producer.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Plain(&'static str),
     Gzip(&'static str),
     Tombstones(&'static str),
-    /// A record with a header of more than half a segment.
+    /// A record with a record header that is larger than half a segment.
     Large(&'static str),
-    /// From a new idempotent producer. Compaction keeps the header of such a batch, whereas it merges
-    /// adjacent removed batches that have no producer.
+    /// A batch from a new idempotent producer. When compaction removes all records of such a batch, it keeps
+    /// the batch header. Adjacent removed batches without a producer id are merged instead.
     Idempotent(&'static str),
     Transactional(u8, &'static str),
     Commit(u8),
     Abort(u8),
-    /// The next batch starts a segment. Compaction covers everything before the last roll.
+    /// Makes the next batch start a new segment. Everything before the last roll is compacted.
     Roll,
     DeleteBefore(i64),
 }
 
-/// Topics and their contents. Those with a [`Roll`] are compacted.
+/// The topics and their contents. A topic that has a [`Roll`] step is compacted.
 #[rustfmt::skip]
 const LOGS: &[(&str, &[Step])] = &[
     ("empty", &[]),
@@ -102,7 +105,7 @@ const LOGS: &[(&str, &[Step])] = &[
         Transactional(1, "d"), Abort(1), Transactional(0, "b"), Commit(0), Transactional(1, "a"), Roll,
         Transactional(1, "e"), Abort(1), Transactional(1, "f"), Commit(1),
     ]),
-    // A removed batch is the last one below the last stable offset.
+    // Compaction removes the last batch before the last stable offset.
     ("removed-before-open", &[
         Plain("a"), Plain("b"), Transactional(0, "c d"), Roll, Transactional(1, "e"), Abort(0),
     ]),
@@ -143,7 +146,7 @@ struct Producer {
 struct Nodes(Vec<Connection>);
 
 impl Nodes {
-    /// Tries each node until one, the leader or coordinator, returns the error code 0.
+    /// Sends a request to each node until one of them (the leader or the coordinator) returns error code 0.
     fn ask<T>(&mut self, what: &str, mut request: impl FnMut(&mut Connection) -> (i16, T)) -> T {
         let (mut result, mut codes) = (None, Vec::new());
         soon(FORM_TIMEOUT, || {
@@ -169,7 +172,7 @@ impl Nodes {
             .with_producer_epoch(-1);
         let (id, epoch) = self.ask("InitProducerId", |connection| {
             let answer: InitProducerIdResponse =
-                connection.ask(ApiKey::InitProducerId, 5, &request).expect("an answer");
+                connection.ask(ApiKey::InitProducerId, 5, &request).expect("a response");
             (answer.error_code, (answer.producer_id.0, answer.producer_epoch))
         });
         Producer { transactional_id, id, epoch, sequence: 0 }
@@ -271,7 +274,7 @@ impl Log {
         let what = format!("{step:?} in {}", self.topic);
         let offset = nodes.ask(&what, |connection| {
             // From this version on, the broker adds the partition to the transaction.
-            let answer: ProduceResponse = connection.ask(ApiKey::Produce, 12, &request).expect("an answer");
+            let answer: ProduceResponse = connection.ask(ApiKey::Produce, 12, &request).expect("a response");
             let partition = &answer.responses[0].partition_responses[0];
             (partition.error_code, partition.base_offset)
         });
@@ -286,7 +289,7 @@ impl Log {
             .with_producer_epoch(producer.epoch)
             .with_committed(outcome == Outcome::Committed);
         (producer.id, producer.epoch) = nodes.ask("EndTxn", |connection| {
-            let answer: EndTxnResponse = connection.ask(ApiKey::EndTxn, 5, &request).expect("an answer");
+            let answer: EndTxnResponse = connection.ask(ApiKey::EndTxn, 5, &request).expect("a response");
             (answer.error_code, (answer.producer_id.0, answer.producer_epoch))
         });
         producer.sequence = 0;
@@ -306,7 +309,7 @@ impl Log {
         self.start = offset;
     }
 
-    /// The first offset and the producer of the oldest open transaction.
+    /// Returns the first offset and the producer number of the oldest open transaction.
     fn oldest_open(&self) -> Option<(i64, u8)> {
         self.records.iter().find_map(|record| match record.outcome {
             Outcome::Open(number) => Some((record.offset, number)),
@@ -314,7 +317,7 @@ impl Log {
         })
     }
 
-    /// The records that truncation and compaction leave.
+    /// Returns the records that remain after truncation and compaction.
     fn retained(&self) -> impl Iterator<Item = &Written> {
         self.records.iter().filter(|record| record.offset >= self.start && !self.is_removed(record))
     }
@@ -329,11 +332,12 @@ impl Log {
             && (record.outcome == Outcome::Aborted || self.records.iter().any(replaces))
     }
 
-    /// Returns the offsets of the data records that a replica serves, or `None` until it has caught up.
+    /// Returns the offsets of the data records that a replica serves, or `None` if the replica has not caught
+    /// up yet.
     fn stored(&self, connection: &mut Connection) -> Option<Vec<i64>> {
         let (mut offsets, mut next) = (Vec::new(), self.start);
         while next < self.end {
-            let answer = connection.fetch(self.topic, 0, next, 0).expect("an answer");
+            let answer = connection.fetch(self.topic, 0, next, 0).expect("a response");
             let (bytes, from) = (answer.records.concat(), next);
             for (info, batch) in chronik_wal::batch::batches(&bytes).flatten() {
                 if !info.is_control() {
@@ -363,8 +367,8 @@ impl Log {
     }
 }
 
-/// A client, and the scenario of its program that takes `HOST:PORT ISOLATION TOPIC...` and runs until it is
-/// killed.
+/// A client library, and the scenario that makes its test program act as a reader. The scenario takes the
+/// arguments `HOST:PORT ISOLATION TOPIC...` and runs until it is killed.
 #[derive(Debug, Clone, Copy)]
 struct Client {
     name: &'static str,
@@ -399,7 +403,7 @@ impl Client {
     }
 }
 
-/// kcat reads several topics only as a member of a group.
+/// Returns the kcat command. It uses a consumer group, because kcat cannot read several topics otherwise.
 fn kcat(bootstrap: &str, isolation: &str) -> Command {
     let mut command = Command::new("kcat");
     command.args(["-b", bootstrap, "-q", "-u", "-f", "%t %o %k %s\n", "-X", "auto.offset.reset=earliest"]);
@@ -411,7 +415,8 @@ fn kcat(bootstrap: &str, isolation: &str) -> Command {
 struct Reader {
     name: String,
     reads_committed: bool,
-    /// kafka-go returns markers and aborted records at both isolation levels, from Apache Kafka too.
+    /// Whether the client returns transaction markers and aborted records at both isolation levels. kafka-go
+    /// does, even with Apache Kafka.
     is_unfiltered: bool,
     process: Process,
     output: PathBuf,
@@ -440,7 +445,8 @@ impl Reader {
             .collect()
     }
 
-    /// Describes each log for which the output so far differs from the expected one.
+    /// Returns a description of each partition for which the reader's output so far differs from the expected
+    /// output.
     fn differences(&self, logs: &[Log]) -> Vec<String> {
         let bytes = std::fs::read(&self.output).expect("the output can be read");
         let output = String::from_utf8_lossy(&bytes);
@@ -469,7 +475,8 @@ impl Reader {
     }
 }
 
-/// Waits until every reader has printed exactly what is expected. Fails with the faults of all readers.
+/// Waits until every reader has printed exactly the expected output. On failure, reports the problems of all
+/// readers.
 fn check(when: &str, readers: &mut [Reader], logs: &[Log]) {
     let started = Instant::now();
     loop {
@@ -482,7 +489,7 @@ fn check(when: &str, readers: &mut [Reader], logs: &[Log]) {
         if !is_pending || started.elapsed() > READ_TIMEOUT {
             assert!(faults.is_empty(), "{when}:\n{}", faults.join("\n"));
             return report(&format!(
-                "{when}: {} readers agree after {:.1?}",
+                "{when}: {} readers printed the expected output after {:.1?}",
                 readers.len(),
                 started.elapsed()
             ));

@@ -19,7 +19,7 @@ fn options() -> Options {
 }
 
 fn produce(connection: &mut Connection, topic: &str, partition: i32, round: i64) {
-    let answer = connection.produce(topic, partition, batch(&[value(partition, round)])).expect("an answer");
+    let answer = connection.produce(topic, partition, batch(&[value(partition, round)])).expect("a response");
     assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, round), "partition {partition}");
 }
 
@@ -37,12 +37,12 @@ fn check(connection: &mut Connection, topic: &str, rounds: i64) {
 }
 
 fn metric(broker: &Broker, name: &str) -> f64 {
-    let (_, text) = http::get(&broker.admin_address(), "/metrics").expect("an answer");
+    let (_, text) = http::get(&broker.admin_address(), "/metrics").expect("a response");
     let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name} ")));
     line.unwrap_or_else(|| panic!("{name} is missing:\n{text}")).parse().expect("a number")
 }
 
-/// Each partition has three files being written, yet the node must work with fewer open files than it has
+/// The node writes to three files per partition, yet it must work with fewer open files than it has
 /// partitions.
 #[test]
 fn a_node_holds_more_partitions_than_descriptors() {
@@ -84,7 +84,7 @@ fn clients_beyond_the_limit_are_refused_and_the_others_served() {
     produce(&mut first, "served", 0, 0);
     broker.wait_for_file("served", 0, value(0, 0).as_bytes());
     let log = broker.log();
-    assert!(log.contains("connection refused") && log.contains("LimitNOFILE"), "the remedy is named:\n{log}");
+    assert!(log.contains("connection refused") && log.contains("LimitNOFILE"), "the server log must say how to raise the limit:\n{log}");
     assert!(
         log.matches("connection refused").count() < 5,
         "the rejection is not logged for every client:\n{log}"
@@ -106,16 +106,16 @@ fn node_survives_running_out_of_descriptors_and_recovers() {
     // Creating a topic and accepting a record need no new file, because the WAL is already open.
     topics::create(&mut connection, "made", 1, &[]);
     produce(&mut connection, "spared", 1, 0);
-    eventually("the log names the remedy", PATIENCE, || {
+    eventually("the server log says how to raise the limit", PATIENCE, || {
         broker.log().contains("LimitNOFILE= in the unit file; fs.file-max")
     });
     let waiting = Connection::try_open_within(&broker.address(), Duration::from_secs(1));
     produce(&mut connection, "spared", 2, 0);
-    assert!(broker.process().exited().is_none(), "the node lives:\n{}", broker.log_tail());
+    assert!(broker.process().exited().is_none(), "the node must keep running:\n{}", broker.log_tail());
     set_open_files(process_id, 4096, 4096).expect("the limit can be raised");
     broker.wait_for_file("spared", 1, value(1, 0).as_bytes());
     broker.wait_for_file("spared", 2, value(2, 0).as_bytes());
-    waiting.expect("the kernel takes connections").metadata_all().expect("the waiting client is served");
+    waiting.expect("the kernel queues the connection").metadata_all().expect("the waiting client is served");
     for partition in 0..3 {
         let read = read_all(&mut connection, "spared", partition).expect("the partition can be read");
         assert_eq!(read.len(), 1);

@@ -1,9 +1,10 @@
-//! Field report 000: a node was elected, yet 90 s later it still reported no leader. Every Metadata request,
-//! topic creation, produce and fetch failed with "no Raft leader elected after 4 retries".
+//! Field report 000: a node was elected leader, yet 90 s later it still reported that there was no leader.
+//! Every Metadata request, topic creation, produce and fetch failed with "no Raft leader elected after 4
+//! retries".
 //!
-//! No replicas are assigned until all three brokers have registered. From then on, every node must always
-//! respond to Metadata immediately from memory, and serve topic creation, produce and fetch. The test watches
-//! for 15 s, or for ten minutes with `CHRONIK_SOAK_SECONDS=600`.
+//! No replicas may be assigned until all three brokers have registered. From then on, every node must always
+//! respond to Metadata immediately from memory, and serve topic creation, produce and fetch. The test checks
+//! this for 15 s, or for ten minutes with `CHRONIK_SOAK_SECONDS=600`.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::view::View;
@@ -33,12 +34,12 @@ fn a_leader_is_known_from_the_start_and_later_on() {
     while started.elapsed() < Duration::from_secs(seconds) {
         for id in cluster.ids() {
             let asked = Instant::now();
-            let view = View::of(&cluster.address(id)).expect("Metadata is answered at any time");
+            let view = View::of(&cluster.address(id)).expect("Metadata always gets a response");
             longest = longest.max(asked.elapsed());
             assert_eq!(view.brokers.len(), 3, "node {id} after {:?}: {view:?}", started.elapsed());
-            assert!(view.controller > 0, "node {id} names a controller: {view:?}");
+            assert!(view.controller > 0, "node {id} must report a controller: {view:?}");
             if !is_led(&view) {
-                // A core of the machine stalled for longer than an election timeout.
+                // This can happen if a CPU core stalled for longer than an election timeout.
                 cluster.wait("leaders are known again", ELECTION_TIMEOUT, |cluster| {
                     cluster.view(id).is_some_and(|view| is_led(&view))
                 });
@@ -54,7 +55,7 @@ fn a_leader_is_known_from_the_start_and_later_on() {
             assert!(!log.contains(text), "node {id} must never fail to find the leader:\n{log}");
         }
     }
-    report(&format!("{rounds} rounds over {seconds} s, the slowest answer after {longest:?}"));
+    report(&format!("{rounds} rounds over {seconds} s; the slowest response took {longest:?}"));
 }
 
 fn is_led(view: &View) -> bool {
@@ -62,7 +63,7 @@ fn is_led(view: &View) -> bool {
     partitions.into_iter().all(|at| at.leader > 0 && at.error == ErrorCode::None)
 }
 
-/// Neither one node nor two form the three-node cluster, so no topic can be created yet.
+/// Checks that no topic can be created while only one or two of the three nodes have started.
 fn nothing_is_placed_before_all_are_registered() {
     let mut cluster = Cluster::prepare("report-000-alone", Options::default());
     for id in [1, 2] {
@@ -71,7 +72,7 @@ fn nothing_is_placed_before_all_are_registered() {
         // A node that is waiting for its peers may refuse connections, or respond that there is no
         // controller.
         if let Ok(mut connection) = Connection::try_open(&cluster.address(id)) {
-            let view = View::of(&cluster.address(id)).expect("Metadata is answered");
+            let view = View::of(&cluster.address(id)).expect("a Metadata response");
             assert!(view.topics.is_empty() && view.brokers.len() < 3, "{view:?}");
             let code = create_code_within(&mut connection, "too-early", 1, 3, &[], 1000);
             assert_ne!(code, 0, "no replicas can be assigned with {id} of three nodes");
@@ -79,7 +80,7 @@ fn nothing_is_placed_before_all_are_registered() {
     }
     cluster.spawn(3);
     cluster.wait_formed(SETTLE_TIMEOUT);
-    let view = cluster.view(3).expect("an answer");
+    let view = cluster.view(3).expect("a response");
     assert!(!view.topics.contains_key("too-early"), "the rejected topic was not created: {view:?}");
 }
 

@@ -1,8 +1,8 @@
-//! Field report 001: the first replica of the assignment was reported as leader although Raft had elected
-//! another, and clients looped on NOT_LEADER_OR_FOLLOWER.
+//! Field report 001: Metadata reported the first replica of the assignment as the leader, although Raft had
+//! elected another replica. Clients retried forever on NOT_LEADER_OR_FOLLOWER.
 //!
-//! Metadata must name the actual leader and follow every leader change. The test uses the topic `raft-test`
-//! with 3 partitions on 3 nodes. Right after each election, every node's Metadata must point to a node that
+//! Metadata must report the actual leader after every leader change. The test uses the topic `raft-test` with
+//! 3 partitions on 3 nodes. Right after each election, every node's Metadata must point to a node that
 //! accepts the record, regardless of the order of the replica assignment.
 
 use chronik_net::codec::ErrorCode;
@@ -39,7 +39,7 @@ fn metadata_names_the_leader_that_raft_elected() {
     }
     assert!(
         not_first > 0,
-        "no partition was ever led by another than its first replica: this tested nothing"
+        "every partition was always led by its first replica, so the test checked nothing"
     );
     if Toolchain::Python.ready() {
         for id in cluster.ids() {
@@ -50,15 +50,16 @@ fn metadata_names_the_leader_that_raft_elected() {
     for (partition, leader) in cluster.wait_led(TOPIC, SETTLE_TIMEOUT) {
         let read = read_all(&mut cluster.connect(leader), TOPIC, partition).expect("readable").len();
         let least = produced[usize::try_from(partition).expect("a small number")];
-        assert!(read >= least, "partition {partition}: {least} were acknowledged, {read} are there");
+        assert!(read >= least, "partition {partition}: {least} records were acknowledged, but only {read} are stored");
     }
     report(&format!(
-        "{produced:?} records; {not_first} partitions were led by another than their first replica"
+        "{produced:?} records per partition; {not_first} partitions had a leader other than their first \
+         replica"
     ));
 }
 
 fn led_by_another_than_the_first(cluster: &Cluster) -> usize {
-    let view = cluster.view(cluster.running()[0]).expect("an answer");
+    let view = cluster.view(cluster.running()[0]).expect("a response");
     view.topics[TOPIC].values().filter(|at| at.replicas.first() != Some(&at.leader)).count()
 }
 
@@ -74,7 +75,7 @@ fn produce_everywhere(cluster: &mut Cluster, produced: &mut [usize; 3]) {
                 let running = leader.filter(|leader| cluster.running().contains(leader));
                 if let Some(leader) = running {
                     let answer = cluster.connect(leader).produce(TOPIC, partition, batch(&["x"]));
-                    let answer = answer.expect("an answer");
+                    let answer = answer.expect("a response");
                     if answer.error == ErrorCode::None {
                         produced[usize::try_from(partition).expect("a small number")] += 1;
                         break;
@@ -89,7 +90,8 @@ fn produce_everywhere(cluster: &mut Cluster, produced: &mut [usize; 3]) {
                 std::thread::sleep(Duration::from_millis(10));
             }
             if refusals.len() > 1 {
-                report(&format!("node {id}, partition {partition}: {refusals:?} first"));
+                report(&format!("node {id}, partition {partition}: rejected with {refusals:?} before the record was \
+                     accepted"));
             }
         }
     }

@@ -39,13 +39,13 @@ fn fill(connection: &mut Connection) {
     create(connection, "counted", 1, &[]);
     for (topic, partition) in [("orders", 0), ("orders", 1), ("prices", 0)] {
         for some in values(topic).chunks(50) {
-            let answer = connection.produce(topic, partition, batch(some)).expect("an answer");
+            let answer = connection.produce(topic, partition, batch(some)).expect("a response");
             assert_eq!(answer.error, ErrorCode::None);
         }
     }
     for sequence in 0..IDEMPOTENT {
         let one = idempotent_batch(PRODUCER, 0, sequence, &[sequence.to_string()]);
-        let answer = connection.produce("counted", 0, one).expect("an answer");
+        let answer = connection.produce("counted", 0, one).expect("a response");
         assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, i64::from(sequence)));
     }
     let partition = |(number, offset)| {
@@ -60,11 +60,11 @@ fn fill(connection: &mut Connection) {
         .with_topics(vec![topic]);
     // FindCoordinator creates the offsets topic.
     let find = FindCoordinatorRequest::default().with_coordinator_keys(vec![text(GROUP)]);
-    eventually("the group's coordinator is there", Duration::from_secs(20), || {
+    eventually("the offset commit succeeds", Duration::from_secs(20), || {
         let _: FindCoordinatorResponse =
-            connection.ask(ApiKey::FindCoordinator, 4, &find).expect("FindCoordinator is answered");
+            connection.ask(ApiKey::FindCoordinator, 4, &find).expect("a FindCoordinator response");
         let answer: OffsetCommitResponse =
-            connection.ask(ApiKey::OffsetCommit, 8, &request).expect("OffsetCommit is answered");
+            connection.ask(ApiKey::OffsetCommit, 8, &request).expect("an OffsetCommit response");
         answer.topics[0].partitions.iter().all(|partition| partition.error_code == 0)
     });
 }
@@ -76,7 +76,7 @@ fn committed(connection: &mut Connection) -> Vec<i64> {
     let request =
         OffsetFetchRequest::default().with_group_id(text(GROUP).into()).with_topics(Some(vec![topic]));
     let answer: OffsetFetchResponse =
-        connection.ask(ApiKey::OffsetFetch, 7, &request).expect("OffsetFetch is answered");
+        connection.ask(ApiKey::OffsetFetch, 7, &request).expect("an OffsetFetch response");
     answer.topics.iter().flat_map(|topic| &topic.partitions).map(|found| found.committed_offset).collect()
 }
 
@@ -99,7 +99,7 @@ fn first_release_data_opens_intact_and_stays_usable() {
         // The producer sends its newest batch once more, then the next one.
         for next in [sequence - 1, sequence] {
             let one = idempotent_batch(PRODUCER, 0, next, &[next.to_string()]);
-            let answer = connection.produce("counted", 0, one).expect("an answer");
+            let answer = connection.produce("counted", 0, one).expect("a response");
             assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, i64::from(next)));
         }
         broker.kill();
@@ -108,7 +108,7 @@ fn first_release_data_opens_intact_and_stays_usable() {
 }
 
 #[test]
-#[ignore = "writes the archive, with the server of the first release"]
+#[ignore = "regenerates the fixture; needs the server of the first release"]
 fn writes_the_directory() {
     let broker = Broker::start_with("first-release", stored::options());
     fill(&mut broker.connect());

@@ -1,6 +1,7 @@
 //! Runs chronik's assignors and the Kafka broker's assignor classes on the same groups, as members join and
 //! leave and topics grow. `range` must produce identical assignments. Kafka's other assignors break ties by
-//! hash map order, so only their balance and their number of moved partitions are compared.
+//! hash map order, so for those the test compares only how balanced the assignments are and how many
+//! partitions move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,12 +129,12 @@ fn assignors_match_kafkas_assignors() {
     for (case, kafkas) in cases.iter().zip(results) {
         let ours = case.assign();
         case.check(&ours, &kafkas);
-        for (place, what) in ["squares of shares", "moves"].into_iter().enumerate() {
+        for (place, what) in ["imbalance", "moves"].into_iter().enumerate() {
             let sum = sums.entry((case.name(), case.is_mixed, what)).or_default();
             *sum = (sum.0 + case.costs(&ours)[place], sum.1 + case.costs(&kafkas)[place]);
         }
     }
-    report(&format!("{} groups; ours and Kafka's: {sums:?}", cases.len()));
+    report(&format!("{} groups; totals as (chronik, Kafka): {sums:?}", cases.len()));
     assert!(
         sums.values().all(|(ours, kafkas)| *ours <= kafkas + kafkas / 20),
         "our totals must be within 5% of Kafka's: {sums:?}"

@@ -1,6 +1,6 @@
 //! Tests consumer, share and streams groups with real clients. The Java clients and Kafka's tools run against
-//! one node. On three restarting nodes, the tests cover a protocol migration, and Java, librdkafka and
-//! franz-go sharing the same groups.
+//! one node. Two more tests run against three nodes that are restarted meanwhile: a migration between the
+//! group protocols, and groups whose members are a mix of Java, librdkafka and franz-go.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +42,7 @@ fn consumers_migrate_from_classic_and_back_with_a_coordinator_kill_after_each_st
                 cluster.kill(coordinator);
                 cluster.restart(coordinator);
                 cluster.wait_healthy(FORM_TIMEOUT);
-                std::fs::remove_file(&order).expect("it can be removed");
+                std::fs::remove_file(&order).expect("the file that requests the kill can be removed");
                 kills += 1;
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -96,14 +96,14 @@ fn three_clients_in_the_same_groups_keep_consuming_while_nodes_restart() {
         cluster.wait_healthy(FORM_TIMEOUT);
         all_read_on(&mut cluster, &mut sent);
     }
-    assert_eq!(consumers(&cluster), members, "no restart has changed a member or its epoch");
+    assert_eq!(consumers(&cluster), members, "the restarts must not change any member or member epoch");
 }
 
 fn printed(cluster: &Cluster, client: &str) -> String {
-    std::fs::read_to_string(cluster.directory().join(client)).expect("what it printed")
+    std::fs::read_to_string(cluster.directory().join(client)).expect("the client's output can be read")
 }
 
-/// The numbers that a client has read in a group.
+/// Returns the numbers that a client has consumed as a member of `group`.
 fn read(cluster: &Cluster, client: &str, group: &str) -> Vec<i32> {
     printed(cluster, client)
         .lines()
@@ -130,7 +130,7 @@ fn all_read_on(cluster: &mut Cluster, sent: &mut i32) {
     let is_well = each_reads && soon(TIMEOUT, || GROUPS.iter().all(has_all));
     assert!(
         is_well,
-        "{first} to {sent} were sent last: {:#?}",
+        "the groups did not consume all of the numbers {first} to {sent}; the clients printed: {:#?}",
         CLIENTS.map(|client| printed(cluster, client))
     );
 }

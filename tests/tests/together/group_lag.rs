@@ -31,7 +31,7 @@ const GROUPS: [(&str, &str, i64); 4] = [
     ("late-streams", "streams", 4),
 ];
 
-/// Partition n has 10 + n records.
+/// Returns the expected lag at `offset`. Partition n has 10 + n records.
 fn lag(partition: i32, offset: i64) -> i64 {
     10 + i64::from(partition) - offset
 }
@@ -72,15 +72,15 @@ fn put(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) -> bool 
         .with_topics(vec![topic]);
     let coordinator = cluster.leader(OFFSETS, 0);
     let answer: OffsetCommitResponse =
-        cluster.connect(coordinator).ask(ApiKey::OffsetCommit, 9, &request).expect("an answer");
+        cluster.connect(coordinator).ask(ApiKey::OffsetCommit, 9, &request).expect("a response");
     answer.topics[0].partitions.iter().all(|row| row.error_code == 0)
 }
 
-/// Returns what the coordinator's node reports: the lag series, and the type and lag of each group that has
-/// offsets.
+/// Queries the coordinator's node. Returns the lag series from `/metrics`, and the type and total lag of each
+/// group in `/v1/groups` that has offsets.
 fn shown(cluster: &mut Cluster) -> (Vec<String>, Vec<(Value, Value)>) {
     let coordinator = cluster.leader(OFFSETS, 0);
-    let get = |path| http::get(&cluster.admin_address(coordinator), path).expect("an answer").1;
+    let get = |path| http::get(&cluster.admin_address(coordinator), path).expect("a response").1;
     let mut series: Vec<String> = get("/metrics")
         .lines()
         .filter(|line| line.starts_with("chronik_group_lag{"))
@@ -93,8 +93,8 @@ fn shown(cluster: &mut Cluster) -> (Vec<String>, Vec<(Value, Value)>) {
     (series, groups.map(|row| (row["type"].clone(), row["lag"].clone())).collect())
 }
 
-/// Waits until lag is reported for exactly the partitions `known`. A total must be reported only if those are
-/// all the partitions.
+/// Waits until lag is reported for exactly the partitions in `known`. A group's total lag must be reported
+/// only if `known` has all the partitions.
 fn shows(cluster: &mut Cluster, known: &[i32]) {
     let line = |(group, _, offset): (&str, &str, i64), partition: i32| {
         let labels = format!("group=\"{group}\",topic=\"t\",partition=\"{partition}\"");
@@ -106,7 +106,7 @@ fn shows(cluster: &mut Cluster, known: &[i32]) {
         (kind.into(), (known.len() == PARTITIONS as usize).then(|| sum(offset)).into())
     });
     let expected = (series.collect(), sums.to_vec());
-    assert!(soon(TIMEOUT, || shown(cluster) == expected), "{:#?}\nand not {expected:#?}", shown(cluster));
+    assert!(soon(TIMEOUT, || shown(cluster) == expected), "found {:#?}\nexpected {expected:#?}", shown(cluster));
 }
 
 #[test]

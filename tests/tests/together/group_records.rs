@@ -1,5 +1,6 @@
-//! The records of consumer, share and streams groups use Kafka's format. Each broker must load the other's
-//! records as the same groups, and Kafka's tools must be able to print ours.
+//! Tests that the coordinator records of consumer, share and streams groups use Kafka's format. chronik and
+//! Kafka must load the same group state from each other's records, and Kafka's tools must be able to print
+//! chronik's records.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -31,7 +32,8 @@ use chronik_wal::records::{BatchBuilder, Records};
 
 const OFFSETS: &str = "__consumer_offsets";
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Broker configs for single-partition internal topics and a new target assignment after every change.
+/// Broker configs that give the internal topics one partition each, and that make the coordinator compute a
+/// new target assignment immediately after every change.
 pub(crate) const CONFIGS: [(&str, &str); 6] = [
     ("offsets.topic.num.partitions", "1"),
     ("share.coordinator.state.topic.num.partitions", "1"),
@@ -90,7 +92,8 @@ pub(crate) fn make_groups(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> M
     }
 }
 
-/// Describes the three groups, omitting details that their records alone do not determine.
+/// Returns the Describe responses for the three groups, without the details that the coordinator records do
+/// not determine.
 fn described(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse) -> [ModernResponse; 3] {
     let of = |kind| about(&format!("{prefix}-{kind}"));
     let requests = [
@@ -118,7 +121,7 @@ fn described(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse
     })
 }
 
-/// Creates the topics of these groups.
+/// Creates the topics that the test groups use.
 pub(crate) fn make_topics(connection: &mut Connection) -> Table {
     find_coordinator(connection, 0, "any");
     Table(["t", "changes"].map(|name| {
@@ -177,7 +180,7 @@ fn serve(
                     }
                     assert_eq!(
                         log.produce(OFFSETS, 0, batch.build().expect("a batch"))
-                            .expect("an answer")
+                            .expect("a response")
                             .error
                             .code(),
                         0
@@ -188,7 +191,7 @@ fn serve(
             }
         }
     }
-    answer.expect("it is answered")
+    answer.expect("the coordinator responds")
 }
 
 #[test]
@@ -208,11 +211,11 @@ fn kafka_and_chronik_load_each_others_group_records() {
     );
     make_groups("kafkas", |request| connection.ask_modern(request));
     let kafkas = described("kafkas", |request| connection.ask_modern(request));
-    let log = connection.fetch(OFFSETS, 0, 0, 0).expect("an answer").records.concat();
+    let log = connection.fetch(OFFSETS, 0, 0, 0).expect("a response").records.concat();
     for (_, batch) in chronik_wal::batch::batches(&log).flatten() {
         for record in Records::open(batch, &DecompressCaps::default()).expect("a batch").iter().flatten() {
             ours.load(None, record.key.expect("a key"), record.value)
-                .expect("a record of Kafka's can be read");
+                .expect("a record written by Kafka can be loaded");
         }
     }
     ours.activate(0, records::now_ms());
@@ -225,7 +228,7 @@ fn kafka_and_chronik_load_each_others_group_records() {
     kafka.wait_until_ready(1);
     let mut connection = Connection::open(&kafka.address());
     let mut loaded = || described("ours", |request| connection.ask_modern(request));
-    assert!(soon(TIMEOUT, || loaded() == expected), "Kafka has\n{:?}\nand not\n{expected:?}", loaded());
+    assert!(soon(TIMEOUT, || loaded() == expected), "Kafka loaded\n{:?}\nexpected\n{expected:?}", loaded());
 }
 
 #[test]
@@ -239,7 +242,7 @@ fn kafka_dump_log_prints_every_record() {
     let mut connection = broker.connect();
     make_topics(&mut connection);
     make_groups("dumped", |request| connection.ask_modern(request));
-    connection.produce("t", 0, records::batch(&["job"; 10])).expect("an answer");
+    connection.produce("t", 0, records::batch(&["job"; 10])).expect("a response");
     alter_group(&mut connection, "t", &[FROM_START]);
     begin_sharing(&[broker.address()], "t", "t", 4);
     let mut member = Sharer::new(&broker.address(), "t", "one");
@@ -247,9 +250,9 @@ fn kafka_dump_log_prints_every_record() {
     // Records reach the partition files some time after the WAL, and a stop does not wait for that.
     let files = |topic| all_files(&broker.data_dir().join("data"), topic, ".log");
     let is_on_disk = |topic: &'static str| {
-        let count = broker.connect().metadata(topic, false).expect("an answer").topics[0].partitions.len();
+        let count = broker.connect().metadata(topic, false).expect("a response").topics[0].partitions.len();
         (0..count as i32).all(|partition| {
-            let end = broker.connect().fetch(topic, partition, 0, 0).expect("an answer").high_watermark;
+            let end = broker.connect().fetch(topic, partition, 0, 0).expect("a response").high_watermark;
             let bytes = std::fs::read(broker.first_segment(topic, partition)).unwrap_or_default();
             chronik_wal::batch::batches(&bytes).flatten().last().map_or(0, |(info, _)| info.next_offset().0)
                 == end

@@ -1,6 +1,6 @@
-//! Heartbeats of stable group members are answered on a fast path, without a shard step. The tests check that
-//! real clients' heartbeats take that path, that connections move to the shard where it is available, and
-//! that ACLs are still checked.
+//! The broker handles the heartbeats of stable group members on a fast path, without a shard step. These
+//! tests check that the heartbeats of real clients take that path, that connections move to the coordinator's
+//! shard to reach it, and that ACLs are still checked.
 
 use std::time::Duration;
 
@@ -25,9 +25,9 @@ fn start(name: &str, options: Options) -> Broker {
     broker
 }
 
-/// Returns the number of heartbeats answered on the fast path, and the total number.
+/// Returns the number of heartbeats handled on the fast path, and the total number of heartbeats.
 fn counts(broker: &Broker) -> [u64; 2] {
-    let (_, text) = http::get(&broker.admin_address(), "/metrics").expect("an answer");
+    let (_, text) = http::get(&broker.admin_address(), "/metrics").expect("a response");
     [("chronik_group_heartbeats_at_rest_total", ""), ("chronik_requests_total", "GroupHeartbeat")].map(
         |(name, label)| {
             let rows = text.lines().filter(|line| line.starts_with(name) && line.contains(label));
@@ -36,7 +36,7 @@ fn counts(broker: &Broker) -> [u64; 2] {
     )
 }
 
-/// Waits until six consecutive heartbeats are answered on the fast path.
+/// Waits until six consecutive heartbeats are handled on the fast path.
 fn come_to_rest(broker: &Broker, whose: &str, mut meanwhile: impl FnMut()) {
     let mut since = counts(broker);
     eventually(&format!("the heartbeats of {whose} take the fast path"), TIMEOUT, || {
@@ -86,6 +86,6 @@ fn heartbeat_fast_path_is_reached_from_either_shard_and_still_checks_acls() {
     let mut send_all = || members.each_mut().map(|(connection, beat)| send(connection, beat));
     come_to_rest(&broker, "both", || _ = send_all());
     let rule = acls::rule(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
-    acls::create(&mut broker.connect(), &[rule]).expect("the rule is taken");
+    acls::create(&mut broker.connect(), &[rule]).expect("the ACL is created");
     assert_eq!(send_all(), [30; 2]);
 }

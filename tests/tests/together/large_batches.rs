@@ -10,13 +10,13 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths, stored};
 use std::process::Command;
 
-/// The first version with direct writes.
+/// The first commit with direct writes.
 const COMMIT: &str = "b27b315";
 const TOPIC: &str = "large";
 /// Size of each value. Each batch holds one value.
 const VALUE_BYTES: usize = 400_000;
-/// Number of batches that go through the WAL before the first direct write. A node first writes two WAL
-/// segments that earlier versions can read.
+/// Number of batches to send through the WAL before direct writes begin. A node uses direct writes only after
+/// it has written two WAL segments in a format that earlier versions can read.
 const BEFORE: u64 = 200;
 
 /// Returns a highly compressible value that contains its number.
@@ -28,7 +28,7 @@ fn value(number: u64) -> Vec<u8> {
 }
 
 fn produce(connection: &mut Connection, topic: &str, number: u64) {
-    let answer = connection.produce(topic, 0, batch(&[&value(number)])).expect("an answer");
+    let answer = connection.produce(topic, 0, batch(&[&value(number)])).expect("a response");
     assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, number as i64));
 }
 
@@ -37,12 +37,12 @@ fn check(broker: &Broker, topic: &str, count: u64) {
     let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
     assert_eq!(read.len() as u64, count);
     let is_right = |(number, value_read): (u64, &[u8])| value_read == value(number);
-    assert!((0..).zip(read.iter().map(|record| &record.value[..])).all(is_right), "each byte is there");
+    assert!((0..).zip(read.iter().map(|record| &record.value[..])).all(is_right), "every value must be read back unchanged");
 }
 
-/// The sum of a series over all shards.
+/// Returns the sum of a metric over all shards.
 fn metric(broker: &Broker, name: &str) -> f64 {
-    let (_, series) = http::get(&broker.admin_address(), "/metrics").expect("an answer");
+    let (_, series) = http::get(&broker.admin_address(), "/metrics").expect("a response");
     let lines = series.lines().filter(|line| line.starts_with(name));
     lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
 }
@@ -60,7 +60,7 @@ fn large_batches_are_written_once_and_outlive_a_kill() {
     let before = written(&broker);
     (BEFORE..2 * BEFORE).for_each(|number| produce(&mut connection, TOPIC, number));
     let a_byte = (written(&broker) - before) / (BEFORE as usize * VALUE_BYTES) as f64;
-    assert!(a_byte < 1.15, "{a_byte:.2} bytes are written for each that was produced");
+    assert!(a_byte < 1.15, "{a_byte:.2} bytes were written to disk per byte produced");
     broker.kill();
 
     let mut dump = Command::new(server_binary());
@@ -83,7 +83,7 @@ fn stored_directory_with_directly_written_batches_opens_intact() {
 }
 
 #[test]
-#[ignore = "writes the archive"]
+#[ignore = "regenerates the fixture"]
 fn writes_a_directory_with_placed_batches() {
     let broker = Broker::start_with("stored-places", stored::options());
     let mut connection = broker.connect();

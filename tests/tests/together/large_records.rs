@@ -12,11 +12,12 @@ const TOPIC: &str = "large";
 const ALLOWED: [(&str, &str); 1] = [("max.message.bytes", "104857600")];
 /// `socket.request.max.bytes` minus the request overhead around the value.
 const VALUE_BYTES: usize = 104_857_600 - 1_024;
-/// Maximum memory of a node, however much it has stored and read. It covers the request, its entry in memory,
-/// the WAL write buffer, and the buffer from which the partition files are written.
+/// Limit on a node's memory use, regardless of how much data it has stored and read. The limit allows for
+/// four copies of a record: in the request, in its Raft entry, in the WAL write buffer, and in the buffer for
+/// writing partition files.
 const MEMORY_MAX: u64 = 1 << 30;
 
-/// A value in which no two blocks are the same.
+/// Returns a value in which no two blocks are the same.
 fn value(seed: u64) -> Vec<u8> {
     let mut block: Vec<u8> =
         (0..1 << 16).map(|at: u32| at.wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect();
@@ -30,14 +31,14 @@ fn value(seed: u64) -> Vec<u8> {
 }
 
 fn produce(connection: &mut Connection, value: &[u8], offset: i64) {
-    let answer = connection.produce(TOPIC, 0, batch(&[value])).expect("an answer");
+    let answer = connection.produce(TOPIC, 0, batch(&[value])).expect("a response");
     assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, offset));
 }
 
 fn check(connection: &mut Connection, values: &[&[u8]]) {
     let read = read_all(connection, TOPIC, 0).expect("the partition can be read");
     assert_eq!(read.len(), values.len());
-    assert!(read.iter().zip(values).all(|(record, value)| record.value == **value), "each byte is there");
+    assert!(read.iter().zip(values).all(|(record, value)| record.value == **value), "every value must be read back unchanged");
 }
 
 #[test]
@@ -54,8 +55,8 @@ fn one_node_keeps_records_as_large_as_a_request() {
     let all: [&[u8]; 4] = [&small, &large, &small, &large];
     check(&mut connection, &all);
     let peak = broker.process().peak_resident_bytes();
-    report(&format!("two records of 100 MiB took {} MiB of memory at most", peak >> 20));
-    assert!(peak < MEMORY_MAX, "{} MiB", peak >> 20);
+    report(&format!("peak memory with two records of 100 MiB: {} MiB", peak >> 20));
+    assert!(peak < MEMORY_MAX, "peak memory was {} MiB", peak >> 20);
     broker.kill();
     broker.restart();
     check(&mut broker.connect(), &all);

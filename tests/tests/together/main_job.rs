@@ -1,5 +1,5 @@
 //! Tests the main use case on realistic input. A file of more than a million lines is produced and consumed
-//! with kcat and with confluent-kafka, and must come out byte for byte.
+//! with kcat and with confluent-kafka, and the output must be identical to the input.
 
 use chronik_tests::program::{python, run};
 use chronik_tests::subject::Subject;
@@ -14,7 +14,7 @@ const LINES: u32 = 1_200_000;
 
 /// Writes lines of varying length that resemble a web server's access log.
 fn write_lines(path: &Path) {
-    let mut file = BufWriter::new(File::create(path).expect("the file can be made"));
+    let mut file = BufWriter::new(File::create(path).expect("the file can be created"));
     for n in 0..LINES {
         let padding = "x".repeat(usize::try_from(n % 97).expect("a small number"));
         writeln!(
@@ -49,7 +49,7 @@ fn a_million_lines_through_kcat() {
     );
     // With `-o beginning -e -q`, kcat prints exactly the lines. Its standard output goes to a file rather
     // than through the test.
-    let to = File::create(&output).expect("the file can be made");
+    let to = File::create(&output).expect("the file can be created");
     let mut consumer = kcat(&subject);
     consumer.args(["-C", "-t", "lines", "-p", "0", "-o", "beginning", "-e", "-q"]);
     let status = consumer.stdout(to).status().expect("kcat starts");
@@ -80,6 +80,6 @@ fn kcat(subject: &Subject) -> Command {
 
 fn same_files(one: &Path, other: &Path) {
     let (one, other) = (std::fs::read(one).expect("readable"), std::fs::read(other).expect("readable"));
-    assert_eq!(one.len(), other.len(), "as many bytes out as in");
-    assert!(one == other, "the same bytes out as in");
+    assert_eq!(one.len(), other.len(), "the output must have the same size as the input");
+    assert!(one == other, "the output must be identical to the input");
 }

@@ -24,7 +24,7 @@ fn send(broker: &Broker, producers: &[i64]) {
         };
         let headers: Vec<_> = ids.iter().map(send).collect();
         for (id, header) in ids.iter().zip(&headers) {
-            let answer = connection.produce_answer(header).expect("an answer");
+            let answer = connection.produce_answer(header).expect("a response");
             assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, *id));
         }
     }

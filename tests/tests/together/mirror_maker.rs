@@ -53,7 +53,7 @@ fn a_copy_has_each_record_once() {
     let mut write = |numbers: std::ops::Range<u32>| {
         for first in numbers.step_by(100) {
             let values: Vec<String> = (first..first + 100).map(|number| format!("order {number}")).collect();
-            connection.produce("orders", 0, batch(&values)).expect("an answer");
+            connection.produce("orders", 0, batch(&values)).expect("a response");
         }
     };
     let wanted = |count: u32| (0..count).map(|number| format!("order {number}")).collect::<Vec<_>>();
@@ -64,15 +64,15 @@ fn a_copy_has_each_record_once() {
             all.topics.iter().any(|found| found.name.as_ref().is_some_and(|name| name.as_str() == topic))
         })
     };
-    eventually("the copy is made", COPY_TIMEOUT, || has("here.orders"));
-    eventually("all is copied", COPY_TIMEOUT, || committed_lines(&to.address(), "here.orders").len() >= 2000);
+    eventually("the mirrored topic is created", COPY_TIMEOUT, || has("here.orders"));
+    eventually("the first records are copied", COPY_TIMEOUT, || committed_lines(&to.address(), "here.orders").len() >= 2000);
     write(2000..30_000);
     drop(mirror);
 
     let _mirror = start(&from, &to, directory.path());
-    eventually("the rest is copied", COPY_TIMEOUT, || {
+    eventually("the remaining records are copied", COPY_TIMEOUT, || {
         committed_lines(&to.address(), "here.orders").last() == wanted(30_000).last()
     });
     let copied = committed_lines(&to.address(), "here.orders");
-    assert!(copied == wanted(30_000), "{} records are in the copy, not each record once", copied.len());
+    assert!(copied == wanted(30_000), "the mirrored topic has {} records, but must have each record exactly once", copied.len());
 }

@@ -44,13 +44,14 @@ fn admin(id: usize, path: &str) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The values of a series on all nodes.
+/// Returns the values of a metric on all nodes.
 fn of_all(prefix: &str) -> Vec<f64> {
     (1..=3).flat_map(|id| series(&admin(id, "/metrics").expect("the node responds"), prefix)).collect()
 }
 
 impl Network {
-    /// Starts the nodes with these flags and a topic of 48 partitions. Packets take `delay_ms` between two nodes.
+    /// Starts the nodes with `flags` and creates a topic with 48 partitions. `delay_ms` is the one-way
+    /// network delay between two nodes.
     fn start(flags: &'static str, delay_ms: u32) -> Self {
         let mut network =
             Self { directory: paths::scratch("namespaces"), flags, nodes: Vec::new(), relays: Vec::new() };
@@ -79,7 +80,8 @@ impl Network {
         network
     }
 
-    /// Joins a node to the bridge through vde2's `wirefilter`, which needs no netem in the kernel.
+    /// Connects a node to the bridge through vde2's `wirefilter`, which delays packets without needing netem
+    /// in the kernel.
     fn delay(&mut self, id: usize, delay_ms: u32) {
         run_inside(id, "ethtool -K eth0 tx off tso off gso off");
         run_inside(0, &format!("ip link add b{id} up type bridge; ip link set v{id} master b{id}"));
@@ -101,7 +103,7 @@ impl Network {
     }
 
     fn spawn(&self, id: usize, name: &str, line: &str) -> Process {
-        Process::start(name, &mut inside(id, line), &self.directory.path().join(name)).expect("it starts")
+        Process::start(name, &mut inside(id, line), &self.directory.path().join(name)).expect("the process starts")
     }
 
     fn node(&self, id: usize) -> Process {
@@ -168,7 +170,8 @@ fn leaders_stay_for_ten_minutes_with_80_ms_between_the_nodes() {
     let _machine = lock::alone();
     let network = Network::start("--shards 2 --election-timeout-ms 1500", 80);
     sleep(Duration::from_secs(15));
-    // The load creates the offsets topic, and the first leader of each partition counts as a change.
+    // Count only re-elections. The metric also counts the first leader of each partition, including those of
+    // the offsets topic that the load creates, so subtract the number of partitions.
     let elections = || {
         let counts =
             of_all("chronik_leadership_changes_total").into_iter().zip(of_all("chronik_partitions "));

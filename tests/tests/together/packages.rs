@@ -1,5 +1,6 @@
-//! Tests the installable artifacts. All packages must share one build, and the Debian package and the tarball
-//! must work outside the checkout.
+//! Tests the build and the installable artifacts. Every crate must build its dependencies with the same
+//! features, so that they are compiled only once. The Debian package and the tarball must work outside the
+//! checkout.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -49,7 +50,7 @@ fn the_main_job(programs: &Path, config: &Path) {
     command.env_clear().current_dir(directory.path()).arg("start").arg("--config").arg(config);
     command.arg("--data-dir").arg(directory.path().join("data")).args(["--kafka", &kafka, "--admin", &admin]);
     let mut node = Process::start("chronik-server", &mut command, &log).expect("the broker starts");
-    eventually("the node answers", Duration::from_secs(20), || std::net::TcpStream::connect(&kafka).is_ok());
+    eventually("the node accepts connections", Duration::from_secs(20), || std::net::TcpStream::connect(&kafka).is_ok());
 
     let client = |words: &[&str]| {
         let mut command = Command::new(&server);
@@ -66,7 +67,7 @@ fn the_main_job(programs: &Path, config: &Path) {
     assert_eq!(read, numbers);
 
     node.signal(libc::SIGTERM);
-    let status = node.wait(STOP_TIMEOUT).expect("SIGTERM ends it");
+    let status = node.wait(STOP_TIMEOUT).expect("the node exits after SIGTERM");
     assert!(status.success(), "the node exited with {status}");
 }
 
@@ -75,15 +76,15 @@ fn packages_work_outside_the_checkout() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("packages");
     let (built, out) = (directory.path().join("built"), directory.path().join("out"));
-    std::fs::create_dir(&built).expect("the directory can be made");
+    std::fs::create_dir(&built).expect("the directory can be created");
     for program in [server_binary(), bench_binary()] {
         let name = program.file_name().expect("a program has a name");
-        std::os::unix::fs::symlink(&program, built.join(name)).expect("the link can be made");
+        std::os::unix::fs::symlink(&program, built.join(name)).expect("the symbolic link can be created");
     }
     let mut package = Command::new(paths::repository().join("core/deploy/package"));
     let printed = run("core/deploy/package", package.arg("--binaries").arg(&built).arg("--out").arg(&out));
     let files: Vec<PathBuf> = printed.lines().map(PathBuf::from).collect();
-    let [deb, tarball, debug] = &files[..] else { panic!("three files: {printed}") };
+    let [deb, tarball, debug] = &files[..] else { panic!("expected three files: {printed}") };
 
     let root = directory.path().join("root");
     run("dpkg-deb", Command::new("dpkg-deb").arg("--extract").arg(deb).arg(&root));
@@ -93,7 +94,7 @@ fn packages_work_outside_the_checkout() {
         assert!(root.join(file).is_file(), "{file} is in the package");
     }
     let unit =
-        std::fs::read_to_string(root.join("usr/lib/systemd/system/chronik.service")).expect("it is there");
+        std::fs::read_to_string(root.join("usr/lib/systemd/system/chronik.service")).expect("the unit file exists");
     assert!(
         unit.contains("ExecStart=/usr/bin/chronik-server start --config /etc/chronik/node.toml"),
         "{unit}"
@@ -101,7 +102,7 @@ fn packages_work_outside_the_checkout() {
     the_main_job(&root.join("usr/bin"), &root.join("etc/chronik/node.toml"));
 
     let anywhere = directory.path().join("anywhere");
-    std::fs::create_dir(&anywhere).expect("the directory can be made");
+    std::fs::create_dir(&anywhere).expect("the directory can be created");
     run(
         "tar",
         Command::new("tar").arg("-xzf").arg(tarball).arg("--strip-components=1").current_dir(&anywhere),
@@ -110,10 +111,10 @@ fn packages_work_outside_the_checkout() {
     let version =
         run("chronik-bench", Command::new(anywhere.join("bin/chronik-bench")).env_clear().arg("--version"));
     assert!(version.starts_with("chronik-bench "), "{version}");
-    let size = |path: &Path| std::fs::metadata(path).expect("it is there").len();
+    let size = |path: &Path| std::fs::metadata(path).expect("the file exists").len();
     assert!(
         size(&anywhere.join("bin/chronik-server")) < size(&server_binary()),
-        "no debug information in the program"
+        "the packaged binary must be stripped of debug information"
     );
     assert!(size(debug) > 0);
 }

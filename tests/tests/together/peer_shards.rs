@@ -1,4 +1,4 @@
-//! Between nodes with equal shard counts, replication stays on the shard that owns the partition.
+//! Tests that replication needs no cross-shard messages if all nodes have the same number of shards.
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
@@ -30,7 +30,8 @@ fn a_replicated_batch_needs_no_message_between_shards() {
     // The first round moves each client connection to its partition's shard.
     let before = messages_after_producing();
     let per_batch = (messages_after_producing() - before) / f64::from(PARTITIONS * BATCHES);
-    report(&format!("{per_batch:.3} messages between shards for each replicated batch"));
-    // Otherwise each of a batch's two appends and two responses would cross shards once.
+    report(&format!("{per_batch:.3} cross-shard messages per replicated batch"));
+    // If replication crossed shards, each batch would cause four messages: one for each of its two appends
+    // and two responses.
     assert!(per_batch < 0.5, "{per_batch:.3}");
 }

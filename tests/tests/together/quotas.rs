@@ -1,5 +1,5 @@
-//! The broker must enforce quotas even on clients that never throttle themselves. Every assertion is a
-//! minimum time for a number of bytes, so a busy machine can only make it easier to meet.
+//! The broker must enforce quotas even on clients that never throttle themselves. The tests assert only that
+//! a transfer takes at least a minimum time, so a busy machine cannot make them fail.
 
 use chronik_net::codec::ApiKey;
 use chronik_tests::broker::{Broker, Options};
@@ -31,12 +31,12 @@ fn limit(connection: &mut Connection, client_id: Option<&str>, key: &'static str
     let entry = EntryData::default().with_entity(vec![part]).with_ops(vec![change]);
     let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
     let answer: AlterClientQuotasResponse =
-        connection.ask(ApiKey::AlterClientQuotas, 1, &request).expect("an answer");
+        connection.ask(ApiKey::AlterClientQuotas, 1, &request).expect("a response");
     assert_eq!(answer.entries[0].error_code, 0, "{answer:?}");
 }
 
-/// Returns the minimum time for `batches` batches after an idle period. Each connection may be one batch
-/// ahead.
+/// Returns the minimum time that the quota allows for sending `batches` batches after an idle period. Each
+/// connection may send one extra batch before it is throttled.
 fn least(batches: usize, connections: usize) -> Duration {
     Duration::from_secs_f64(((batches - FREE - connections) * BATCH) as f64 / RATE as f64)
 }
@@ -52,7 +52,7 @@ fn producer_quota_applies_to_one_connection_and_to_many_together() {
     let send = |connection: &mut Connection, batches: usize| {
         for number in 0..batches {
             let partition = i32::from(number % 2 == 1);
-            connection.produce(TOPIC, partition, batch(&[vec![7; BATCH]])).expect("an answer");
+            connection.produce(TOPIC, partition, batch(&[vec![7; BATCH]])).expect("a response");
         }
     };
     let began = Instant::now();
@@ -63,7 +63,7 @@ fn producer_quota_applies_to_one_connection_and_to_many_together() {
             }
         });
         let took = began.elapsed();
-        assert!(took > least(round * 200, connections), "{connections} connections: {took:?}");
+        assert!(took > least(round * 200, connections), "{connections} connections were not throttled enough: finished after {took:?}");
     }
 }
 
@@ -79,11 +79,11 @@ fn producer_with_acks_0_is_throttled_too() {
         let request = produce_request(TOPIC, 0, batch(&[vec![7; BATCH]]), 0);
         connection
             .send_raw(&request.encode(&header).expect("a request").to_contiguous())
-            .expect("it is sent");
+            .expect("the request can be sent");
     }
-    connection.metadata_all().expect("an answer");
+    connection.metadata_all().expect("a response");
     let took = began.elapsed();
-    assert!(took > least(150, 1), "three seconds' quota in {took:?}");
+    assert!(took > least(150, 1), "three seconds' worth of quota was sent in only {took:?}");
 }
 
 #[test]
@@ -91,10 +91,10 @@ fn a_batch_larger_than_the_quota_is_fetched() {
     let broker = Broker::start("quotas-fetch");
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
-    connection.produce(TOPIC, 0, batch(&[vec![7; 100_000]])).expect("an answer");
+    connection.produce(TOPIC, 0, batch(&[vec![7; 100_000]])).expect("a response");
     limit(&mut connection, Some(CLIENT), "consumer_byte_rate", 1_000.0);
-    let answer = connection.fetch(TOPIC, 0, 0, 10_000).expect("an answer");
-    assert!(answer.record_bytes() > 100_000, "a hundred seconds' quota in one piece");
+    let answer = connection.fetch(TOPIC, 0, 0, 10_000).expect("a response");
+    assert!(answer.record_bytes() > 100_000, "the fetch must return the batch, although it is a hundred seconds' worth of quota");
 }
 
 /// Creates a topic of twenty partitions. Returns the error code and the throttle time.
@@ -105,7 +105,7 @@ fn make(broker: &Broker, name: &str, version: i16) -> (i16, i32) {
         .with_replication_factor(1);
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
     let answer: CreateTopicsResponse =
-        broker.connect().ask(ApiKey::CreateTopics, version, &request).expect("an answer");
+        broker.connect().ask(ApiKey::CreateTopics, version, &request).expect("a response");
     (answer.topics[0].error_code, answer.throttle_time_ms)
 }
 
@@ -116,9 +116,11 @@ fn topic_creation_over_quota_is_rejected_or_throttled() {
     create(&mut connection, TOPIC, 1, &[]);
     limit(&mut connection, Some(CLIENT), "controller_mutation_rate", 0.01);
     let (code, wait_ms) = make(&broker, "older", 5);
-    assert!(code == 0 && wait_ms > 1_000_000, "done, and waited for: {code}, {wait_ms} ms");
+    assert!(code == 0 && wait_ms > 1_000_000, "version 5 must succeed and be throttled, but got error code {code} and a throttle time of \
+         {wait_ms} ms");
     let (code, wait_ms) = make(&broker, "newer", 6);
-    assert!(code == 89 && wait_ms > 1_000_000, "refused: {code}, {wait_ms} ms");
+    assert!(code == 89 && wait_ms > 1_000_000, "version 6 must be rejected and throttled, but got error code {code} and a throttle time of \
+         {wait_ms} ms");
 }
 
 #[test]
@@ -127,8 +129,8 @@ fn connection_creation_rate_is_limited() {
     let broker = Broker::start_with("quotas-connections", options);
     let began = Instant::now();
     for _ in 0..40 {
-        broker.connect().metadata_all().expect("an answer");
+        broker.connect().metadata_all().expect("a response");
     }
     let took = began.elapsed();
-    assert!(took > Duration::from_millis(2_700), "forty connections at ten a second in {took:?}");
+    assert!(took > Duration::from_millis(2_700), "forty connections at a limit of ten per second took only {took:?}");
 }

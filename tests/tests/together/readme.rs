@@ -23,7 +23,7 @@ const SHOWN: &str = "target/release/chronik-server";
 fn here(line: &str) -> String {
     let server = server_binary();
     let deployed = format!("{}/core/deploy", paths::repository().display());
-    line.replace(SHOWN, server.to_str().expect("a path that is text")).replace("core/deploy", &deployed)
+    line.replace(SHOWN, server.to_str().expect("the path is valid UTF-8")).replace("core/deploy", &deployed)
 }
 
 #[test]
@@ -33,11 +33,11 @@ fn readme_is_short_and_begins_with_how_to_run_the_broker() {
     let blocks = readme.commands();
     assert_eq!(blocks[0], ["cargo run --release --bin chronik-server"]);
     let test = "cargo test --workspace --locked";
-    assert!(blocks.contains(&vec![test.to_owned()]), "it shows how to test");
-    let gate = std::fs::read_to_string(paths::repository().join(".ci/run")).expect("there is a gate");
+    assert!(blocks.contains(&vec![test.to_owned()]), "the README must show how to run the tests");
+    let gate = std::fs::read_to_string(paths::repository().join(".ci/run")).expect(".ci/run can be read");
     assert!(gate.contains(test), ".ci/run runs the README's test command");
     // The program that bench/compare starts is tested by tests/bench_compare.rs.
-    let compare = std::fs::read_to_string(paths::repository().join("bench/compare")).expect("it is there");
+    let compare = std::fs::read_to_string(paths::repository().join("bench/compare")).expect("bench/compare can be read");
     assert!(compare.contains("-p chronik-tests --bin compare"), "{compare}");
 }
 
@@ -74,12 +74,12 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     for (series, kind) in types {
         assert!(
             operations.text.contains(&format!("| `{series}` | {kind} |")),
-            "the page lacks {series}, a {kind}"
+            "the page does not list the {kind} {series}"
         );
     }
-    assert!(directory.path().join("chronik-data/meta.properties").exists(), "its data is in ./chronik-data");
+    assert!(directory.path().join("chronik-data/meta.properties").exists(), "the default data directory must be ./chronik-data");
     server.signal(libc::SIGINT);
-    let status = server.wait(STOP_TIMEOUT).expect("Ctrl-C ends it");
+    let status = server.wait(STOP_TIMEOUT).expect("the server exits after SIGINT");
     assert!(status.success(), "the server exited with {status}");
 }
 
@@ -99,7 +99,7 @@ fn three_nodes_start_and_are_inspected_as_the_page_shows() {
         Process::start("chronik-server", &mut command, &log).expect("the node starts")
     };
     let mut nodes: Vec<Process> = starts.iter().enumerate().map(start).collect();
-    let looks = blocks.iter().find(|block| block[0].contains("cluster health")).expect("it shows health");
+    let looks = blocks.iter().find(|block| block[0].contains("cluster health")).expect("the page shows `cluster health`");
     let look = |line: &str| Command::new("sh").args(["-c", &here(line)]).output().expect("sh starts");
     eventually("the three nodes are healthy", START_TIMEOUT, || look(&looks[0]).status.success());
     let outputs: Vec<String> =
@@ -111,7 +111,7 @@ fn three_nodes_start_and_are_inspected_as_the_page_shows() {
     }
     nodes.iter_mut().for_each(|node| node.signal(libc::SIGTERM));
     for node in &mut nodes {
-        let status = node.wait(STOP_TIMEOUT).expect("it ends");
+        let status = node.wait(STOP_TIMEOUT).expect("the node exits");
         assert!(status.success(), "the node exited with {status}");
     }
 }

@@ -27,7 +27,7 @@ fn add_partition(writer: &mut Writer) {
         .with_v3_and_below_topics(vec![topic]);
     eventually("the partition is added", TIMEOUT, || {
         let answer: AddPartitionsToTxnResponse =
-            writer.connection.ask(ApiKey::AddPartitionsToTxn, 3, &request).expect("an answer");
+            writer.connection.ask(ApiKey::AddPartitionsToTxn, 3, &request).expect("a response");
         answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code == 0
     });
 }
@@ -45,14 +45,14 @@ fn a_record_in_the_new_topic_gets_the_marker_of_its_transaction() {
         if version == 1 {
             add_partition(&mut writer);
         }
-        eventually("the old topic takes a record", TIMEOUT, || writer.write("orders", "old") == 0);
+        eventually("the old topic accepts a record", TIMEOUT, || writer.write("orders", "old") == 0);
         recreate(&broker);
         if version == 2 {
-            // As in Kafka, a partition accepts only sequence 0 from an unknown producer with this transaction
-            // version.
+            // With transaction version 2, a partition accepts only sequence 0 from an unknown producer, as in
+            // Kafka.
             writer.sequences.clear();
         }
-        eventually("the new topic takes a record", TIMEOUT, || writer.write("orders", "new") == 0);
+        eventually("the new topic accepts a record", TIMEOUT, || writer.write("orders", "new") == 0);
         if restarts {
             broker.kill();
             broker.restart();
@@ -76,13 +76,13 @@ fn an_offset_of_the_old_topic_is_not_committed_for_the_new_one() {
     find_coordinator(&mut broker.connect(), GROUP, "readers");
     let mut writer = Writer::start(&broker, "writer");
     for topic in ["orders", "other"] {
-        eventually("the offset is taken", TIMEOUT, || writer.commit_offset("readers", topic, 7) == 0);
+        eventually("TxnOffsetCommit succeeds", TIMEOUT, || writer.commit_offset("readers", topic, 7) == 0);
     }
     recreate(&broker);
     assert_eq!(writer.end(true), 0);
     for _ in 0..2 {
         let mut reader = broker.connect();
-        eventually("it is committed", TIMEOUT, || position(&mut reader, "readers", "other", true) == (0, 7));
+        eventually("the offset of the other topic is committed", TIMEOUT, || position(&mut reader, "readers", "other", true) == (0, 7));
         assert_eq!(position(&mut reader, "readers", "orders", true), (0, -1));
         broker.kill();
         broker.restart();

@@ -14,7 +14,7 @@ fn produce(broker: &Broker, topic: &str, values: std::ops::Range<usize>) {
     let mut connection = broker.connect();
     connection.ensure_topic(topic);
     for n in values {
-        let answer = connection.produce(topic, 0, batch(&[format!("{topic} {n}")])).expect("an answer");
+        let answer = connection.produce(topic, 0, batch(&[format!("{topic} {n}")])).expect("a response");
         assert_eq!(answer.error, chronik_net::codec::ErrorCode::None);
         assert_eq!(answer.base_offset, i64::try_from(n).expect("a small number"));
     }
@@ -24,7 +24,7 @@ fn check(broker: &Broker, topic: &str, count: usize) {
     let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
     let values: Vec<String> = read.iter().map(|r| String::from_utf8_lossy(&r.value).into_owned()).collect();
     let expected: Vec<String> = (0..count).map(|n| format!("{topic} {n}")).collect();
-    assert_eq!(values, expected, "all records of {topic}, in order, none twice");
+    assert_eq!(values, expected, "{topic} must have all records, in order and without duplicates");
 }
 
 /// A new node's very first Metadata response must list the node itself as a broker and as the controller. If
@@ -42,7 +42,7 @@ fn first_metadata_response_of_a_new_node_lists_that_node() {
                 Err(error) => assert!(Instant::now() < deadline, "no connection: {error}"),
             }
         };
-        let answer = connection.metadata_all().expect("an answer");
+        let answer = connection.metadata_all().expect("a response");
         let named: Vec<i32> = answer.brokers.iter().map(|broker| broker.node_id).collect();
         assert_eq!((named, answer.controller_id), (vec![1], 1));
     }
@@ -97,7 +97,7 @@ fn topics_survive_many_restarts() {
         }
     }
     let names = broker.connect().metadata_all().expect("metadata").topics;
-    assert!(names.iter().filter(|topic| !topic.is_internal).count() == TOPICS.len(), "just these topics");
+    assert!(names.iter().filter(|topic| !topic.is_internal).count() == TOPICS.len(), "no other topics may exist");
 }
 
 /// Rule 20: changing the number of shards preserves every record, after both clean stops and kills.
@@ -147,7 +147,7 @@ fn a_kill_while_the_shards_change_is_harmless() {
     }
 }
 
-/// glommio sets SO_REUSEPORT, so two servers would otherwise silently share one port.
+/// glommio sets SO_REUSEPORT, so without an explicit check two servers would silently share one port.
 #[test]
 fn a_busy_port_is_refused() {
     let first = Broker::start("port-first");
@@ -164,8 +164,8 @@ fn a_directory_in_use_is_refused() {
     let mut second = Broker::prepare("lock-second", Options::default().data_dir(&first.data_dir()));
     second.spawn();
     let (status, log) = second.wait_for_refusal(Duration::from_secs(10));
-    assert!(!status.success(), "a refusal is a failure:\n{log}");
-    assert!(log.contains("data directory") || log.contains("in use"), "the reason is named:\n{log}");
+    assert!(!status.success(), "the second broker must exit with a failure status:\n{log}");
+    assert!(log.contains("data directory") || log.contains("in use"), "the error must state the reason:\n{log}");
     check_alive(&first);
 }
 

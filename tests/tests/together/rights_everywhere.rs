@@ -1,5 +1,6 @@
-//! Tests ACLs over raw connections. A change made through one node must be listed immediately by every other
-//! node, and a regex subscription must follow its member's permissions.
+//! Tests ACLs over raw connections. After an ACL is created through one node, DescribeAcls on every other
+//! node must show it immediately. A regex subscription must match only the topics that the member is
+//! permitted to describe.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +29,7 @@ fn options() -> Options {
 /// Creates an ACL that allows or denies `user` the Describe operation on `topic`.
 fn rule(connection: &mut Connection, topic: &str, user: &str, permission: Permission) {
     let rules = [acls::rule(ResourceType::Topic, topic, user, Operation::Describe, permission)];
-    eventually("the rule is taken", FORM_TIMEOUT, || acls::create(connection, &rules).is_ok());
+    eventually("the ACL is created", FORM_TIMEOUT, || acls::create(connection, &rules).is_ok());
 }
 
 fn listed(connection: &mut Connection) -> usize {
@@ -40,7 +41,7 @@ fn listed(connection: &mut Connection) -> usize {
         .with_host_filter(None)
         .with_operation(ANY)
         .with_permission_type(ANY);
-    let answer: DescribeAclsResponse = connection.ask(ApiKey::DescribeAcls, 3, &all).expect("an answer");
+    let answer: DescribeAclsResponse = connection.ask(ApiKey::DescribeAcls, 3, &all).expect("a response");
     answer.resources.len()
 }
 
@@ -49,7 +50,7 @@ fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
     let _machine = lock::beside_others();
     let mut cluster = Cluster::start_with("rights-everywhere", options());
     cluster.wait_healthy(FORM_TIMEOUT);
-    let leader = cluster.connect(1).metadata_all().expect("an answer").controller_id;
+    let leader = cluster.connect(1).metadata_all().expect("a response").controller_id;
     let (first, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let (mut changing, mut asking) = (cluster.connect(first), cluster.connect(behind));
     for count in 1..=5 {
@@ -61,9 +62,9 @@ fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
             // Let the request arrive before the node resumes.
             std::thread::sleep(Duration::from_millis(20));
             cluster.resume(behind);
-            assert_eq!(answer.join().expect("an answer"), count);
+            assert_eq!(answer.join().expect("a response"), count);
         });
-        assert_eq!(asking.metadata(&topic, false).expect("an answer").topics[0].error.code(), 29);
+        assert_eq!(asking.metadata(&topic, false).expect("a response").topics[0].error.code(), 29);
     }
     cluster.kill(leader);
     cluster.kill(first);
@@ -94,7 +95,7 @@ fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
         ("logs-open", "ANONYMOUS", Permission::Deny, &[secret]),
     ] {
         rule(&mut admin, topic, user, permission);
-        eventually("the member is given other topics", FORM_TIMEOUT, || {
+        eventually("the member receives a new assignment", FORM_TIMEOUT, || {
             match member.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(beat.clone())) {
                 ModernResponse::ConsumerGroupHeartbeat(answer) if answer.fault.is_none() => {
                     beat = ConsumerHeartbeat { topic_regex: None, ..following(&beat, &answer) };
@@ -104,6 +105,6 @@ fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
             }
         });
         let given: BTreeSet<_> = beat.owned.iter().flatten().map(|row| &row.of).collect();
-        assert_eq!(given, due.iter().collect(), "after the rule for {user} and {topic}");
+        assert_eq!(given, due.iter().collect(), "after creating the ACL for {user} on {topic}");
     }
 }

@@ -1,9 +1,9 @@
 //! Upgrades three nodes from an older version to this one under load, one node at a time, with one node
 //! rolled back along the way.
 //!
-//! `CHRONIK_TEST_OLDER` names the server binary of a commit without `write.caching`. If that binary lacks the
-//! consumer group protocol, as commits before 04d62b0 do, the protocol must stay unavailable until the last
-//! node is upgraded.
+//! `CHRONIK_TEST_OLDER` is the path of a server binary built from a commit that has no `write.caching`.
+//! Commits before 04d62b0 also lack the consumer group protocol. With such a binary, that protocol must stay
+//! unavailable until the last node is upgraded.
 
 use std::path::PathBuf;
 
@@ -51,7 +51,8 @@ fn upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     create_replicated(&mut cluster.connect(1), "load", 3, &[]);
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "load", 3));
     load.wait_group_settled(FORM_TIMEOUT);
-    // Restarting the last older node makes a newer node the active controller.
+    // The third step restarts the only node that still runs the older version, so that an upgraded node
+    // becomes the active controller.
     let steps = [(1, &newer), (2, &newer), (3, &older), (2, &older), (2, &newer), (3, &newer)];
     for (step, (node, version)) in steps.into_iter().enumerate() {
         if step > 0 {

@@ -17,8 +17,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The topic in which the registry stores every change.
 const JOURNAL: &str = "kafkasql-journal";
 
-/// The registry logs these once its web server is up and once it has replayed its journal, in either order. It
-/// serves requests between the two.
+/// Log lines that show that the registry is ready: its web server is up, and it has replayed its journal.
+/// They may appear in either order, and the registry already accepts requests after only one of them.
 const READY_LINES: [&str; 2] = ["Listening on:", "KafkaSQL storage bootstrapped"];
 
 /// A registry, used through the API that serializers from all vendors support.
@@ -53,7 +53,7 @@ impl Registry {
         String::from_utf8_lossy(&std::fs::read(&self.log).expect("the log can be read")).into_owned()
     }
 
-    /// The response to a request that must succeed.
+    /// Sends a request, asserts that it succeeds, and returns the response body.
     fn ask(&self, method: &str, path: &str, body: &str) -> Value {
         let path = format!("/apis/ccompat/v7{path}");
         match http::ask(&self.address, method, &path, body, ANSWER_TIMEOUT) {
@@ -94,14 +94,14 @@ fn schemas_outlive_registry_and_broker() {
     assert!(before.len() >= 2, "the journal has a record for each schema: {before:?}");
     broker.kill();
     broker.restart();
-    // A write that was in flight when the registry was killed may follow.
+    // The journal may have one more write at its end, which was in flight when the registry was killed.
     assert!(journal(&broker).starts_with(&before), "the broker has kept the journal");
 
     let registry = Registry::start(&broker, directory.path().join("second.log"));
     for (id, field) in [(&first, "count"), (&other, "price")] {
         let found = registry.ask("GET", &format!("/schemas/ids/{id}"), "");
-        let text = found["schema"].as_str().expect("a schema is a text");
-        assert_eq!(serde_json::from_str::<Value>(text).expect("of JSON"), schema(field));
+        let text = found["schema"].as_str().expect("the schema is a string");
+        assert_eq!(serde_json::from_str::<Value>(text).expect("the schema is JSON"), schema(field));
     }
-    assert_eq!(registry.register("orders-value", &schema("count")), first, "it is known already");
+    assert_eq!(registry.register("orders-value", &schema("count")), first, "a known schema must keep its id");
 }

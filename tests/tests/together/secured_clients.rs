@@ -1,7 +1,7 @@
 //! Connects every client library to a secured node with every security configuration: TLS with PLAIN and both
-//! SCRAM mechanisms, SCRAM without TLS, and TLS with a client certificate. Each client moves records in
-//! transactions, as a user with only the permissions needed for that. Afterwards, everything that the node
-//! reports or writes is searched for the clients' credentials.
+//! SCRAM mechanisms, SCRAM without TLS, and TLS with a client certificate. Each client consumes and produces
+//! records in transactions, as a user who has only the permissions needed for that. Afterwards, the test
+//! searches everything that the node reports or writes for the clients' credentials.
 
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
@@ -80,7 +80,7 @@ fn through_every_way(
     }
 }
 
-/// Runs all configurations in one program, because starting a JVM takes longer than they do.
+/// Runs all configurations in one Java process, because starting a JVM takes longer than running them.
 fn through_java(cluster: &Secured, ways: &[Way], certificate: &Files) {
     let mut command = java();
     command.arg("ways");
@@ -98,7 +98,7 @@ fn through_java(cluster: &Secured, ways: &[Way], certificate: &Files) {
 /// or in readable form on its disk.
 fn no_secrets(cluster: &mut Secured, certificate: &Files) {
     let files = cluster.files();
-    let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("a file of text");
+    let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("a text file");
     let mut secrets = vec![USER.1.to_owned(), password_in(&cluster.admin_properties())];
     for key in
         [&files.join("ca.key"), &files.join("admin.key"), &files.join("node-1/node.key"), &certificate.key]
@@ -134,7 +134,7 @@ fn no_secrets(cluster: &mut Secured, certificate: &Files) {
     told.push(("log dump".to_owned(), dump));
     assert_eq!(files.join("node-1/data").metadata().unwrap().mode() & 0o777, 0o700);
     for (place, text) in told {
-        assert!(!text.is_empty(), "{place} is not empty");
+        assert!(!text.is_empty(), "{place} must not be empty");
         for secret in &secrets {
             assert!(!text.contains(secret.as_str()), "{place} leaks {secret}");
         }

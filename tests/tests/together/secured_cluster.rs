@@ -7,7 +7,7 @@ use chronik_tests::lock;
 use chronik_tests::process::eventually;
 use chronik_tests::secured::{Listener, Load, Options, RENEWING, Secured, certificates, command_as};
 
-/// Time limit for a change to reach every node on a busy machine. It normally takes a moment.
+/// Time limit for a change to reach every node on a busy machine. It normally takes much less.
 const HEARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Seconds per day. A renewed certificate is valid for a day, whereas one from `security init` is valid for
 /// years.
@@ -31,14 +31,14 @@ fn three_secured_nodes_restart_and_change_under_load() {
     go_on("at the start");
     for id in cluster.ids() {
         cluster.stop(id);
-        go_on("a node is away");
+        go_on("with one node stopped");
         cluster.spawn(id);
         cluster.wait_healthy();
     }
     new_certificates(&cluster);
     go_on("all nodes have new certificates");
     rights_hold_everywhere(&cluster);
-    go_on("others come and go");
+    go_on("after users and ACLs were changed");
     loads.into_iter().for_each(|load| load.finish(&cluster));
 }
 
@@ -57,7 +57,8 @@ fn new_certificates(cluster: &Secured) {
     }
 }
 
-/// A user and an ACL created through one node take effect on every node, and so does the ACL's deletion.
+/// Checks that a user and an ACL that are created through one node take effect on every node, and that
+/// deleting the ACL does too.
 fn rights_hold_everywhere(cluster: &Secured) {
     let properties = cluster.directory().join("reader.properties");
     cluster.done("topic create read --partitions 1");

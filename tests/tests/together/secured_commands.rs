@@ -1,12 +1,14 @@
-//! Our own commands against a secured node: with files as editors on Windows and macOS save them, with `~` in
-//! paths, and as a user who lacks an ACL.
+//! Runs chronik's own commands against a secured node. The commands must accept files saved by editors on
+//! Windows and macOS, expand `~` in paths, and report a missing ACL clearly.
 //!
-//! Each test owns its node. Invariant: `~` is a directory of the test, never the real home directory.
+//! Each test owns its node. Invariant: `~` expands to a directory of the test, never to the real home
+//! directory.
 
 use chronik_tests::lock;
 use chronik_tests::secured::{Options, Secured, command_as, password_in};
 
-/// UTF-8 with a byte order mark and CRLF, CR alone, and UTF-16 as Windows PowerShell writes it.
+/// Functions that encode text as different editors save it: UTF-8 with a byte order mark and CRLF line
+/// endings, CR line endings, and UTF-16 as Windows PowerShell writes it.
 const EDITORS: [fn(&str) -> Vec<u8>; 3] = [
     |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(),
     |text| text.replace('\n', "\r").into_bytes(),
@@ -72,7 +74,7 @@ fn a_missing_acl_is_reported_as_such() {
         assert_eq!(code, Some(1), "{line}: {text}");
         assert!(text.contains("AUTHORIZATION_FAILED") && !text.contains("leader"), "{line}: {text}");
     }
-    // Running the command that the error message suggests grants enough permission.
+    // The error message suggests a command. Running that command must grant the missing permission.
     let text = as_bob("cluster status").1;
     cluster.done(&text.rsplit_once("chronik-server ").unwrap().1.replace("NAME", "bob"));
     assert_eq!(as_bob("cluster status").0, Some(0));

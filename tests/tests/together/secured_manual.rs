@@ -20,17 +20,17 @@ fn three_secured_nodes_start_as_the_page_shows() {
     let _ports = lock::acquire("default-ports");
     let directory = paths::scratch("secured-manual");
     let server = server_binary();
-    let server = server.to_str().expect("a path that is text");
+    let server = server.to_str().expect("the path is valid UTF-8");
     let shell = |script: &str| -> Output {
         let mut command = Command::new("sh");
         command.args(["-c", &script.replace("chronik-server", server)]).current_dir(directory.path());
         command.output().expect("sh starts")
     };
     let blocks = Page::at("core/docs/security.md").commands();
-    let nodes = blocks.iter().find(|block| block[0].contains("security init")).expect("it shows three nodes");
-    assert!(nodes.len() <= 5, "five commands are enough: {nodes:?}");
+    let nodes = blocks.iter().find(|block| block[0].contains("security init")).expect("the page shows three nodes");
+    assert!(nodes.len() <= 5, "the page must need at most five commands: {nodes:?}");
     let (starts, others): (Vec<&String>, Vec<&String>) = nodes.iter().partition(|line| line.ends_with('&'));
-    let [init, health] = others[..] else { panic!("files, nodes, health: {nodes:?}") };
+    let [init, health] = others[..] else { panic!("expected `security init`, the start commands and a health check: {nodes:?}") };
     let made = shell(init);
     assert!(made.status.success(), "{init}: {made:?}");
     let start = |(number, line): (usize, &&String)| {
@@ -46,13 +46,13 @@ fn three_secured_nodes_start_as_the_page_shows() {
     assert_eq!(String::from_utf8_lossy(&shell(health).stdout), "healthy\n");
 
     let users = blocks.iter().find(|block| block.iter().any(|line| line.contains("user add")));
-    let script = format!("set -e\n{}", users.expect("it shows users").join("\n"));
+    let script = format!("set -e\n{}", users.expect("the page shows how to add users").join("\n"));
     let done = shell(&script);
     let said = String::from_utf8_lossy(&done.stdout);
     assert!(done.status.success() && said.contains("User:alice"), "{done:?}");
     running.iter_mut().for_each(|node| node.signal(libc::SIGTERM));
     for node in &mut running {
-        let status = node.wait(STOP_TIMEOUT).expect("it ends");
+        let status = node.wait(STOP_TIMEOUT).expect("the node exits");
         assert!(status.success(), "the node exited with {status}");
     }
 }

@@ -1,5 +1,5 @@
-//! Clients that must re-authenticate every few seconds do so on their existing connection while producing,
-//! and lose nothing.
+//! Tests clients whose SASL sessions expire every few seconds. They must re-authenticate on their existing
+//! connections while producing, and lose no records.
 
 use std::time::{Duration, Instant};
 
@@ -29,10 +29,10 @@ fn clients_reauthenticate_while_producing() {
     loads.iter_mut().for_each(|load| load.wait_progress("at the start"));
     let (started, before) = (Instant::now(), logins(&cluster));
     while started.elapsed() < DURATION {
-        loads.iter_mut().for_each(|load| load.wait_progress("logins end"));
+        loads.iter_mut().for_each(|load| load.wait_progress("while sessions expire"));
     }
     let renewed = logins(&cluster) - before;
-    assert!(renewed >= 2 * loads.len(), "{renewed} logins of {} clients", loads.len());
+    assert!(renewed >= 2 * loads.len(), "only {renewed} re-authentications by {} clients", loads.len());
     loads.into_iter().for_each(|load| load.finish(&cluster));
 }
 

@@ -1,5 +1,6 @@
-//! Sends every API with no permission, with one permission, and with permissions for another resource.
-//! chronik and Apache Kafka must deny the same requests, in the same response fields.
+//! Sends a request for every API in three cases: with no permission, with one permission, and with
+//! permissions for another resource. chronik and Apache Kafka must deny the same requests, and report the
+//! errors in the same response fields.
 
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::program::{java, run};

@@ -16,7 +16,9 @@ use chronik_tests::{lock, paths};
 
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The value of the node file's `links` key in each rolling restart.
+/// The values of the node file's `links` key, which sets the TLS mode between nodes. Each value takes one
+/// rolling restart: `accept` also accepts incoming TLS, `dial` also connects with TLS, and `require` allows
+/// only TLS.
 const STEPS: [&str; 3] = ["accept", "dial", "require"];
 
 #[test]
@@ -35,7 +37,7 @@ fn a_plain_cluster_becomes_secured_under_load() {
     create_replicated(&mut cluster.connect(1), "kept", 3, &[]);
     cluster.wait_in_sync("kept", FORM_TIMEOUT);
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "kept", 3));
-    load.wait_progress("the cluster is plain", 100, PROGRESS_TIMEOUT);
+    load.wait_progress("while the cluster uses plaintext", 100, PROGRESS_TIMEOUT);
     for links in STEPS {
         for (id, port) in cluster.ids().into_iter().zip(ports) {
             cluster.stop(id);

@@ -1,5 +1,6 @@
-//! Unauthenticated clients must cost a secured node little. A thousand connections that send nothing, half a
-//! handshake, or the protocol of another kind of port are closed without affecting other clients.
+//! Tests that unauthenticated clients cannot use up a secured node's resources. A thousand connections send
+//! either nothing or half a TLS handshake, and others send the wrong protocol for their port. The node must
+//! close all of them without affecting other clients.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -27,7 +28,7 @@ const HALF_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3, 1, 2, 3, 4, 5
 const PLAIN_REQUEST: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff];
 
 fn connect(address: &str) -> TcpStream {
-    let stream = TcpStream::connect(address).expect("the listener takes connections");
+    let stream = TcpStream::connect(address).expect("the listener accepts connections");
     stream.set_read_timeout(Some(CLOSED_WITHIN)).expect("a time-out can be set");
     stream
 }
@@ -51,7 +52,7 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
     let clients = cluster.address(1, Listener::Clients);
     let mut silent: Vec<TcpStream> = (0..SILENT).map(|_| connect(&clients)).collect();
     for stream in silent.iter_mut().step_by(2) {
-        stream.write_all(HALF_HELLO).expect("half a hello is sent");
+        stream.write_all(HALF_HELLO).expect("the partial ClientHello can be sent");
     }
 
     // Plaintext on a TLS port, and TLS on a plaintext port, are detected from the first bytes and closed
@@ -88,7 +89,7 @@ fn with_passwords(name: &str, options: broker::Options) -> (Broker, String) {
     (broker, address)
 }
 
-/// A connection that has sent a wrong password.
+/// Opens a connection and sends a wrong password for `user`.
 fn guess(address: &str, user: &str) -> Connection {
     let mut connection = Connection::open(address);
     let request = SaslHandshakeRequest::default().with_mechanism("PLAIN".into());
@@ -134,7 +135,7 @@ fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
         stream
     };
     assert!(is_closed(&mut announce(LONGEST + 1)));
-    // Together these exceed a shard's memory budget for requests.
+    // Together, the declared lengths of these frames exceed a shard's memory budget for requests.
     let mut begun: Vec<TcpStream> = (0..600).map(|_| announce(LONGEST)).collect();
     assert!(is_closed(&mut begun[599]));
     broker.connect().metadata_all().unwrap();

@@ -1,5 +1,5 @@
-//! Kafka's own tools administer a secured node with the properties that `security init` wrote. Clients that
-//! must be rejected are checked by the exceptions that Java throws.
+//! Tests that Kafka's own tools can administer a secured node with the properties file that `security init`
+//! wrote. Also tests that untrusted Java clients are rejected with the expected exceptions.
 
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::certificates::{Time, authority, issue};
@@ -37,6 +37,7 @@ fn refusals(cluster: &Secured) {
     for files in [stranger, expired] {
         command.arg(files.certificate).arg(files.key);
     }
-    // The program authenticates as several users of its own. It uses these settings only for the CA to trust.
+    // The program has its own users to authenticate as. From these settings it takes only the CA certificate
+    // to trust.
     run("refusals", WAYS[0].tell(&mut command, cluster, ("nobody", "nothing"), None));
 }

@@ -1,5 +1,5 @@
-//! Tests reused segment files and backlog reads on real disks and sockets. Deleted records must never
-//! reappear, for a consumer or for `kafka-dump-log`.
+//! Tests the reuse of segment files through the segment pool, and backlog reads, on real disks and sockets.
+//! Deleted records must never reappear, either to a consumer or in `kafka-dump-log`.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ const VALUE_BYTES: usize = 300_000;
 /// Number of values to delete. Together they exceed the smallest file size that the segment pool accepts.
 const DELETED_COUNT: usize = 70;
 
-/// All values have the same length, so each deleted batch starts exactly where a new one would be expected.
+/// Returns a test value. All values have the same length, so in a reused file, a deleted batch starts exactly
+/// where the next new batch would start.
 fn value(word: &str, number: usize) -> Vec<u8> {
     format!("{word}{number:05}").into_bytes().repeat(VALUE_BYTES / 8)
 }
@@ -90,7 +91,7 @@ fn reused_files_survive_kills_and_are_read_on_every_runtime() {
     let mut cluster = Cluster::start_with("segment-pool", Options::default().every_runtime());
     let leader = |cluster: &Cluster, topic: &str| {
         let mut id = 0;
-        eventually("a node leads", FORM_TIMEOUT, || {
+        eventually("the partition has a leader", FORM_TIMEOUT, || {
             id = id % 3 + 1;
             cluster.connect(id).fetch(topic, 0, 0, 0).is_ok_and(|answer| answer.error == ErrorCode::None)
         });

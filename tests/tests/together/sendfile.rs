@@ -11,7 +11,8 @@ const RECORDS: u8 = 24;
 const RECORD_BYTES: usize = 200_000;
 const BACKLOG_BYTES: usize = RECORDS as usize * RECORD_BYTES;
 
-/// Linux counts the bytes of `write` and `sendfile` here, but not those of `send` and `sendmsg`.
+/// Returns the broker's `wchar` I/O counter. Linux includes the bytes of `write` and `sendfile` in this
+/// counter, but not those of `send` and `sendmsg`.
 fn written_bytes(broker: &mut Broker) -> usize {
     let counters = std::fs::read_to_string(format!("/proc/{}/io", broker.process().id())).unwrap();
     counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
@@ -30,7 +31,7 @@ fn with_backlog(host: &'static str) -> Broker {
     broker
 }
 
-/// Restarts the node, checks the backlog and returns how many of its bytes went by `sendfile`.
+/// Restarts the node, reads and verifies the backlog, and returns how many bytes were sent with `sendfile`.
 fn read_backlog(broker: &mut Broker, runtime: Runtime) -> usize {
     broker.restart_on(runtime);
     // Puts the segment into the page cache.
@@ -48,11 +49,11 @@ fn read_backlog(broker: &mut Broker, runtime: Runtime) -> usize {
 #[test]
 fn a_consumer_at_another_address_is_served_by_sendfile_on_every_runtime() {
     let _machine = lock::beside_others();
-    // Connections to this address come from 127.0.0.1.
+    // Connections to this address come from 127.0.0.1, so the broker treats the client as remote.
     let mut broker = with_backlog("127.0.0.2");
     for runtime in [Runtime::Ring, Runtime::Epoll, Runtime::Glommio] {
         let sent = read_backlog(&mut broker, runtime);
-        assert!(sent > BACKLOG_BYTES / 2, "{runtime:?}: {sent} bytes by sendfile");
+        assert!(sent > BACKLOG_BYTES / 2, "{runtime:?}: only {sent} bytes were sent with sendfile");
     }
 }
 
@@ -60,5 +61,5 @@ fn a_consumer_at_another_address_is_served_by_sendfile_on_every_runtime() {
 fn a_consumer_on_the_same_host_gets_copies() {
     let _machine = lock::beside_others();
     let sent = read_backlog(&mut with_backlog("127.0.0.1"), Runtime::Ring);
-    assert!(sent < BACKLOG_BYTES / 2, "{sent} bytes by sendfile");
+    assert!(sent < BACKLOG_BYTES / 2, "{sent} bytes were sent with sendfile");
 }

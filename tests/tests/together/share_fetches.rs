@@ -17,7 +17,7 @@ const PARTITIONS: i32 = 4;
 const FOR_EVER_MS: i32 = 600_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A session with all partitions of `jobs`.
+/// A share group member whose session covers all partitions of the topic `jobs`.
 struct Member {
     connection: Connection,
     request: ShareFetch,
@@ -47,9 +47,9 @@ impl Member {
 }
 
 fn send(broker: &Broker, partition: i32, count: usize) {
-    eventually("records are taken", TIMEOUT, || {
+    eventually("the records are accepted", TIMEOUT, || {
         let answer = broker.connect().produce("jobs", partition, records::batch(&vec![[b'j'; 100]; count]));
-        answer.expect("an answer").error.code() == 0
+        answer.expect("a response").error.code() == 0
     });
 }
 
@@ -62,13 +62,13 @@ fn start(name: &str) -> (Broker, Member) {
     let mut member = Member::new(&broker);
     for partition in 0..PARTITIONS {
         send(&broker, partition, 1);
-        eventually("the record comes", TIMEOUT, || member.fetch() == [partition]);
+        eventually("the record is delivered", TIMEOUT, || member.fetch() == [partition]);
     }
     (broker, member)
 }
 
-/// Returns the result of a fetch that is waiting while `batches` are produced, each given as partition and
-/// record count.
+/// Starts a fetch, produces `batches` while the fetch waits, and returns the fetch's result. Each batch is
+/// given as a partition and a record count.
 fn waiting(broker: &Broker, member: &mut Member, batches: &[(i32, usize)]) -> Vec<i32> {
     std::thread::scope(|scope| {
         let answer = scope.spawn(|| member.fetch());
@@ -76,7 +76,7 @@ fn waiting(broker: &Broker, member: &mut Member, batches: &[(i32, usize)]) -> Ve
             std::thread::sleep(Duration::from_millis(50));
             send(broker, *partition, *count);
         }
-        answer.join().expect("an answer")
+        answer.join().expect("a response")
     })
 }
 
@@ -114,7 +114,7 @@ fn limits_apply_across_shards_and_partitions_are_served_round_robin() {
         assert!(answers.iter().all(|answer| answer.len() == due), "{answers:?}");
         assert!(
             BTreeSet::from_iter(answers.concat()).into_iter().eq(0..PARTITIONS),
-            "{min_bytes}: {answers:?}"
+            "with min_bytes {min_bytes}, not every partition was served: {answers:?}"
         );
     }
 }
@@ -126,8 +126,8 @@ fn new_session_gets_the_records_that_an_abandoned_fetch_was_waiting_for() {
     old.connection.send_modern(&ModernRequest::ShareFetch(old.request));
     let mut new = Member::new(&broker);
     new.request.max_wait_ms = 100;
-    // The new session may be redelivered the old session's records.
-    eventually("there is no more", TIMEOUT, || new.fetch().is_empty());
+    // The broker may redeliver the old session's records to the new session.
+    eventually("no more records are delivered", TIMEOUT, || new.fetch().is_empty());
     new.request.max_wait_ms = FOR_EVER_MS;
     for partition in 0..PARTITIONS {
         send(&broker, partition, 2);

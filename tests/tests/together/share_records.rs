@@ -39,19 +39,19 @@ fn send(broker: &Broker, topic: &str, partition: i32, count: usize) {
         broker
             .connect()
             .produce(topic, partition, records::batch(&vec!["job"; count]))
-            .expect("an answer")
+            .expect("a response")
             .error
             .code()
             == 0
     };
-    eventually("records are taken", TIMEOUT, is_taken);
+    eventually("the records are accepted", TIMEOUT, is_taken);
 }
 
 fn send_keyed(broker: &Broker, topic: &str, key: &str, age_ms: i64) {
     let mut batch = BatchBuilder::new();
     batch.push(records::now_ms() - age_ms, Some(key.as_bytes()), Some(b"job"));
     assert_eq!(
-        broker.connect().produce(topic, 0, batch.build().expect("a batch")).expect("an answer").error.code(),
+        broker.connect().produce(topic, 0, batch.build().expect("a batch")).expect("a response").error.code(),
         0
     );
 }
@@ -95,7 +95,7 @@ fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
     );
     assert_eq!(last.say(&[(8, 9, ACCEPT)]), 0);
 
-    let shown = |path| http::get(&broker.admin_address(), path).expect("an answer").1;
+    let shown = |path| http::get(&broker.admin_address(), path).expect("a response").1;
     eventually("the lag counts the unacknowledged records", TIMEOUT, || {
         shown("/metrics")
             .lines()
@@ -139,7 +139,7 @@ fn share_group_starts_at_its_configured_offset_and_then_skips_nothing() {
         .with_assignments(None);
     let request = CreatePartitionsRequest::default().with_topics(vec![more]).with_timeout_ms(10_000);
     let _: CreatePartitionsResponse =
-        broker.connect().ask(ApiKey::CreatePartitions, 3, &request).expect("an answer");
+        broker.connect().ask(ApiKey::CreatePartitions, 3, &request).expect("a response");
     send(&broker, "latest", 1, 3);
     begin_sharing(&[broker.address()], "latest", "latest", 2);
     let mut added = Sharer::new(&broker.address(), "latest", "other");
@@ -205,8 +205,8 @@ fn retention_deletes_acquired_released_and_unread_records() {
     (0..6).for_each(|_| send_keyed(&broker, "aged", "key", 7_200_000));
     assert_eq!((member.take(4), member.say(&[(0, 1, RELEASE)])), (vec![(0, 3, 1)], 0));
     alter(&mut broker.connect(), "aged", &[("retention.ms", "3600000")]);
-    eventually("they are deleted", TIMEOUT, || {
-        broker.connect().fetch("aged", 0, 5, 0).expect("an answer").error.code() == 1
+    eventually("retention has deleted the records", TIMEOUT, || {
+        broker.connect().fetch("aged", 0, 5, 0).expect("a response").error.code() == 1
     });
     member.gets_nothing();
     send(&broker, "aged", 0, 2);

@@ -21,14 +21,14 @@ fn broker(data_dir: &Path) -> Broker {
 }
 
 #[test]
-#[ignore = "writes the fixture: only for a new format"]
+#[ignore = "regenerates the fixture; needed only for a new storage format"]
 fn store() {
     let directory = paths::scratch("stored-groups");
     let broker = broker(&directory.path().join("chronik-data"));
     let mut connection = broker.connect();
     make_topics(&mut connection);
     make_groups("stored", |request| connection.ask_modern(request));
-    connection.produce("t", 0, records::batch(&["job"; 10])).expect("an answer");
+    connection.produce("t", 0, records::batch(&["job"; 10])).expect("a response");
     alter_group(&mut connection, "t", &[FROM_START, ("share.delivery.count.limit", "2")]);
     begin_sharing(&[broker.address()], "t", "t", 4);
     let mut member = Sharer::new(&broker.address(), "t", "one");
@@ -57,7 +57,7 @@ fn groups_stored_by_an_earlier_version_keep_working() {
     let mut member = Sharer::new(&broker.address(), "t", "other");
     assert_eq!(member.take(10), [(2, 2, 2), (6, 7, 2), (8, 9, 1)]);
     assert_eq!(member.say(&[(2, 2, RELEASE), (6, 9, RELEASE)]), 0);
-    assert_eq!(member.take(10), [(8, 9, 2)], "the group's own limit holds");
+    assert_eq!(member.take(10), [(8, 9, 2)], "the group's stored delivery count limit must apply");
     done("group reset t --to 4");
     assert_eq!(Sharer::new(&broker.address(), "t", "third").take(10), [(4, 9, 1)]);
     assert_eq!(done("group delete t"), "group t is deleted\n");

@@ -15,18 +15,19 @@ use chronik_tests::{lock, paths, stored};
 use chronik_wal::batch::batches;
 use chronik_wal::records::BatchBuilder;
 
-/// The release, and the first version whose producer state has entries for markers and activity.
+/// The commit of the release, and the first commit whose producer state has entries for transaction markers
+/// and producer activity.
 const COMMITS: [&str; 2] = ["1c3fe91", "04c0a9a"];
 
 /// Sends the first batch of a producer to `orders`; returns its offset.
 fn first_batch(connection: &mut Connection, producer: i64) -> i64 {
     let answer =
-        connection.produce("orders", 0, idempotent_batch(producer, 0, 0, &["v"])).expect("an answer");
+        connection.produce("orders", 0, idempotent_batch(producer, 0, 0, &["v"])).expect("a response");
     assert_eq!(answer.error, ErrorCode::None);
     answer.base_offset
 }
 
-/// Base offset and record count of each batch.
+/// Returns the base offset and record count of each batch.
 fn shape(bytes: &[u8]) -> Vec<(i64, i64)> {
     batches(bytes).flatten().map(|(info, _)| (info.base_offset.0, i64::from(info.record_count))).collect()
 }
@@ -51,7 +52,7 @@ fn opens_whole(commit: &str) {
 
         let on_disk = shape(&std::fs::read(broker.first_segment("keyed", 0)).expect("the segment"));
         assert!(on_disk.iter().any(|(_, records)| *records == 0), "{on_disk:?}");
-        let fetched = shape(&reader.fetch("keyed", 0, 0, 0).expect("an answer").records.concat());
+        let fetched = shape(&reader.fetch("keyed", 0, 0, 0).expect("a response").records.concat());
         assert_eq!(fetched[..2], [(3, 1), (7, 1)]);
         broker.kill();
         broker.restart();
@@ -59,7 +60,7 @@ fn opens_whole(commit: &str) {
 }
 
 #[test]
-#[ignore = "writes the archive"]
+#[ignore = "regenerates the fixture"]
 fn writes_the_producers() {
     let options = stored::options().kafka("log.cleaner.backoff.ms", "100");
     let broker = Broker::start_with("stored-producers", options);
@@ -70,10 +71,10 @@ fn writes_the_producers() {
     // offset 5 is committed by the marker at 6.
     first_batch(&mut connection, 1_000);
     assert_eq!([writer.write("orders", "1"), writer.write("orders", "2"), writer.end(false)], [0; 3]);
-    eventually("the marker is there", TIMEOUT, || end_offset(&mut connection, "orders", COMMITTED) == 4);
+    eventually("the marker is written", TIMEOUT, || end_offset(&mut connection, "orders", COMMITTED) == 4);
     first_batch(&mut connection, 1_001);
     assert_eq!([writer.write("orders", "5"), writer.end(true)], [0; 2]);
-    eventually("the marker is there", TIMEOUT, || end_offset(&mut connection, "orders", COMMITTED) == 7);
+    eventually("the marker is written", TIMEOUT, || end_offset(&mut connection, "orders", COMMITTED) == 7);
     delete_records(&mut connection, "orders", 2);
 
     let configs =
@@ -82,7 +83,7 @@ fn writes_the_producers() {
     let mut send = |key: &str| {
         let mut builder = BatchBuilder::new();
         builder.push(now_ms(), Some(key.as_bytes()), Some(b"v"));
-        let answer = connection.produce("keyed", 0, builder.build().expect("a batch")).expect("an answer");
+        let answer = connection.produce("keyed", 0, builder.build().expect("a batch")).expect("a response");
         assert_eq!(answer.error, ErrorCode::None);
     };
     ["a", "a", "a", "a", "b", "b", "b", "b"].into_iter().for_each(&mut send);

@@ -23,7 +23,7 @@ fn done(broker: &Broker, line: &str) -> String {
 }
 
 #[test]
-#[ignore = "writes the fixture: only for a new format"]
+#[ignore = "regenerates the fixture; needed only for a new storage format"]
 fn store() {
     let directory = paths::scratch("stored-security");
     let broker = broker("stored-security", &directory.path().join("chronik-data"));

@@ -1,9 +1,9 @@
 //! Data stored by the first version with transactions must open without loss and remain usable. The fixture
-//! has a committed transaction, an aborted one, and one that was open when the broker was killed and that
-//! includes a group's offset commit.
+//! has three transactions: one committed, one aborted, and one that was still open when the broker was
+//! killed. The open transaction includes a group's offset commit.
 //!
-//! To regenerate the archive, run:
-//! `cargo test -p chronik-tests --test together writes_the_transactions -- --ignored`
+//! To regenerate the archive, run: `cargo test -p chronik-tests --test together writes_the_transactions --
+//! --ignored`
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
@@ -22,13 +22,13 @@ const ID: &str = "writer";
 fn resume(broker: &Broker) -> Writer {
     let mut found = None;
     eventually("the transactional id is loaded", TIMEOUT, || {
-        let (_, body) = http::get(&broker.admin_address(), "/v1/transactions").expect("an answer");
-        let body: serde_json::Value = serde_json::from_str(&body).expect("it is JSON");
+        let (_, body) = http::get(&broker.admin_address(), "/v1/transactions").expect("a response");
+        let body: serde_json::Value = serde_json::from_str(&body).expect("the response is JSON");
         let one = &body["transactions"][0];
         found = one["producer_id"].as_i64().zip(one["producer_epoch"].as_i64());
         found.is_some()
     });
-    let (producer, epoch) = found.expect("it was found");
+    let (producer, epoch) = found.expect("the transactional id was found");
     let epoch = i16::try_from(epoch).expect("an epoch");
     Writer {
         connection: broker.connect(),
@@ -60,7 +60,7 @@ fn stored_transactions_open_intact_and_can_be_completed() {
     for _ in 0..2 {
         let mut reader = broker.connect();
         reader.ensure_topic("orders");
-        eventually("it is committed", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 6);
+        eventually("the transaction is committed", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 6);
         assert_eq!(fetch(&mut reader, "orders", 0, 0), (6, true, vec![2]));
         eventually("the offset commit is visible", TIMEOUT, || {
             position(&mut reader, "readers", "orders", true) == (0, 2)
@@ -73,7 +73,7 @@ fn stored_transactions_open_intact_and_can_be_completed() {
 }
 
 #[test]
-#[ignore = "writes the archive"]
+#[ignore = "regenerates the fixture"]
 fn writes_the_transactions() {
     let broker = Broker::start_with("stored-transactions", stored::options());
     let mut reader = broker.connect();
@@ -82,14 +82,14 @@ fn writes_the_transactions() {
     let mut writer = Writer::start(&broker, ID);
     // Write offsets 0 and 2, each followed by its marker, and offset 4, whose transaction stays open.
     for (offset, end) in [(1, Some(true)), (9, Some(false)), (2, None)] {
-        eventually("the position is taken", TIMEOUT, || {
+        eventually("TxnOffsetCommit succeeds", TIMEOUT, || {
             writer.commit_offset("readers", "orders", offset) == 0
         });
         assert_eq!(writer.write("orders", "a value"), 0);
         if let Some(commits) = end {
             let end = end_offset(&mut reader, "orders", UNCOMMITTED);
             assert_eq!(writer.end(commits), 0);
-            eventually("the marker is there", TIMEOUT, || {
+            eventually("the marker is written", TIMEOUT, || {
                 end_offset(&mut reader, "orders", COMMITTED) == end + 1
             });
         }

@@ -36,7 +36,7 @@ fn joining(group: &str) -> ModernRequest {
 
 /// Returns the partition count of each of the group's topics, by topic id, as `node` reports them.
 fn made(cluster: &Cluster, node: i32, group: &str) -> BTreeMap<Uuid, usize> {
-    let all = cluster.connect(node).metadata_all().expect("an answer").topics;
+    let all = cluster.connect(node).metadata_all().expect("a response").topics;
     let own = all.iter().filter(|topic| topic.name.as_ref().is_some_and(|name| name.starts_with(group)));
     own.map(|topic| (topic.topic_id, topic.partitions.len())).collect()
 }
@@ -48,8 +48,8 @@ fn internal_topics_are_created_once_whenever_the_coordinator_is_killed() {
     let mut cluster = Cluster::start_with("streams-topics", options.fixed_leaders());
     create_replicated(&mut cluster.connect(1), "words", PARTITIONS as i32, &[]);
     find_coordinator(&mut cluster.connect(1), 0, "any");
-    // Kill the coordinator after `delay_ms`, or without a delay as soon as another node knows one of the
-    // topics.
+    // Kill the coordinator after `delay_ms`. If `delay_ms` is `None`, kill it as soon as another node knows
+    // one of the topics.
     for (group, delay_ms) in [("late", None), ("early", Some(3)), ("midway", Some(15))] {
         cluster.wait_healthy(FORM_TIMEOUT);
         let (victim, request) = (cluster.leader("__consumer_offsets", 0), joining(group));

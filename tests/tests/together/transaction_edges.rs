@@ -1,5 +1,5 @@
-//! Tests what consumers and zombie producers see at transaction boundaries, using request orders that no
-//! client library sends.
+//! Tests what consumers and zombie producers see at transaction boundaries. The tests send requests in orders
+//! that no client library would use.
 
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::Broker;
@@ -24,7 +24,7 @@ fn a_reader_waits_at_the_oldest_open_transaction() {
     let mut other = Writer::start(&broker, "other");
     assert_eq!(writer.write("orders", "0"), 0);
     assert_eq!(other.write("orders", "1"), 0);
-    assert_eq!(reader.produce("orders", 0, batch(&["2"])).expect("an answer").error, ErrorCode::None);
+    assert_eq!(reader.produce("orders", 0, batch(&["2"])).expect("a response").error, ErrorCode::None);
     assert_eq!(end_offset(&mut reader, "orders", UNCOMMITTED), 3);
     assert_eq!(end_offset(&mut reader, "orders", COMMITTED), 0);
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (0, false, vec![]));
@@ -36,14 +36,14 @@ fn a_reader_waits_at_the_oldest_open_transaction() {
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(writer.end(true), 0);
     assert_eq!(woken.join().expect("the reader ends"), (1, true, vec![]));
-    assert!(started.elapsed() < Duration::from_secs(10), "the marker woke no reader");
+    assert!(started.elapsed() < Duration::from_secs(10), "the marker did not wake the waiting fetch");
 
     // Offset 3 is the first transaction's marker, and offset 4 the second's.
     assert_eq!(other.end(false), 0);
-    eventually("all is stable", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 5);
+    eventually("the last stable offset reaches the log end", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 5);
     assert_eq!(other.write("orders", "5"), 0);
     assert_eq!(other.end(true), 0);
-    eventually("all is stable", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 7);
+    eventually("the last stable offset reaches the log end", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 7);
     for (offset, aborted) in [(0, vec![1]), (1, vec![1]), (2, vec![1]), (4, vec![1]), (5, vec![])] {
         assert_eq!(fetch(&mut reader, "orders", offset, 0), (7, true, aborted), "from {offset}");
     }
@@ -62,7 +62,7 @@ fn a_zombie_writes_nothing() {
     assert_eq!(old.write("orders", "late"), ErrorCode::InvalidProducerEpoch as i16);
     assert_eq!(old.end(true), ErrorCode::ProducerFenced as i16);
     // The old producer's records are aborted.
-    eventually("all is stable", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
+    eventually("the last stable offset reaches the log end", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (2, true, vec![0]));
 
     // Send a delayed record after its transaction has ended, and again after the next one has begun.
@@ -79,7 +79,7 @@ fn a_zombie_writes_nothing() {
         (new.epoch, new.sequences) = next;
     }
     assert_eq!(new.end(true), 0);
-    eventually("nothing is left open", TIMEOUT, || {
+    eventually("no transaction is left open", TIMEOUT, || {
         end_offset(&mut reader, "orders", COMMITTED) == end_offset(&mut reader, "orders", UNCOMMITTED)
     });
 }
@@ -95,14 +95,14 @@ fn transactional_offset_commits_take_effect_only_on_commit() {
     let unstable = ErrorCode::UnstableOffsetCommit as i16;
     let mut before = -1;
     for (offset, commits) in [(10, false), (20, true), (30, false)] {
-        eventually("the position is taken", TIMEOUT, || {
+        eventually("TxnOffsetCommit succeeds", TIMEOUT, || {
             writer.commit_offset("readers", "orders", offset) == 0
         });
         assert_eq!(position(&mut reader, "readers", "orders", true).0, unstable);
         assert_eq!(position(&mut reader, "readers", "orders", false), (0, before));
         assert_eq!(writer.end(commits), 0);
         before = if commits { offset } else { before };
-        eventually("the marker is there", TIMEOUT, || {
+        eventually("the marker is written", TIMEOUT, || {
             position(&mut reader, "readers", "orders", true) == (0, before)
         });
     }
@@ -121,7 +121,7 @@ fn deleting_a_topic_keeps_the_transaction_open_and_the_recreated_topic_gets_no_m
     delete(&mut reader, "gone");
     create(&mut reader, "gone", 1, &[]);
     assert_eq!(writer.end(true), 0);
-    eventually("the rest is committed", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
+    eventually("the transaction is committed in the remaining topic", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
     assert_eq!(writer.write("orders", "1"), 0, "the producer can continue");
     assert_eq!(end_offset(&mut reader, "gone", UNCOMMITTED), 0);
 }
@@ -141,15 +141,15 @@ fn delete_records_keeps_the_transaction_open() {
     let request = DeleteRecordsRequest::default()
         .with_timeout_ms(10_000)
         .with_topics(vec![topic.with_partitions(vec![partition])]);
-    let answer: DeleteRecordsResponse = reader.ask(ApiKey::DeleteRecords, 2, &request).expect("an answer");
+    let answer: DeleteRecordsResponse = reader.ask(ApiKey::DeleteRecords, 2, &request).expect("a response");
     let deleted = &answer.topics[0].partitions[0];
     assert_eq!((deleted.error_code, deleted.low_watermark), (0, 2));
     // The rest of the transaction is still open.
     assert_eq!(fetch(&mut reader, "orders", 2, 0), (2, false, vec![]));
     assert_eq!(writer.end(false), 0);
-    eventually("all is stable", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 4);
+    eventually("the last stable offset reaches the log end", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 4);
     let (_, records, aborted) = fetch(&mut reader, "orders", 2, 0);
-    assert!(records && aborted.len() == 1, "the rest of it is aborted: {aborted:?}");
+    assert!(records && aborted.len() == 1, "the rest of the transaction must be aborted: {aborted:?}");
 }
 
 /// Resumes an open transaction, as Flink does when it restores from a checkpoint.
@@ -166,14 +166,14 @@ fn an_open_transaction_outlives_its_connection_and_the_broker() {
     assert_eq!(end_offset(&mut reader, "orders", COMMITTED), 0);
     let mut resumed = Writer { connection: broker.connect(), ..writer };
     let mut ended = 0;
-    eventually("the coordinator is there again", TIMEOUT, || {
+    eventually("the coordinator is available again", TIMEOUT, || {
         ended = resumed.end(true);
         ![ErrorCode::CoordinatorNotAvailable, ErrorCode::CoordinatorLoadInProgress, ErrorCode::NotCoordinator]
             .iter()
             .any(|error| *error as i16 == ended)
     });
     assert_eq!(ended, 0);
-    eventually("it is committed", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
+    eventually("the transaction is committed", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (2, true, vec![]));
     assert_eq!(resumed.write("orders", "1"), 0);
 }

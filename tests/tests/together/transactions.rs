@@ -1,12 +1,13 @@
-//! Runs every client's transactions concurrently on one topic. Each client moves records together with a
-//! group's offsets, aborts occasionally, and must find each of its records exactly once.
+//! Runs transactions from all client libraries concurrently on one topic. Each client consumes records and
+//! produces them again, and commits its group's offsets in the same transaction. It occasionally aborts, and
+//! must finally find each of its records exactly once.
 
 use chronik_tests::program::{go, java, node, python, run};
 use chronik_tests::topics::create;
 use chronik_tests::{broker::Broker, lock, toolchain::Toolchain};
 use std::process::Command;
 
-/// A toolchain, the scenario, and the program.
+/// A transactional client program: its toolchain, its scenario name and its command.
 pub(super) type Mover = (Toolchain, &'static str, fn() -> Command);
 
 pub(super) const MOVERS: [Mover; 7] = [

@@ -23,13 +23,13 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn begin(cluster: &Cluster, name: &str, mut program: Command) -> Process {
     program.args(["transact", &cluster.bootstrap(), "written", &PARTITIONS.to_string()]);
-    let output = std::fs::File::create(cluster.directory().join(name)).expect("a file for what it prints");
+    let output = std::fs::File::create(cluster.directory().join(name)).expect("the output file can be created");
     Process::spawn(name, program.stdin(Stdio::piped()).stdout(output)).expect("the program starts")
 }
 
-/// How many transactions a client has committed.
+/// Returns the number of transactions that a client has committed.
 fn sent(cluster: &Cluster, name: &str) -> usize {
-    let printed = std::fs::read_to_string(cluster.directory().join(name)).expect("what it printed");
+    let printed = std::fs::read_to_string(cluster.directory().join(name)).expect("the client's output can be read");
     // The last line may be half written.
     let whole = printed.rsplit_once('\n').map_or("", |(whole, _)| whole);
     let mut counts = whole.lines().filter_map(|line| line.strip_prefix("sent ")?.parse().ok());
@@ -51,7 +51,7 @@ fn set_transaction_version(cluster: &Cluster, level: i16, upgrade: i8) {
         .with_upgrade_type(upgrade);
     let request = UpdateFeaturesRequest::default().with_timeout_ms(10_000).with_feature_updates(vec![update]);
     let answer: UpdateFeaturesResponse =
-        cluster.connect(1).ask(ApiKey::UpdateFeatures, 2, &request).expect("an answer");
+        cluster.connect(1).ask(ApiKey::UpdateFeatures, 2, &request).expect("a response");
     assert_eq!((answer.error_code, &answer.error_message), (0, &None), "transaction.version {level}");
 }
 
@@ -87,10 +87,11 @@ fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
     }
     for (writer, (_, name)) in std::iter::zip(&mut writers, clients) {
         let status = writer.wait(Duration::from_secs(60)).expect("the program stops when told to");
-        let printed = std::fs::read_to_string(cluster.directory().join(name)).expect("what it printed");
+        let printed = std::fs::read_to_string(cluster.directory().join(name)).expect("the client's output can be read");
         assert!(status.success(), "{name} exited with {status}:\n{printed}");
     }
-    // EndTxn is answered before the markers are written. The assertions below report what is missing.
+    // The broker responds to EndTxn before the markers are written, so wait for the last records. A timeout
+    // is ignored here, because the assertions below report what is missing.
     let total = clients.iter().map(|(_, name)| sent(&cluster, name)).sum::<usize>() * PARTITIONS;
     let mut lines = Vec::new();
     chronik_tests::process::soon(Duration::from_secs(30), || {

@@ -24,7 +24,7 @@ fn options(data: &Path, wal: Option<&Path>) -> Options {
 fn add(broker: &Broker, value: &str) {
     let mut connection = broker.connect();
     connection.ensure_topic("kept");
-    connection.produce("kept", 0, batch(&[value])).expect("an answer");
+    connection.produce("kept", 0, batch(&[value])).expect("a response");
 }
 
 #[test]
@@ -34,12 +34,13 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     let [data, wal] = ["data", "fast disk"].map(|name| places.path().join(name));
     let mut broker = Broker::start_with("wal-dir", options(&data, Some(&wal)));
     add(&broker, "one");
-    let (_, series) = http::get(&broker.admin_address(), "/metrics").expect("an answer");
+    let (_, series) = http::get(&broker.admin_address(), "/metrics").expect("a response");
     assert!(series.contains("\nchronik_wal_disk_free_bytes "), "{series}");
     broker.kill();
     assert!(wal.join("wal").exists() && !data.join("wal").exists());
 
-    // The data directory records the WAL's location, which repairs and shard count changes also use.
+    // The data directory records the WAL's location, so `log repair` and a change of the shard count work
+    // without `--wal-dir`.
     let mut repair = Command::new(server_binary());
     run("log repair", repair.args(["log", "repair", "--data-dir"]).arg(&data));
     let mut broker = Broker::start_with("wal-dir-known", options(&data, None).shards(2));
@@ -52,7 +53,7 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     let (status, text) = moved.wait_for_refusal(TIMEOUT);
     let wanted = format!("mv '{}' '{}/'", wal.join("wal").display(), data.display());
     assert!(!status.success() && text.contains(&wanted), "{text}");
-    std::fs::rename(wal.join("wal"), data.join("wal")).expect("the log moves");
+    std::fs::rename(wal.join("wal"), data.join("wal")).expect("the WAL can be moved");
     let mut broker = Broker::start_with("wal-dir-moved", options(&data, Some(&data)));
     assert_eq!(committed_lines(&broker.address(), "kept"), ["one", "two"]);
 
@@ -64,7 +65,8 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     broker.stop_cleanly();
 }
 
-/// The WAL is in the archive's directory `apart`, and its recorded path does not exist.
+/// In the archive, the WAL is in the subdirectory `apart`. The WAL path recorded in the data directory does
+/// not exist.
 #[test]
 fn stored_directory_with_a_separate_wal_opens_intact() {
     let _machine = lock::beside_others();
@@ -78,7 +80,7 @@ fn stored_directory_with_a_separate_wal_opens_intact() {
 }
 
 #[test]
-#[ignore = "writes the archive"]
+#[ignore = "regenerates the fixture"]
 fn writes_a_directory_with_its_log_elsewhere() {
     let directory = paths::scratch("stored-wal-dir");
     let data = directory.path().join("data");

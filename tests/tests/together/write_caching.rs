@@ -21,11 +21,11 @@ const COMMIT: &str = "37fc59d";
 const TOPIC: &str = "cached";
 const ON: [(&str, &str); 1] = [("write.caching", "true")];
 const EARLY_ACKS: &str = "chronik_write_cache_acks_total";
-/// Records in the stored directory.
+/// Number of records in the fixture.
 const STORED_COUNT: i64 = 23;
 const RESTORED: &str = "restoring the write cache";
 
-/// Maximum number of kills needed to catch a batch that is only in the write cache.
+/// Maximum number of attempts to kill the broker at a moment when a batch is only in the write cache.
 const KILLS_MAX: usize = 60;
 
 #[test]
@@ -39,7 +39,7 @@ fn kills_of_one_node_and_of_all_under_load_lose_nothing() {
         let early_acks =
             || (1..=3).map(|id| http::metric(&cluster.admin_address(id), EARLY_ACKS)).sum::<f64>();
         let before = early_acks();
-        eventually("batches are acknowledged early", FORM_TIMEOUT, || early_acks() > before + 10.0);
+        eventually("batches are acknowledged before their sync", FORM_TIMEOUT, || early_acks() > before + 10.0);
         // Pause the nodes first, so that they all stop at the same moment.
         killed.iter().for_each(|id| cluster.pause(*id));
         killed.iter().for_each(|id| cluster.kill(*id));
@@ -51,7 +51,8 @@ fn kills_of_one_node_and_of_all_under_load_lose_nothing() {
     report(&format!("{:?}", load.finish(&addresses).assert_clean(900)));
 }
 
-/// Produces numbered records from `next` on, until some are acknowledged early.
+/// Produces numbered records, starting at `next`, until the broker acknowledges some from the write cache,
+/// before they are synced.
 fn produce_early(broker: &Broker, next: &mut i64) {
     let mut connection = broker.connect();
     connection.ensure_topic(TOPIC);
@@ -60,11 +61,11 @@ fn produce_early(broker: &Broker, next: &mut i64) {
         assert_eq!(
             (answer.error, answer.base_offset),
             (ErrorCode::None, *next),
-            "every earlier record is there"
+            "no earlier record may be lost"
         );
         *next += 1;
     };
-    eventually("a batch is acknowledged early", FORM_TIMEOUT, || {
+    eventually("a batch is acknowledged before its sync", FORM_TIMEOUT, || {
         produce(next);
         http::metric(&broker.admin_address(), EARLY_ACKS) > 0.0
     });
@@ -130,7 +131,7 @@ fn stored_directory_with_batches_only_in_its_write_cache_opens_intact() {
 }
 
 #[test]
-#[ignore = "writes the archive"]
+#[ignore = "regenerates the fixture"]
 fn writes_a_directory_with_batches_only_in_its_write_cache() {
     for _ in 0..KILLS_MAX {
         let (broker, mut next) = (Broker::start_with("stored-cache", stored::options()), 0);
