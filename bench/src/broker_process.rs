@@ -1,9 +1,9 @@
 //! Reads the version of a local broker and the file system of its data from `/proc`. A value that cannot be
 //! determined is omitted, never guessed.
 //!
-//! To get the version of a native broker, this module runs the broker's executable a second time, for at most
-//! [`VERSION_TIMEOUT`], with arguments that do not start a server. Apache Kafka's version is taken from the
-//! names of its jars. This happens after the measurement, so it does not affect the results.
+//! Apache Kafka's version is taken from the names of its jars. For a broker that is not a Java program, this
+//! module runs the broker's executable a second time, for at most [`VERSION_TIMEOUT`], with arguments that do
+//! not start a server. This happens after the measurement, so it does not affect the results.
 
 use std::fs;
 use std::io::Read;
@@ -20,8 +20,8 @@ use crate::mounts::file_system_of;
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a version line in characters. Longer lines are not treated as a version.
 const VERSION_CHARS_MAX: usize = 120;
-/// Number of standard streams. They are skipped, because a server log redirected to one of them does not show
-/// where the data is stored.
+/// Number of standard streams. The search for a data file skips these descriptors, because a server log that
+/// is redirected to one of them does not show where the data is stored.
 const STANDARD_STREAMS: u32 = 3;
 
 /// Information about a broker process.
@@ -124,8 +124,8 @@ fn kafka_version<'a>(paths: impl Iterator<Item = &'a str>) -> Option<String> {
 fn version_of_executable(executable: &Path) -> Option<String> {
     match said(executable, "--version")? {
         Said { success: true, output, .. } => version_line(&output),
-        // chronik-server has a `version` subcommand instead of the flag. Try it only on programs that have
-        // subcommands, because other programs might treat the word as a file name.
+        // chronik-server has a `version` subcommand instead of the flag. Try the subcommand only on programs
+        // that have subcommands, because other programs might treat the word `version` as a file name.
         Said { errors, .. } if wants_a_command(&errors) => {
             let answer = said(executable, "version")?;
             version_line(&answer.output).filter(|_| answer.success)

@@ -172,12 +172,12 @@ pub fn metadata<C: ClientContext>(
 ) -> Result<Metadata> {
     client.fetch_metadata(topic, ADMIN_TIMEOUT).map_err(|error| {
         let code = error.rdkafka_error_code().map_or(error.to_string(), |code| code.to_string());
-        anyhow!("no broker answers at {}: {code}", options.bootstrap_servers)
+        anyhow!("no broker responds at {}: {code}", options.bootstrap_servers)
     })
 }
 
-/// Returns the topic's partition count, 0 while some partition has no leader, or `None` if the topic does not
-/// exist.
+/// Returns the topic's partition count. Returns 0 while some partition has no leader, and `None` if the topic
+/// does not exist.
 pub fn partition_count(consumer: &BaseConsumer<Log>, options: &Options) -> Result<Option<i32>> {
     let topic = options.topic.as_str();
     let metadata = metadata(consumer.client(), options, Some(topic))?;
@@ -200,7 +200,7 @@ pub fn admin(options: &Options) -> Result<AdminClient<Log>> {
     config.create_with_context(Log).context("cannot create an admin client")
 }
 
-/// Describes a new topic with the partition count and replication factor from the flags.
+/// Builds the specification of a new topic, with the partition count and replication factor from the flags.
 pub fn new_topic<'a>(options: &Options, name: &'a str, configs: &'a [TopicConfig]) -> NewTopic<'a> {
     let replicas = TopicReplication::Fixed(options.replication_factor as i32);
     let topic = NewTopic::new(name, options.partitions.unwrap_or(1) as i32, replicas);

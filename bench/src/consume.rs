@@ -1,12 +1,12 @@
 //! Consume mode: threads read all partitions from the beginning, or read as members of a consumer group.
 //!
 //! The run begins with the first record, so that connecting and joining the group are not measured. It ends
-//! when its duration has passed, when `--message-count` is reached, or when all records that existed at its
-//! start have been read and no record has arrived for a second. In the last case the elapsed time ends at the
-//! last record.
+//! when its duration has passed or `--message-count` is reached. It also ends when all records that existed
+//! at its start have been read and no record has arrived for a second. In that case the elapsed time ends at
+//! the last record.
 //!
-//! Latency is the age of a record on receipt. It is measured from the record's intended time if this tool
-//! sent the record, and from its timestamp otherwise.
+//! Latency is the age of a record on receipt. It is measured from the record's intended send time if this
+//! tool sent the record, and from its timestamp otherwise.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -20,7 +20,7 @@ use crate::source::{Polled, Received, Source};
 use crate::topic::Watermarks;
 use crate::validation::Checker;
 
-/// Starts the consumers; each thread reports to the run when it is done.
+/// Starts the consumer threads. Each thread sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<JoinHandle<Option<Checker>>>> {
     let (sources, unread) = sources(options, run, partitions)?;
     let begin = |(index, mut source): (usize, Source)| {
@@ -37,8 +37,8 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
     sources.into_iter().enumerate().map(begin).collect()
 }
 
-/// Creates one consumer per task, at most one per partition. Also returns the number of records to read,
-/// except for consumer group members, for which it is unknown.
+/// Creates one consumer per task, at most one per partition. Also returns the number of records to read. That
+/// number is `None` for a consumer group, where it is unknown.
 fn sources(options: &Options, run: &Run, partitions: i32) -> Result<(Vec<Source>, Option<Arc<Unread>>)> {
     let count = options.concurrency.min(partitions as u32) as usize;
     if options.consumer_group.is_some() {

@@ -1,9 +1,9 @@
-//! Consumers that read given partitions from known start offsets to an end position. The end is either where
-//! the run's producers stopped (end-to-end mode) or a set of offsets known in advance (backlog mode, and the
-//! read-back of produce mode).
+//! Consumers that read given partitions from known start offsets to an end position. This module calls such a
+//! consumer a follower, which is unrelated to Kafka's follower replicas.
 //!
-//! The end is detected by offset and not by counting records, so that a duplicate cannot hide a missing
-//! record.
+//! In end-to-end mode, the end is where the run's producers stopped. In backlog mode, and when produce mode
+//! reads its records back for validation, the end offsets are known in advance. The end is detected by offset
+//! and not by counting records, so that a duplicate cannot hide a missing record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use crate::stats::{Part, Recorder};
 use crate::topic::{Watermarks, next_offsets};
 use crate::validation::Checker;
 
-/// The position at which a follower stops reading, and its definition of a record's latency.
+/// The position at which a follower stops reading. The variant also determines how latency is measured.
 #[derive(Clone)]
 pub enum Until {
-    /// Read everything that the run's producers have written by the time they finish. Only their records
-    /// count, and latency is measured from the intended time. The client that queries the end offsets is
-    /// already connected, so that the query is fast.
+    /// Read everything that the run's producers have written by the time they finish. Only their records are
+    /// counted, and latency is measured from the intended send time. The variant holds an already connected
+    /// client, so that the end offsets can be queried quickly.
     Produced(Arc<Watermarks>),
     /// Read up to these end offsets, one per partition of the topic. All records count, and latency is the
     /// record's age.
@@ -43,8 +43,8 @@ pub struct Follower {
     idle_max: Duration,
 }
 
-/// Creates `--consumers` followers, at most one per partition, and divides the partitions of `starts` among
-/// them.
+/// Creates `--consumers` followers, at most one per partition, and divides the partitions among them.
+/// `starts` holds the start offset of each partition.
 pub fn prepare(options: &Options, clock: Clock, starts: &[i64]) -> Result<Vec<Follower>> {
     let count = options.consumers.unwrap_or(options.clients).min(starts.len() as u32).max(1) as usize;
     let sources = Source::shared(options, clock, starts, (count, count))?;
@@ -78,7 +78,7 @@ pub fn read_back(options: &Options, run: u64, starts: &[i64]) -> Result<Option<C
 }
 
 impl Follower {
-    /// Starts reading; the thread reports to the run when it is done.
+    /// Starts a thread that reads the partitions. The thread sends `Event::Done` when it finishes.
     pub fn start(
         self,
         options: &Options,

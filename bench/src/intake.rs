@@ -14,9 +14,9 @@ use crate::validation::Checker;
 
 /// Idle time after which a topic counts as finished, if all records that existed at the start have been read.
 const IDLE_END_NS: u64 = 1_000_000_000;
-/// Idle time after which a topic counts as finished, if fewer records were read than its offsets indicated.
-/// The offsets also count records that compaction removed, and a broker that is slow or is moving partitions
-/// may return nothing for a while.
+/// Idle time after which a topic counts as finished, if fewer records were read than its offsets indicated. A
+/// limit is needed because the offsets also count records that compaction removed. It is long because a
+/// broker that is slow or is moving partitions may return nothing for a while.
 const UNREAD_END_NS: u64 = 10_000_000_000;
 /// Idle time after which a topic counts as finished for a consumer group member, which does not know how many
 /// records to expect.
@@ -72,7 +72,7 @@ impl Intake {
     /// Handles a record received at `now_ns`. Returns false, without counting the record, if the run is over.
     pub fn record(&mut self, now_ns: u64, partition: i32, timestamp_ms: i64, value: &[u8]) -> bool {
         let (window, recorder) = measuring(&self.run, &mut self.measuring, &mut self.last_ns);
-        // If this record has just opened the window, it must fall inside the window.
+        // If this record has just started the run, the record must fall inside the measurement window.
         let now_ns = now_ns.max(self.last_ns);
         recorder.advance(now_ns);
         if !self.run.admit(*window, now_ns) {
@@ -113,7 +113,8 @@ impl Intake {
         Ok(true)
     }
 
-    /// Reports the records read so far. Returns the idle time after which the topic counts as finished.
+    /// Subtracts the records read since the last call from the shared count of unread records. Returns the
+    /// idle time after which the topic counts as finished.
     fn report(&mut self) -> u64 {
         let count = std::mem::take(&mut self.unreported_count);
         match self.unread.as_ref().map(|unread| unread.report(count)) {
@@ -132,8 +133,8 @@ impl Intake {
     }
 }
 
-/// Returns the age of a received record. The age is measured from the record's intended time if this tool
-/// sent the record, and from its timestamp otherwise.
+/// Returns the age of a received record. The age is measured from the record's intended send time if this
+/// tool sent the record, and from its timestamp otherwise.
 pub fn age_ns(run: &Run, header: Option<Header>, timestamp_ms: i64, now_ns: u64) -> u64 {
     let sent_wall_ns = match header {
         Some(header) => header.intended_wall_ns,
@@ -196,13 +197,13 @@ mod tests {
         let (mut one, mut two, mut three) = (intake(), intake(), intake());
         let now_ns = run.clock.now_ns();
         assert!(one.record(now_ns, 0, 0, b"") && two.record(now_ns, 1, 0, b""));
-        // The idle time of an intake may have started as late as this.
+        // Each intake started counting its idle time no later than this.
         let began_ns = run.clock.now_ns();
         assert!(
             one.idle(began_ns + 2 * IDLE_END_NS).unwrap(),
             "this intake still counts two records as unread"
         );
-        assert!(two.record(now_ns, 1, 0, b"") && two.idle(began_ns).unwrap(), "all has been read");
+        assert!(two.record(now_ns, 1, 0, b"") && two.idle(began_ns).unwrap(), "all records have been read");
         assert!(!one.idle(began_ns + 2 * IDLE_END_NS).unwrap());
         unread.report(-1);
         assert!(three.idle(began_ns).unwrap());

@@ -2,9 +2,9 @@
 //!
 //! Before the measurement starts, a signal terminates the program immediately, as usual. After that, the
 //! first signal only sets a flag that the run polls, so the run finishes and its results are written. Once
-//! the flag has been noticed, the next signal terminates the program immediately. An earlier signal does not,
-//! because `timeout` sends each signal twice. A background thread also polls the flag, because no other code
-//! does so between two runs.
+//! the program has noticed the flag, the next signal terminates it immediately. A second signal that arrives
+//! before the flag is noticed does not terminate the program, because the `timeout` command sends each signal
+//! twice. A background thread also polls the flag, because no other code does so between two runs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -57,8 +57,8 @@ pub fn expect() -> Result<()> {
 pub fn asked() -> bool {
     INTERRUPT.get().is_some_and(|interrupt| {
         let asked = interrupt.asked.load(Ordering::Acquire);
-        // Never cleared: a caller that read the flag just before the signal must not undo another caller's
-        // update.
+        // `kills` is never reset to false. Otherwise a thread that read the flag just before the signal could
+        // undo another thread's update.
         interrupt.kills.fetch_or(asked, Ordering::Release);
         asked
     })

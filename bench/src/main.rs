@@ -1,22 +1,32 @@
 //! chronik-bench: load generator for Kafka-compatible brokers.
 //!
+//! Terms used in this crate:
+//!
+//! - A *run* is one measurement together with its warm-up. Its *window* is the measured time range.
+//! - A *client* is one instance of a Kafka client. The *native client* is this tool's own Kafka client, and
+//!   the alternative is librdkafka.
+//! - A *task* has at most one outstanding message. `--concurrency` is the number of tasks, which are divided
+//!   among the clients.
+//! - The *intended time* of a message is the time at which it was scheduled to be sent.
+//! - The run's *base* is the instant from which its clock counts nanoseconds.
+//!
 //! Modules in reading order:
 //!
 //! - `cli`: flags
 //! - `access`: settings for secured clusters
 //! - `schedule`: intended send times and the measurement window
-//! - `payload`: values with a verifiable header
+//! - `payload`: message values with a verifiable header
 //! - `stats`: histograms, one per thread
-//! - `run`: clock, window, reporter
+//! - `run`: the clock, the window, and the reporter thread that collects the results
 //! - `interrupt`: Ctrl-C
 //! - `message`: the messages that a client sends
 //! - `intake`: record handling in consumers
-//! - `source`: the clients that consumers read from
+//! - `source`: the Kafka clients that consumer threads poll
 //! - `outbox`: sending and pacing
 //! - `topic`: creating, describing and deleting the topic
 //! - `produce`, `transact`, `consume`, `round_trip`, `follow`, `topics`, `metadata`: worker threads that use
 //!   librdkafka
-//! - `native`: worker threads that use this tool's own client
+//! - `native`: worker threads that use the native client
 //! - `modes`: the workers that each mode starts
 //! - `scenario`, `validation`: scenario files and record validation
 //! - `proc`, `broker_process`, `mounts`, `host`: information from `/proc`
@@ -26,7 +36,7 @@
 //!
 //! Invariants: latency is measured from the intended send time. Threads never share a histogram. The warm-up
 //! is never part of a result. The elapsed time is the length of the window, not the running time of the
-//! reporter.
+//! reporter thread.
 
 mod access;
 mod broker_process;

@@ -20,7 +20,7 @@ use crate::stats::Part;
 /// Maximum number of threads. With more, the run would measure the operating system's scheduler.
 pub const THREADS_MAX: u32 = 64;
 
-/// Starts the tasks' threads; each reports to the run when it is done.
+/// Starts one thread per task. Each thread sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>) -> Result<Vec<JoinHandle<Outcome>>> {
     let clients: Vec<Arc<BaseProducer<Deliveries>>> = (0..options.clients)
         .map(|_| connected_producer(options, Deliveries::new(|_, _| {})))

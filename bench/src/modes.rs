@@ -31,7 +31,7 @@ const SECOND_HALF_MAX: Duration = Duration::from_secs(3_600);
 /// Seconds between the requests of each connection in connections mode, if no rate is given.
 const SECONDS_A_REQUEST: u64 = 10;
 
-/// Number of file descriptors reserved for purposes other than the connections of connections mode.
+/// Number of file descriptors that are reserved in addition to one per connection.
 const FILES_BESIDE: u64 = 200;
 
 /// Executes one run, from creating its topic to deleting it.
@@ -59,7 +59,7 @@ pub fn carry_out(options: &Options, live: Option<&Live>) -> Result<Report> {
         Mode::RoundTrip => sent_and_received(options, partitions, live),
         Mode::EndToEnd => end_to_end(options, partitions, live),
         Mode::Backlog => backlog(options, partitions, live),
-        Mode::Topics | Mode::Scenario => unreachable!("these have no topic of their own"),
+        Mode::Topics | Mode::Scenario => unreachable!("topics mode and scenario mode do not use the run's topic"),
     };
     if options.delete_topic_after
         && let Err(error) = topic::delete(options)
@@ -102,7 +102,8 @@ fn produced(options: &Options, partitions: i32, live: Option<&Live>) -> Result<R
     let measurement = started.wait(threads.len())?;
     let Outcomes { acknowledged, errors, .. } = outcomes(threads);
     let findings = match options.validate {
-        // An interrupted run ends immediately, without validating a subset of its records.
+        // An interrupted run ends immediately and skips validation, which could cover only some of its
+        // records.
         true if !measurement.is_interrupted => follow::read_back(options, run.id, &starts)?
             .map(|checker| checker.against_acknowledged(run.id, &acknowledged)),
         _ => None,
@@ -157,7 +158,7 @@ fn asked(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Repo
     Ok(Report::new(options, partitions, &measurement, Vec::new(), None, errors))
 }
 
-/// Holds one connection per task. Each connection periodically requests the topic's metadata.
+/// Runs connections mode: each task holds one connection and periodically requests the topic's metadata.
 fn connections(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let rate =
         options.rate_limit.unwrap_or_else(|| (u64::from(options.concurrency) / SECONDS_A_REQUEST).max(1));
@@ -171,7 +172,7 @@ fn connections(options: &Options, partitions: i32, live: Option<&Live>) -> Resul
     Ok(Report::new(&paced, partitions, &measurement, vec![beside], None, errors))
 }
 
-/// Each task opens connections one after another.
+/// Runs handshakes mode: each task opens connections one after another.
 fn handshakes(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let ours = Options { client: Client::Native, ..options.clone() };
     allow_open_files(u64::from(options.concurrency) + FILES_BESIDE)?;
@@ -200,8 +201,8 @@ fn allow_open_files(count: u64) -> Result<()> {
         .context("cannot raise the open file limit")
 }
 
-/// Consumers connect before the first message is sent, and continue until they have read every acknowledged
-/// message.
+/// Runs end-to-end mode. The consumers connect before the first message is sent, and continue until they have
+/// read every acknowledged message.
 fn end_to_end(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let started = Started::new(options, live);
     let run = Arc::clone(&started.run);
@@ -222,8 +223,8 @@ fn end_to_end(options: &Options, partitions: i32, live: Option<&Live>) -> Result
     Ok(Report::new(options, partitions, &measurement, beside, findings, errors))
 }
 
-/// Writes the backlog as fast as possible, then reads it. If a rate is given, producers continue to write at
-/// that rate during the read.
+/// Runs backlog mode: writes the backlog as fast as possible, then reads it. If a rate is given, producers
+/// continue to write at that rate during the read.
 fn backlog(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let starts = topic::next_offsets(options, partitions)?;
     let filling = Options { rate_limit: None, warmup_duration: Duration::ZERO, ..options.clone() };
@@ -329,5 +330,5 @@ fn merged(mut checkers: impl Iterator<Item = Checker>) -> Option<Checker> {
 
 /// Returns a thread's result. A panic aborts the process, so the result always exists.
 fn joined<T>(thread: JoinHandle<T>) -> T {
-    thread.join().unwrap_or_else(|_| unreachable!("a panic aborts"))
+    thread.join().unwrap_or_else(|_| unreachable!("a panic in any thread aborts the process"))
 }

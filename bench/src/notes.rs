@@ -1,4 +1,4 @@
-//! Notes that a reader needs to understand the figures. Pure.
+//! Generates the warnings and notes that help a user to interpret the results. Pure.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ pub fn before(options: &Options) -> Option<String> {
     let rate = options.rate_limit?;
     let ceiling = linger_ceiling(options).filter(|ceiling| *ceiling < rate)?;
     Some(format!(
-        "--rate-limit {rate} cannot be reached: {} task(s) that each wait --linger-ms {} send at most {ceiling} a second; {}",
+        "--rate-limit {rate} cannot be reached: with {} task(s) and --linger-ms {}, the maximum is \
+         {ceiling} messages per second; {}",
         options.concurrency,
         options.linger_ms,
         instead(options, rate)
@@ -45,7 +46,8 @@ pub fn after(options: &Options, ending: Ending) -> Vec<String> {
 /// Returns a note if an open-loop run fell behind its schedule. Latency is measured from the intended times,
 /// so it then grows without bound.
 fn behind(options: &Options, ending: Ending) -> Option<String> {
-    // In backlog mode the rate applies to the concurrent producers, not to the measured read.
+    // In backlog mode the rate applies to the producers that write during the read, not to the read that is
+    // measured.
     let rate = options.rate_limit.filter(|_| options.mode != Mode::Backlog)?;
     let reached = ending.messages as f64 / ending.elapsed_seconds.max(1e-9);
     if reached >= RATE_REACHED * rate as f64 || options.message_count.is_some() {
@@ -53,15 +55,16 @@ fn behind(options: &Options, ending: Ending) -> Option<String> {
     }
     let advice = match linger_ceiling(options) {
         Some(ceiling) if ceiling < rate => format!(
-            "{} task(s) that each wait --linger-ms {} send at most {ceiling} a second; {}",
+            "with {} task(s) and --linger-ms {}, the maximum is {ceiling} messages per second; {}",
             options.concurrency,
             options.linger_ms,
             instead(options, rate)
         ),
-        _ => format!("ask for less, or raise --concurrency {}", options.concurrency),
+        _ => format!("lower --rate-limit, or raise --concurrency above {}", options.concurrency),
     };
     Some(format!(
-        "behind: {reached:.0} of {rate} a second were reached, and latency counts from the intended times: {advice}"
+        "behind schedule: reached {reached:.0} of {rate} messages per second, so latency includes the time \
+         spent waiting to be sent; {advice}"
     ))
 }
 
@@ -70,8 +73,8 @@ fn instead(options: &Options, rate: u64) -> String {
     format!("raise --concurrency above {needed}, or lower --linger-ms")
 }
 
-/// Returns the maximum number of messages per second if every message waits for the linger time. That is the
-/// case when the tasks of a client together do not fill a batch.
+/// Returns the maximum number of messages per second if every message waits for the linger time, and `None`
+/// otherwise. Every message waits when the tasks of a client together do not fill a batch.
 fn linger_ceiling(options: &Options) -> Option<u64> {
     let sends = matches!(options.mode, Mode::Produce | Mode::EndToEnd | Mode::RoundTrip);
     let tasks = u64::from(options.concurrency);
@@ -102,13 +105,13 @@ mod tests {
         let after_it = after_a_second(line, 12_000).concat();
         for text in [&before_it, &after_it] {
             assert!(
-                text.contains("64 task(s) that each wait --linger-ms 5 send at most 12800 a second"),
+                text.contains("with 64 task(s) and --linger-ms 5, the maximum is 12800 messages per second"),
                 "{text}"
             );
             assert!(text.ends_with("raise --concurrency above 100, or lower --linger-ms"), "{text}");
             assert!(!text.contains('\n'));
         }
-        assert!(after_it.starts_with("behind: 12000 of 20000 a second were reached"), "{after_it}");
+        assert!(after_it.starts_with("behind schedule: reached 12000 of 20000 messages per second"), "{after_it}");
         assert!(after_a_second(line, 19_900).is_empty());
     }
 
@@ -124,7 +127,7 @@ mod tests {
             assert_eq!(before(&options(line)), None, "{line}");
         }
         let other = after_a_second("-c 64 --rate-limit 20000", 5).concat();
-        assert!(other.ends_with("ask for less, or raise --concurrency 64"), "{other}");
+        assert!(other.ends_with("lower --rate-limit, or raise --concurrency above 64"), "{other}");
     }
 
     #[test]

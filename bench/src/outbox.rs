@@ -1,8 +1,8 @@
-//! Sending with librdkafka: a producer with the values, keys and sequence numbers of one client, and the
-//! pacer that follows an open-loop schedule.
+//! Sends messages with librdkafka. An [`Outbox`] combines a producer with the message generator of one
+//! client. With `--rate-limit`, a thread called the pacer sends the messages on an open-loop schedule.
 //!
-//! A message's intended time is passed as the delivery's opaque value, so no table of outstanding messages is
-//! needed.
+//! A message's intended time is passed to librdkafka as the opaque value of its delivery report, so no table
+//! of outstanding messages is needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

@@ -1,8 +1,8 @@
 //! Writes results to standard output and to the files given by flags, for a single run or for the runs of a
 //! scenario.
 //!
-//! Invariants: problems with an output file are reported before the measurement starts, as far as they can be
-//! detected. Results are written even if a later run fails.
+//! Invariants: any detectable problem with an output file is reported before the measurement starts. Results
+//! are written even if a later run fails.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};

@@ -29,12 +29,14 @@ use crate::validation::{Checker, SequenceSet};
 /// run is noticed.
 const POLL: Duration = Duration::from_millis(20);
 
-/// Result of one client, collected from its delivery reports or from the messages that it consumed back.
+/// Result of one client, collected from its delivery reports or, in round-trip mode, from the messages that
+/// it consumed.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// Acknowledged sequence numbers. Set only with `--validate`.
     pub acknowledged: Option<SequenceSet>,
-    /// Checker of the messages consumed back. Set only with `--validate`.
+    /// Validation state of the messages that the client consumed in round-trip mode. Set only with
+    /// `--validate`.
     pub checker: Option<Checker>,
     /// Distinct error messages.
     pub errors: BTreeSet<String>,
@@ -121,12 +123,12 @@ impl Client {
         }
     }
 
-    /// Counts as failed all messages that are still outstanding `timeout` after the last send, although
-    /// librdkafka has not reported them.
+    /// Counts all outstanding messages as failed. Called when librdkafka has not reported on them within
+    /// `timeout` after the last send.
     fn give_up(&mut self, timeout: Duration) {
         let (count, now_ns) = (self.outstanding_count(), self.run.clock.now_ns());
         (0..count).for_each(|_| self.recorder.fail(now_ns));
-        self.errors.insert(format!("messages were neither delivered nor refused within {timeout:?}"));
+        self.errors.insert(format!("some messages were neither acknowledged nor rejected within {timeout:?}"));
     }
 
     /// Returns whether sending has ended.
@@ -166,8 +168,8 @@ pub fn tasks_of(options: &Options, client: u32) -> u32 {
     options.concurrency / options.clients + u32::from(client < options.concurrency % options.clients)
 }
 
-/// Starts the run's producers. Each records its measurements under `part` and reports to the run when it is
-/// done.
+/// Starts the run's producer threads. Each thread records its measurements under `part`, and sends
+/// `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>, part: Part) -> Result<Vec<thread::JoinHandle<Outcome>>> {
     let producers: Vec<_> = (0..options.clients)
         .map(|client| Ok((client, connected_producer(options, Deliveries::new(delivered))?)))
@@ -215,7 +217,7 @@ fn produce(
     };
     CLIENT.set(Some(state));
     receive_deliveries(options, &producer, pacer);
-    let state = CLIENT.take().expect("only this function takes it");
+    let state = CLIENT.take().expect("only this function removes the thread's client");
     state.recorder.finish();
     Outcome { acknowledged: state.acknowledged, checker: None, errors: state.errors }
 }
@@ -270,7 +272,7 @@ fn receive_deliveries(
 }
 
 fn with_client<T>(act: impl FnOnce(&mut Client) -> T) -> T {
-    CLIENT.with_borrow_mut(|client| act(client.as_mut().expect("set for the life of the thread")))
+    CLIENT.with_borrow_mut(|client| act(client.as_mut().expect("the client is set for the lifetime of the thread")))
 }
 
 #[cfg(test)]
@@ -310,6 +312,6 @@ mod tests {
         };
         assert_eq!(events.try_iter().map(failures).sum::<u64>(), 2);
         let errors: Vec<_> = client.errors.into_iter().collect();
-        assert_eq!(errors, ["messages were neither delivered nor refused within 1ms"]);
+        assert_eq!(errors, ["some messages were neither acknowledged nor rejected within 1ms"]);
     }
 }

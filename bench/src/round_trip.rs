@@ -1,9 +1,9 @@
-//! Round-trip mode. A task's message is complete when a consumer has received it. Only then does the task
-//! send its next message (without a rate) or release its permit (with a rate).
+//! Round-trip mode. A task's message is complete when a consumer has received it. Only then can the task send
+//! its next message: immediately without `--rate-limit`, and on the schedule with it.
 //!
 //! Each client has two threads. One polls the producer, only to detect failures. The other consumes all
-//! partitions, records the measurements and sends. A client also receives the other clients' messages and
-//! ignores them.
+//! partitions, records the measurements and sends the messages. A client also receives the other clients'
+//! messages and ignores them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ struct Client {
     errors: BTreeSet<String>,
 }
 
-/// Starts the clients; each reports to the run when it is done.
+/// Starts the clients. Each client sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<JoinHandle<Outcome>>> {
     let starts = next_offsets(options, partitions)?;
     let mut clients = Vec::new();
@@ -78,9 +78,9 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
     clients.into_iter().map(begin).collect()
 }
 
-/// Returns the error for a client whose sent messages are not received in time.
+/// Returns the error to report when a client does not consume its own messages in time.
 pub fn not_back_within(timeout: Duration) -> anyhow::Error {
-    anyhow!("messages that were sent did not come back within {timeout:?}")
+    anyhow!("some messages were sent but were not consumed within {timeout:?}")
 }
 
 fn poll_in_background(producer: &Arc<BaseProducer<Deliveries>>) -> Arc<AtomicBool> {

@@ -1,4 +1,5 @@
-//! Computes the intended send time of each message. Pure arithmetic on nanoseconds since the run's base.
+//! Computes the intended send time of each message. Pure. Times are nanoseconds since the run's clock started
+//! (its base).
 //!
 //! Invariant: the intended time of message `k` depends only on `k` and the rate, never on how late an earlier
 //! message was. Latency measured from that time shows how long a user of a slow broker would have waited (no
@@ -9,7 +10,8 @@ use std::ops::Range;
 use crate::cli::Options;
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
-/// Time after the end of the window during which overdue messages from the window are still sent.
+/// Grace period after the measurement window. Messages that were due within the window are still sent during
+/// this period.
 pub const LATE_MAX_NS: u64 = 10_000_000_000;
 
 /// An open-loop schedule of one client.
@@ -139,8 +141,8 @@ impl Extent {
         let whole = Span { start_ns: whole_ns, end_ns: whole_ns + self.interval_ns as i64 };
         let start_ns = whole.start_ns.max(-(self.warmup_ns as i64));
         let end_ns = whole.end_ns.min(self.end_ns);
-        // A sample may lie entirely outside the run's time range if it holds only failures that occurred
-        // after the last message.
+        // An interval may lie entirely outside the run's time range. This happens if its sample holds only
+        // failures that occurred after the last message.
         if end_ns > start_ns { Span { start_ns, end_ns } } else { whole }
     }
 }
@@ -181,8 +183,8 @@ impl Pacing {
         self.schedule.as_ref().map(Schedule::next_ns)
     }
 
-    /// Returns whether the window has no messages left to send. Overdue messages from the window are still
-    /// sent for `LATE_MAX_NS` after its end.
+    /// Returns whether no more messages are to be sent. Messages that were due within the window are still
+    /// sent for `LATE_MAX_NS` after the window ends.
     pub fn is_over(&self, now_ns: u64) -> bool {
         let is_behind = self.next_ns().is_some_and(|next_ns| next_ns < self.window.end_ns);
         now_ns >= self.window.end_ns + if is_behind { LATE_MAX_NS } else { 0 }

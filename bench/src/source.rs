@@ -37,7 +37,7 @@ pub enum Polled {
     Nothing,
     /// Records arrived, and the callback accepted all of them.
     Taken,
-    /// The callback rejected a record, which means that it wants no more.
+    /// The callback rejected a record, which means that the callback wants no more records.
     Refused,
 }
 
@@ -110,7 +110,7 @@ impl Source {
     }
 }
 
-/// Creates a consumer that is assigned every partition whose entry in `lanes` is set.
+/// Creates a consumer and assigns it every partition whose entry in `lanes` is `Some`.
 fn assigned(options: &Options, lanes: &[Option<usize>], starts: &[i64]) -> Result<BaseConsumer<Log>> {
     let consumer = consumer(options)?;
     let partitions = (0..).zip(lanes.iter().zip(starts));

@@ -10,7 +10,7 @@ use crate::schedule::{Phase, Window};
 
 /// Latencies above an hour are recorded as an hour.
 const LATENCY_US_MAX: u64 = 3_600_000_000;
-/// Three significant digits: an error of at most one in a thousand.
+/// Precision of the histograms. Three significant digits give an error of at most 0.1%.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// Creates an empty histogram of microseconds.
@@ -45,8 +45,9 @@ pub struct Sample {
     pub failure_count: u64,
     /// Instant of the last completion, nanoseconds since the run's base.
     pub last_ns: u64,
-    /// Latencies in microseconds. After the warm-up, messages whose intended time was in the warm-up are
-    /// excluded. A drain sample includes messages whose intended time was in the measurement.
+    /// Latencies in microseconds. Samples taken after the warm-up exclude the messages that were scheduled
+    /// during the warm-up. Samples of the drain phase (after the measurement) include the messages that were
+    /// scheduled during the measurement.
     pub latency_us: Histogram<u64>,
 }
 
@@ -157,7 +158,8 @@ impl Recorder {
 
 /// All samples of a run, merged.
 pub struct Totals {
-    /// The measured phase; latencies include those of the drain.
+    /// The measured phase. Its latencies also include the messages that completed after the measurement
+    /// ended.
     pub measured: Sample,
     /// The measured phase of the secondary measurement. Empty in modes that have none.
     pub beside: Sample,

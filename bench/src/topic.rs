@@ -1,7 +1,7 @@
 //! Manages the topic of a run: creates it if it is missing, queries its offsets, and deletes it at the end.
 //!
-//! These requests use librdkafka, regardless of which client generates the load. The native client sends them
-//! only on a secured cluster, to which librdkafka may be unable to connect.
+//! These requests normally use librdkafka, regardless of which client generates the load. On a secured
+//! cluster they use the native client, because librdkafka may be unable to connect.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::topic_config::{self, Described};
 
 /// Maximum time to wait until every partition of a new topic has a leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum time to wait until the broker that is queried for a new topic's configs knows the topic.
+/// Maximum time to wait until the broker can describe the configs of a newly created topic.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client that creates and describes topics.
@@ -35,8 +35,8 @@ impl Administrator {
         })
     }
 
-    /// Returns the topic's partition count, 0 while some partition has no leader, or `None` if the topic does
-    /// not exist.
+    /// Returns the topic's partition count. Returns 0 while some partition has no leader, and `None` if the
+    /// topic does not exist.
     fn partition_count(&mut self, options: &Options) -> Result<Option<i32>> {
         match self {
             Self::Librdkafka(consumer) => client::partition_count(consumer, options),
@@ -59,8 +59,8 @@ impl Administrator {
         }
     }
 
-    /// Fails unless the topic has the values of `--topic-config`. A new topic is checked too: another client may
-    /// have created it first.
+    /// Fails unless the topic has the values of `--topic-config`. A new topic is checked too, because another
+    /// client may have created it first.
     fn verify_configs(&mut self, options: &Options) -> Result<()> {
         let topic = options.topic.as_str();
         let failure = || format!("cannot check --topic-config against the topic {topic}");

@@ -14,7 +14,7 @@ pub type Described = BTreeMap<String, Option<String>>;
 pub struct TopicConfig {
     /// Name of the config, such as `retention.ms`.
     pub name: String,
-    /// Value of the config. It may be empty: that is an empty list.
+    /// Value of the config. An empty value stands for an empty list.
     pub value: String,
 }
 
@@ -54,7 +54,8 @@ pub fn listed(configs: &[TopicConfig]) -> String {
     effective(configs).iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Fails unless the topic has each of the `wanted` values, as its own or as a broker default.
+/// Fails unless each of the `wanted` values applies to the topic, either as a topic config or as a broker
+/// default.
 pub fn verify(topic: &str, wanted: &[TopicConfig], described: &Described) -> Result<()> {
     for TopicConfig { name, value } in effective(wanted) {
         match described.get(&name) {
@@ -72,7 +73,8 @@ pub fn verify(topic: &str, wanted: &[TopicConfig], described: &Described) -> Res
     Ok(())
 }
 
-/// Brokers report parsed values: `TRUE` comes back as `true`, `0.50` as `0.5`, `a, b` as `a,b`.
+/// Returns whether two config values are equivalent. Brokers normalize values: `TRUE` is reported as `true`,
+/// `0.50` as `0.5`, and `a, b` as `a,b`.
 fn is_same_value(actual: &str, wanted: &str) -> bool {
     // Large integers that differ can be equal as floats.
     if let (Ok(actual), Ok(wanted)) = (actual.parse::<i64>(), wanted.parse::<i64>()) {

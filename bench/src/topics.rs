@@ -1,5 +1,5 @@
 //! Topics mode: creates `--message-count` topics with `--concurrency` concurrent requests of one topic each,
-//! then deletes them the same way. A topic counts when the broker has confirmed its creation. Use
+//! then deletes them the same way. A topic is counted when the broker has confirmed its creation. Use
 //! `--keep-topics` to measure the cost of idle topics (CPU and memory).
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,7 +45,7 @@ pub fn names(options: &Options, run: &Run) -> Vec<String> {
     (0..count).map(|number| format!("{}-{:08x}-{number}", options.topic, run.id as u32)).collect()
 }
 
-/// Starts the step's threads; each reports to the run when it is done. The run begins here.
+/// Begins the run and starts the step's threads. Each thread sends `Event::Done` when it finishes.
 pub fn start(
     options: &Options,
     run: &Arc<Run>,

@@ -1,9 +1,9 @@
 //! Transactional producing: each client sends `--transaction-size` messages, commits, and starts the next
 //! transaction. A message is complete when its transaction commits, and its latency includes the commit.
 //!
-//! Each client has one thread that sends, waits for the deliveries and commits, and a second thread that
-//! polls for deliveries. librdkafka's commit would also wait for the deliveries, but it checks for their
-//! completion only ten times per second.
+//! Each client has two threads. One sends the messages, waits for their delivery reports and commits. The
+//! other polls for the delivery reports. librdkafka's commit would also wait for the deliveries, but it
+//! checks for their completion only ten times per second.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -106,7 +106,7 @@ pub fn start(options: &Options, run: &Arc<Run>, size: usize, part: Part) -> Resu
         let preparing: Vec<_> = (0..options.clients).map(prepare).collect();
         preparing
             .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|_| unreachable!("a panic aborts")))
+            .map(|thread| thread.join().unwrap_or_else(|_| unreachable!("a panic in any thread aborts the process")))
             .collect()
     });
     let producers: Vec<Prepared> = producers.into_iter().collect::<Result<_>>()?;

@@ -35,7 +35,7 @@ impl SequenceSet {
         self.len
     }
 
-    /// Adds another set. Returns the size of the intersection.
+    /// Adds all numbers of another set. Returns how many numbers were in both sets.
     pub fn union(&mut self, other: &SequenceSet) -> u64 {
         let both = other.len - other.missing_from(self);
         if self.words.len() < other.words.len() {

@@ -82,7 +82,7 @@ fn an_interrupted_run_reports_what_it_measured() {
         assert!(report["messages"].as_u64() > Some(0) && report["failures"] == 0, "{report}");
         assert!(report["elapsed_seconds"].as_f64() < Some(500.0), "{report}");
         assert!(report["notes"][0].as_str().unwrap().starts_with("interrupted after "), "{report}");
-        assert!(report["validation"].is_null(), "not all was read back: {report}");
+        assert!(report["validation"].is_null(), "an interrupted run must skip validation: {report}");
     }
 }
 
@@ -151,7 +151,7 @@ fn unreachable_broker_is_named_in_a_one_line_error() {
         for mode in ["produce", "consume --client native", "connections", "topics"] {
             scope.spawn(move || {
                 let said = refusal("127.0.0.1:1", &format!("-m {mode} -d 1s"));
-                assert!(said.contains("no broker answers at 127.0.0.1:1"), "{said}");
+                assert!(said.contains("no broker responds at 127.0.0.1:1"), "{said}");
             });
         }
     });
@@ -196,7 +196,7 @@ fn report_of_another_mode_cannot_be_compared() {
     let line = format!("-c 4 -d 60s -n 50 --json-output {}", path.display());
     assert!(command(&servers, &line).output().unwrap().status.success());
     let said = refusal(&servers, &format!("-m round-trip --compare {}", path.display()));
-    assert!(said.contains("its mode was produce, and this is round-trip"), "{said}");
+    assert!(said.contains("the earlier run used produce mode, but this run uses round-trip mode"), "{said}");
 }
 
 #[test]
@@ -260,13 +260,15 @@ fn warns_of_too_few_tasks_for_the_linger_time() {
     let line = format!("-c 2 --linger-ms 50 --rate-limit 2000 -d 1s --json-output {}", path.display());
     let output = command(&cluster.bootstrap_servers(), &line).output().unwrap();
     let advice =
-        "2 task(s) that each wait --linger-ms 50 send at most 40 a second; raise --concurrency above 100";
+        "with 2 task(s) and --linger-ms 50, the maximum is 40 messages per second; raise --concurrency \
+         above 100";
     for text in [&output.stderr, &output.stdout, &std::fs::read(&path).unwrap()] {
         assert!(String::from_utf8_lossy(text).contains(advice), "{output:?}");
     }
 }
 
-/// The run's name also checks that control characters are escaped in terminal output.
+/// The run's name contains a control character, to also check that such characters are escaped in terminal
+/// output.
 #[test]
 fn files_saved_on_windows_are_read_from_the_home_directory() {
     let (cluster, home) = (cluster(), tempfile::tempdir().unwrap());

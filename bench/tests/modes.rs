@@ -103,7 +103,7 @@ fn rate_limit_and_message_count_are_respected() {
     // A single task cannot reach this rate, and the summary reports that.
     let behind = bench(&cluster, "-t t -c 1 -d 1s -w 0 --rate-limit 1000000");
     assert!(
-        String::from_utf8_lossy(&behind.stdout).contains("of 1000000 a second were reached"),
+        String::from_utf8_lossy(&behind.stdout).contains("of 1000000 messages per second"),
         "{behind:?}"
     );
     let counted = bench(&cluster, &format!("-t t -c 8 -d 60s -w 0s -n 100 --json-output {}", path.display()));

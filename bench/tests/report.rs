@@ -46,8 +46,8 @@ fn a_run_is_compared_with_an_earlier_one_in_table_and_page() {
     let table = String::from_utf8(second.stdout).unwrap();
     let row = table.lines().find(|line| line.starts_with("messages/s ")).expect("a row of the comparison");
     assert_eq!(row.split_whitespace().last(), Some(ratio.as_str()), "{table}");
-    assert!(table.contains("DIFFER: --acks was all, is 1"), "{table}");
-    assert!(table.contains("host             the same"), "{table}");
+    assert!(table.contains("DIFFERENT: --acks was all, is now 1"), "{table}");
+    assert!(table.contains("host             unchanged"), "{table}");
     let page = text(Path::new(page));
     assert!(page.contains("<th>--acks</th><td>all</td><td>1</td>"), "{page}");
     assert!(page.contains("<th>messages/s</th>") && page.contains(&format!(">{ratio}</td>")), "{page}");

@@ -1,9 +1,9 @@
-//! Measures the driver's cost per proposal, from `propose` until the entry is returned as committed, with a
-//! WAL stub that only counts.
+//! Measures the driver's cost per proposal, from `propose` until the entry is returned as committed. The WAL
+//! is a stub that only counts its records.
 //!
-//! Run with `cargo run --release -p chronik-raft --example proposals`. Prints the microseconds of one core
-//! per proposal, for one Raft group and for a thousand, at several numbers of proposals per shard step. Also
-//! prints the memory used by an idle group.
+//! Run with `cargo run --release -p chronik-raft --example proposals`. Prints the time per proposal in
+//! microseconds on one core, for one Raft group and for a thousand, and for several numbers of proposals per
+//! shard step. Also prints the memory used by an idle group.
 
 #![allow(clippy::print_stdout)]
 

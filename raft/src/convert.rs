@@ -88,8 +88,8 @@ pub(crate) fn from_raft(entry: Entry, next_offset: KafkaOffset) -> LogEntry {
     LogEntry { index: RaftIndex(entry.index), term: Term(entry.term), kind, base_offset, data }
 }
 
-/// Returns whether this is an empty batch (a replacement for compacted batches) that starts before
-/// `next_offset` and includes it.
+/// Returns whether this batch has no records, starts before `next_offset`, and has an offset range that
+/// includes `next_offset`. A leader sends such empty batches in place of batches that compaction has removed.
 pub(crate) fn reaches_back(batch: &[u8], next_offset: KafkaOffset) -> bool {
     let (base, last_delta) = (batch_base_offset(batch), i64::from(batch_last_delta(batch)));
     base < next_offset && next_offset <= base.plus(last_delta) && batch[57..BATCH_HEADER_BYTES] == [0; 4]

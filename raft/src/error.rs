@@ -27,7 +27,7 @@ pub enum ProposeError {
     /// The replica is already a member.
     #[error("peer {0} is already a member of the Raft group")]
     AlreadyMember(PeerId),
-    /// The learner is too far behind or unreachable. As a voter it would delay commits.
+    /// The learner is too far behind or unreachable. If it became a voter, it would delay commits.
     #[error("peer {0} has not caught up with the group")]
     NotCaughtUp(PeerId),
     /// Removing this voter would leave the group without voters.
@@ -58,7 +58,7 @@ pub enum LoadError {
         /// The first index present after it.
         found: RaftIndex,
     },
-    /// An entry's offset or term is lower than that of the log before it.
+    /// An entry's offset or term is lower than that of the preceding entries.
     #[error("group {group}: the offset or term goes backwards at entry {index} (base offset {base_offset})")]
     StepsBack {
         /// The group.
@@ -68,11 +68,11 @@ pub enum LoadError {
         /// Its base offset.
         base_offset: KafkaOffset,
     },
-    /// The term runs do not cover the entries in the partition files.
-    #[error("group {0}: the terms of the entries in the partition files are not known back to the log start")]
+    /// The recovered list of terms does not cover all entries in the partition files.
+    #[error("group {0}: the Raft terms of some entries in the partition files are unknown")]
     Terms(RaftGroupId),
     /// raft-rs rejected the state.
-    #[error("group {0}: raft refused the recovered state: {1}")]
+    #[error("group {0}: raft-rs rejected the recovered state: {1}")]
     Refused(RaftGroupId, String),
 }
 
@@ -96,7 +96,7 @@ pub enum StepError {
     Entries,
     /// The message refers to entries that this replica does not have. Passing it to raft-rs would crash the
     /// process.
-    #[error("the message commits or acknowledges past the end of the log")]
+    #[error("the message commits or acknowledges entries beyond the end of the Raft log")]
     PastEnd,
     /// The snapshot cannot be used.
     #[error("the snapshot is malformed")]
@@ -105,6 +105,6 @@ pub enum StepError {
     #[error("the replica cannot handle this message yet")]
     NotNow,
     /// raft-rs rejected the message, because its sender is not a member.
-    #[error("refused by raft")]
+    #[error("raft-rs rejected the message")]
     Refused,
 }

@@ -1,5 +1,4 @@
-//! A replica's view of who leads its Raft group. It is one enum with four cases instead of a pair of
-//! booleans.
+//! A replica's view of which replica leads its Raft group.
 
 use chronik_wal::types::{PeerId, Term};
 

@@ -1,12 +1,13 @@
-//! Plans the next Raft membership change. Pure. The leader of a group calls it repeatedly until the group has
-//! the target members.
+//! Plans the next Raft membership change. Pure. The leader of a group calls [`next_step`] repeatedly until
+//! the group has the target members.
 //!
 //! ```text
 //! learner ─▶ caught up ─▶ voter ─▶ the old replica is removed
 //! ```
 //! Changes happen one at a time, and additions come before removals, so that a group never has fewer copies
-//! on disk than before. The exception is a voter whose disk is gone, which is removed before its successor is
-//! added. If both were voters, losing one more node would leave no quorum.
+//! on disk than before. The exception is a voter that has lost its disk, which is removed before its
+//! successor is added. If that replica and its successor were both voters, losing one more node would leave
+//! no quorum.
 
 use chronik_wal::types::PeerId;
 use raft::eraftpb::ConfState;
@@ -29,7 +30,7 @@ pub enum Step {
 pub struct Members<'a, C, F> {
     /// The leader itself.
     pub own: PeerId,
-    /// Members whose disks are gone, and which a newer member on the same node has replaced.
+    /// Members that have lost their disk. Each has been replaced by a newer member on the same node.
     pub replaced: &'a [PeerId],
     /// Returns whether a member has caught up.
     pub is_caught_up: C,
@@ -51,8 +52,8 @@ where
     if let Some(unwanted) = learners.iter().find(|learner| !target.contains(learner)) {
         return Step::Change(MemberChange::Remove(*unwanted));
     }
-    // Do not remove a voter while too few of the others are caught up. The group would have no quorum until
-    // they return, which may be never.
+    // Do not remove a voter while too few of the other voters are caught up. The group would have no quorum
+    // until those voters return, and they may never return.
     let leaves_a_quorum = |voter: &PeerId| {
         let stays = |other: &&PeerId| *other != voter;
         let ready = voters.iter().filter(stays).filter(|other| (members.is_caught_up)(**other)).count();
@@ -77,8 +78,8 @@ where
     if !learners.is_empty() || !missing.is_empty() {
         return Step::Wait;
     }
-    // Remove lagging voters first and the leader last. The leader then transfers leadership to a remaining
-    // voter.
+    // Remove lagging voters first and the leader last. Before its own removal, the leader transfers
+    // leadership to a remaining voter.
     let mut unwanted: Vec<PeerId> = voters.iter().copied().filter(|voter| !target.contains(voter)).collect();
     unwanted.sort_by_key(|voter| (*voter == members.own, (members.is_caught_up)(*voter)));
     match unwanted.iter().find(|voter| leaves_a_quorum(voter)) {
@@ -119,7 +120,7 @@ mod tests {
                 Step::Reached => break,
                 Step::Wait => panic!("there is nothing to wait for"),
             }
-            assert!(voters.len() >= 3, "never fewer than before: {voters:?}");
+            assert!(voters.len() >= 3, "the group must never have fewer voters than at the start: {voters:?}");
             steps += 1;
             assert!(steps < 20);
         }
@@ -135,8 +136,8 @@ mod tests {
         assert_eq!(called_off, Step::Change(MemberChange::Remove(PeerId(2))));
     }
 
-    /// Peer 3 is unreachable. If 2 were removed, 1 alone could commit nothing, permanently if the disk of 3
-    /// is lost too.
+    /// Peer 3 is unreachable. If peer 2 were removed, peer 1 alone could commit nothing. That would be
+    /// permanent if peer 3 had also lost its disk.
     #[test]
     fn keeps_a_voter_needed_for_quorum_and_removes_the_unreachable_one_first() {
         let is_caught_up = |peer| peer != PeerId(3);
@@ -151,8 +152,8 @@ mod tests {
         assert_eq!(next_step(&without, &[PeerId(1), PeerId(4)], &members), second);
     }
 
-    /// The disk of 3 was replaced, and 4 is its successor. If both were voters, losing one more node would
-    /// stall the group.
+    /// Peer 3 lost its disk, and peer 4 is its successor on the same node. If both were voters, losing one
+    /// more node would stall the group.
     #[test]
     fn replica_that_lost_its_disk_is_removed_before_its_successor_is_added() {
         let [one, two, three, four] = [1, 2, 3, 4].map(PeerId);
@@ -165,7 +166,7 @@ mod tests {
         };
         assert_eq!(step(&[1, 2, 3], &[1, 2], true), Step::Change(MemberChange::Remove(three)));
         assert_eq!(step(&[1, 2], &[1, 2], true), Step::Change(MemberChange::AddLearner(four)));
-        let lags = "the entries that 2 lacks may exist only on the leader's disk";
+        let lags = "the entries that peer 2 lacks may exist only on the leader's disk";
         assert_eq!(step(&[1, 2, 3], &[1], true), Step::Change(MemberChange::AddLearner(four)), "{lags}");
         assert_eq!(
             step(&[1, 2, 3], &[1, 2, 3], true),
@@ -175,7 +176,7 @@ mod tests {
     }
 
     /// Caught-up learners are promoted even when no other replica may start catching up. Otherwise they would
-    /// block each other.
+    /// keep the waiting replicas from ever starting.
     #[test]
     fn promotes_caught_up_learners_at_once_and_removes_none_until_all_have_joined() {
         let target = [PeerId(2), PeerId(3), PeerId(4)];
@@ -191,6 +192,6 @@ mod tests {
         let whole = ConfState::from((vec![1, 2], vec![]));
         assert_eq!(next_step(&whole, &target, &members(true, 0)), Step::Wait);
         let other = Step::Change(MemberChange::AddLearner(PeerId(4)));
-        assert_eq!(next_step(&half, &target, &members(false, 4)), other, "the first that can be reached");
+        assert_eq!(next_step(&half, &target, &members(false, 4)), other, "the first missing peer that may start catching up is added");
     }
 }

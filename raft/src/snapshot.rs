@@ -19,7 +19,7 @@ use raft::eraftpb::{ConfState, Message, Snapshot};
 /// The only version of the data so far.
 const VERSION: u8 = 1;
 
-/// Bytes before the opaque part.
+/// Size of the fixed fields that precede `snapshot_data`.
 const HEADER_BYTES: usize = 25;
 
 /// Maximum number of members in a configuration, including learners. Kafka's replica lists are far shorter.
@@ -45,8 +45,8 @@ pub(crate) fn encode_data(state: &GroupState) -> Bytes {
     data.freeze()
 }
 
-/// Replaces the opaque data in a message that carries a snapshot. The callback `data` receives the snapshot's
-/// log start. Other messages are left unchanged.
+/// Replaces the `snapshot_data` part of a snapshot message with the result of the callback `data`, which
+/// receives the snapshot's log start. Other messages are left unchanged.
 pub fn replace_snapshot_data(message: &mut Message, data: impl FnOnce(LogStart) -> Bytes) {
     let Some(content) = message.has_snapshot().then(|| read(message.get_snapshot())).flatten() else {
         return;
@@ -99,7 +99,7 @@ pub(crate) fn configuration_fault(state: &ConfState) -> Option<&'static str> {
         return Some("a learner is also a voter");
     }
     if learners_next.iter().any(|id| voters.contains(id) || !outgoing.contains(id)) {
-        return Some("a member of learners_next is not an outgoing-only voter");
+        return Some("a member of learners_next is still a voter, or is not a voter of the outgoing configuration");
     }
     if outgoing.is_empty() && state.auto_leave {
         return Some("auto_leave is set, but the configuration is not joint");
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(read(&no_index), None);
     }
 
-    /// A configuration passes validation exactly if raft-rs can restore it without crashing.
+    /// A configuration passes validation if and only if raft-rs can restore it without crashing.
     #[test]
     fn usable_configurations_are_those_that_raft_restores() {
         let joint = |voters: &[u64], outgoing: &[u64], learners: &[u64], next: &[u64], auto: bool| {

@@ -1,13 +1,13 @@
-//! The terms of a whole Raft log, stored as runs of entries with the same term, so that raft-rs's
-//! `term(index)` never has to read a file.
+//! The Raft term of every entry in a log, kept in memory so that raft-rs's `term(index)` never has to read a
+//! file. The terms are run-length encoded: a run is a range of consecutive entries with the same term.
 //!
-//! Each election whose leader appended an entry starts a run. A partition has a few dozen in its lifetime, at
+//! Each new leader that appends an entry starts a run. A partition has a few dozen runs in its lifetime, at
 //! 16 bytes each.
 
 use chronik_wal::types::{RaftIndex, Term};
 
-/// Terms by index, from the log start on. The log start index is included, so that the entry just before the
-/// first one has a term.
+/// Terms by index, starting at the log start index. That index belongs to the last compacted entry, and is
+/// included so that the entry just before the first retained one has a term.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TermRuns {
     /// First index and term of each run. Both are strictly increasing.
@@ -21,11 +21,8 @@ impl TermRuns {
         Self { runs: vec![(index, term)] }
     }
 
-    /// Records the term of an entry. Entries must arrive in index order. An index that is already known first
-    /// truncates the log from that index on.
-    ///
-    /// # Panics
-    /// If the term decreases, which never happens in a valid log.
+    /// Records the term of an entry. Entries must arrive in index order. If the index is already known, the
+    /// runs are first truncated from that index on.
     pub fn push(&mut self, index: RaftIndex, term: Term) {
         self.truncate_from(index);
         let last = self.runs.last().map_or(Term(0), |(_, last)| *last);

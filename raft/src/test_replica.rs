@@ -1,4 +1,5 @@
-//! Test fixture: one replica of a three-member Raft group. The test plays its peers.
+//! Test fixture: one replica of a three-member Raft group. The test sends the messages of the other two
+//! members.
 
 use bytes::Bytes;
 use chronik_wal::entry::{GroupState, LogStart};
@@ -13,7 +14,7 @@ use crate::test_support::{TestSink, batch_bytes};
 /// The replica's group.
 pub(crate) const GROUP: RaftGroupId = RaftGroupId(1);
 
-/// Peer 1 of three.
+/// The replica under test, by default peer 1 of a three-member group.
 pub(crate) struct Replica {
     pub driver: Driver,
     pub sink: TestSink,
@@ -30,8 +31,8 @@ impl Replica {
         Self::with_voters(PeerId(4), vec![PeerId(1), PeerId(2), PeerId(3)])
     }
 
-    /// Creates peer 4, which is about to join peer 2. Peer 2 has been the only member since the entry at
-    /// `index`.
+    /// Creates peer 4, which is about to join a group whose only member is peer 2. The entry at `index`
+    /// established that configuration.
     pub(crate) fn joiner_of_one(index: RaftIndex) -> Self {
         Self::made(PeerId(4), vec![PeerId(2)], index)
     }

@@ -153,7 +153,8 @@ impl LogSink for TestSink {
     }
 }
 
-/// Computes the log start at `offset` from the entries of a log that begins after `old`.
+/// Computes the new log start for `offset`. `old` is the current log start, and only entries up to index
+/// `reach` may be compacted.
 pub(crate) fn log_start_at(
     old: LogStart,
     entries: &[LogEntry],

@@ -1,4 +1,5 @@
-//! Settings for connecting to a secured cluster, read from `-X` and `--command-config`, for both clients.
+//! Settings for connecting to a secured cluster. They are read from `-X` and `--command-config`, and apply to
+//! both librdkafka and the native client.
 //!
 //! The native client implements TLS and SASL itself. librdkafka is built without TLS, so it supports only
 //! SASL PLAIN over a plaintext connection. Any other security setting for librdkafka is rejected before the
@@ -26,9 +27,9 @@ use crate::cli::{Client, Mode, Options};
 
 /// Number of TLS sessions that a client caches for resumption. A server issues several in each handshake.
 const SESSIONS_KEPT: usize = 8;
-const INSTEAD: &str = "librdkafka is built without TLS here: use --client native";
+const INSTEAD: &str = "this build of librdkafka has no TLS support: use --client native";
 
-/// Security settings of both clients. Cheap to clone.
+/// Security settings for librdkafka and the native client. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Access {
     tls: Option<Arc<ClientConfig>>,
@@ -134,7 +135,8 @@ fn security(file: Option<&Path>, properties: &[Property]) -> Result<ClientSecuri
     };
     let mut text = read(file)?;
     let line_count = text.lines().count();
-    // The last value of a key wins. The empty line terminates a line continuation at the end of the file.
+    // Append the `-X` settings to the file's text, because the last value of a key wins. The empty line ends
+    // any line continuation at the end of the file.
     text.push_str("\n\n");
     for Property { key, value } in properties {
         text.push_str(&format!("{}={}\n", escaped(key), escaped(value)));

@@ -42,7 +42,8 @@ impl Property {
         }
     }
 
-    /// Returns whether this is a security setting. Both clients support those.
+    /// Returns whether this is a security setting. Only security settings apply to both librdkafka and the
+    /// native client.
     pub fn is_of_security(&self) -> bool {
         let key = self.key.as_str();
         ["sasl.", "ssl.", "security.protocol"].iter().any(|family| key.starts_with(family))

@@ -1,4 +1,5 @@
-//! Tests of which security settings are accepted, and which are rejected by name before the run.
+//! Tests of which security settings are accepted. Other settings must be rejected before the run, with an
+//! error that names the setting.
 
 use clap::Parser;
 
@@ -26,7 +27,7 @@ fn native_client_takes_credentials_from_the_flags() {
     let access = access(&format!("--client native {SCRAM}")).unwrap();
     assert!(access.is_secured() && access.tls().is_none() && access.properties().is_empty());
     let Some(ClientLogin::Password { mechanism, user, password }) = access.login() else {
-        panic!("no login")
+        panic!("no credentials were configured")
     };
     assert_eq!((&**mechanism, &**user, &**password), ("SCRAM-SHA-512", "alice", "pencil"));
     assert!(!format!("{access:?}").contains("pencil"));
@@ -52,7 +53,7 @@ fn librdkafka_gets_its_settings_and_no_tls() {
     );
     assert!(!found.is_secured());
     for line in ["-X security.protocol=SSL", SCRAM] {
-        assert!(refusal(line).ends_with("librdkafka is built without TLS here: use --client native"));
+        assert!(refusal(line).ends_with("this build of librdkafka has no TLS support: use --client native"));
     }
 }
 
@@ -77,7 +78,7 @@ fn flags_override_the_file_and_file_errors_name_the_line() {
     std::fs::write(&path, text).unwrap();
     assert_eq!(bootstrap_servers(&path).unwrap().as_deref(), Some("a:1,b:2"));
     let found = access(&format!("{file} -X sasl.password=pen\\cil:1")).unwrap();
-    let Some(ClientLogin::Password { user, password, .. }) = found.login() else { panic!("no login") };
+    let Some(ClientLogin::Password { user, password, .. }) = found.login() else { panic!("no credentials were configured") };
     assert_eq!((&**user, &**password), ("alice", "pen\\cil:1"));
 
     assert!(refusal(&format!("{file} -X sasl.mechanism=GSSAPI")).starts_with("-X "));

@@ -11,7 +11,8 @@ impl Options {
         let needs_header = has_header || (self.validate && sends);
         if needs_header && self.message_size < HEADER_BYTES {
             anyhow::bail!(
-                "--message-size {} is too small: --validate, round-trip and end-to-end write a header of {HEADER_BYTES} bytes",
+                "--message-size {} is too small: --validate, round-trip mode and end-to-end mode need a \
+                 header of {HEADER_BYTES} bytes in each message",
                 self.message_size
             );
         }
@@ -25,7 +26,7 @@ impl Options {
             );
         }
         if self.rate_limit.is_some() && matches!(self.mode, Mode::Consume | Mode::Topics) {
-            anyhow::bail!("--rate-limit is not for {} mode, which has no schedule", self.mode.name());
+            anyhow::bail!("--rate-limit is not supported in {} mode, which has no send schedule", self.mode.name());
         }
         let has_followers = matches!(self.mode, Mode::EndToEnd | Mode::Backlog | Mode::Scenario);
         if self.consumers.is_some() && !has_followers {
@@ -50,7 +51,7 @@ impl Options {
             && matches!(self.mode, Mode::Metadata | Mode::Connections | Mode::Handshakes | Mode::Topics)
         {
             anyhow::bail!(
-                "--validate checks records, but --mode {} has none: omit --validate",
+                "--validate checks records, but --mode {} neither produces nor consumes any: omit --validate",
                 self.mode.name()
             );
         }

@@ -1,5 +1,5 @@
-//! The command line. Every flag listed here is implemented. Names and defaults match those of the earlier
-//! benchmark tool.
+//! The command line. Every flag listed here is implemented. Names and defaults match those of this tool's
+//! predecessor.
 
 mod check;
 
@@ -68,22 +68,24 @@ pub struct Options {
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub scenario: Option<PathBuf>,
 
-    /// Number of tasks, each with one outstanding message. In consume mode: number of consumers, at most one
-    /// per partition. In topics and metadata mode: number of concurrent requests. A metadata task is a thread
-    /// with librdkafka (at most 64) and a connection with the native client.
+    /// Number of concurrent tasks. Each task has one outstanding message at a time. In consume mode: number
+    /// of consumers, at most one per partition. In topics and metadata mode: number of concurrent requests.
+    /// In metadata mode, librdkafka uses one thread per task (at most 64), and the native client uses one
+    /// connection per task.
     #[arg(short = 'c', long, default_value_t = 64,
         value_parser = clap::value_parser!(u32).range(1..=CONCURRENCY_MAX as i64))]
     pub concurrency: u32,
 
-    /// Kafka client to use. `native` is efficient enough to load a broker from one core. It supports all
-    /// modes, but not compression or consumer groups. It keeps up to five requests in flight per connection
-    /// and is not idempotent, so a retried batch may be reordered or duplicated. With --validate it keeps one
-    /// request in flight per partition, and with --validate and acks=all it is idempotent.
+    /// Kafka client to use. `native` is this tool's own client, which is efficient enough to load a broker
+    /// from one core. It supports all modes, but not compression, consumer groups or transactions. It keeps
+    /// up to five requests in flight per connection and is not idempotent, so a retried batch may be
+    /// reordered or duplicated. With --validate it keeps one request in flight per partition, and with
+    /// --validate and acks=all it is idempotent.
     #[arg(long, value_enum, default_value_t = Client::Librdkafka)]
     pub client: Client,
 
-    /// Number of client instances that share the tasks. Each native client is one thread, including in
-    /// consume mode.
+    /// Number of client instances. The tasks of --concurrency are divided among them. Each native client runs
+    /// on one thread, even in consume mode.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub clients: u32,
 
@@ -163,7 +165,7 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub transaction_size: Option<u32>,
 
-    /// Isolation level of consumers. The native client always reads uncommitted records too.
+    /// Isolation level of consumers. The native client ignores this flag and always uses read_uncommitted.
     #[arg(long, value_enum, default_value_t = Isolation::ReadCommitted)]
     pub isolation: Isolation,
 
@@ -205,7 +207,7 @@ pub struct Options {
     #[arg(long, requires = "consumer_group")]
     pub disable_auto_commit: bool,
 
-    /// Process id of a broker on this machine whose CPU time and memory are reported.
+    /// Process id of a broker on this machine. The report then includes that broker's CPU time and memory.
     #[arg(long)]
     pub broker_pid: Option<u32>,
 
@@ -238,7 +240,7 @@ pub struct Options {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub prometheus_port: Option<u16>,
 
-    /// Show the Kafka client's log. Give the flag twice for its debug log of brokers and messages.
+    /// Show the Kafka client's log. Give the flag twice to also show debug output about brokers and messages.
     #[arg(short = 'v', long, action = clap::ArgAction::Count)]
     pub verbose: u8,
 }
@@ -299,7 +301,7 @@ impl Mode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Client {
-    /// The C library that most programs use.
+    /// The C library on which most Kafka client programs are based.
     Librdkafka,
     /// This tool's own client, with one thread per client instance.
     Native,
@@ -391,8 +393,8 @@ impl Options {
         Ok(())
     }
 
-    /// Returns whether the native client also creates, describes and deletes the topic. It does so on a
-    /// secured cluster. Otherwise librdkafka does.
+    /// Returns whether the native client also creates, describes and deletes the topic, which is the case on
+    /// a secured cluster. Otherwise librdkafka sends these requests.
     pub fn asks_natively(&self) -> bool {
         self.access.is_secured()
     }

@@ -142,20 +142,20 @@ fn table_of_flags() -> String {
     table
 }
 
-/// `UPDATE_DOCS=1` writes the table.
+/// Run with `UPDATE_DOCS=1` to regenerate the table of flags.
 #[test]
 fn the_manual_lists_the_flags() {
     let (begin, end) = ("<!-- table: flags -->\n", "<!-- end -->");
     let usage = page("docs/usage.md");
     let (before, rest) = usage.split_once(begin).expect("a table of flags");
-    let (shown, after) = rest.split_once(end).expect("its end");
+    let (shown, after) = rest.split_once(end).expect("the table of flags has an end marker");
     let table = table_of_flags();
     if shown != table && std::env::var_os("UPDATE_DOCS").is_some() {
         let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs/usage.md");
         std::fs::write(path, format!("{before}{begin}{table}{end}{after}")).unwrap();
         return;
     }
-    assert_eq!(shown, table, "`UPDATE_DOCS=1 cargo test -p chronik-bench the_manual` writes it");
+    assert_eq!(shown, table, "run `UPDATE_DOCS=1 cargo test -p chronik-bench the_manual` to regenerate the table");
 }
 
 #[test]

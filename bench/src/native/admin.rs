@@ -1,8 +1,8 @@
 //! Admin requests with the native client.
 //!
-//! In topics mode each task has one connection, assigned round-robin to the bootstrap brokers, on which it
-//! creates and deletes topics one at a time. CreateTopics v4, DeleteTopics v3 and DescribeConfigs v1 are
-//! encoded by hand, because they have only a few fields and are not flexible versions.
+//! In topics mode, each task creates and deletes topics one at a time on its own connection. The connections
+//! are spread round-robin over the bootstrap brokers. CreateTopics v4, DeleteTopics v3 and DescribeConfigs v1
+//! are encoded by hand, because they have only a few fields and are not flexible versions.
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_net::codec::{
@@ -22,7 +22,8 @@ const DELETE_TOPICS_VERSION: i16 = 3;
 const DESCRIBE_CONFIGS_VERSION: i16 = 1;
 /// Resource type of a topic in DescribeConfigs.
 const TOPIC_RESOURCE: i8 = 2;
-/// Smallest config or synonym in a DescribeConfigs response: the lengths of name and value, and the source.
+/// Minimum size of a config or synonym in a DescribeConfigs response: the lengths of its name and value, and
+/// its source.
 const CONFIG_BYTES_MIN: usize = 5;
 /// Minimum size of one topic's entry in a response: the length of its name and an error code.
 const ANSWER_BYTES_MIN: usize = 4;
@@ -77,8 +78,8 @@ impl Admin {
         first
     }
 
-    /// Returns a topic's partition count, 0 while some partition has no leader, or `None` if the topic does
-    /// not exist.
+    /// Returns a topic's partition count. Returns 0 while some partition has no leader, and `None` if the
+    /// topic does not exist.
     pub fn partition_count(&mut self, topic: &str) -> Result<Option<i32>> {
         let request = metadata_request(topic);
         let answer = self.ask((ApiKey::Metadata, METADATA_VERSION), |header| request.encode(header))?;
@@ -309,7 +310,7 @@ mod tests {
     fn body(api: ApiKey, api_version: i16, encode: impl FnOnce(&RequestHeader) -> ResponseFrame) -> Bytes {
         let client_id = Some(StrBytes::from_static_str("c"));
         let frame = encode(&RequestHeader { api, api_version, correlation_id: 7, client_id });
-        // Length, key, version, correlation id, and a client id of one byte.
+        // Skip the request header: length, API key, version, correlation id, and a client id of one byte.
         frame.to_contiguous().slice(4 + 2 + 2 + 4 + 2 + 1..)
     }
 

@@ -1,6 +1,7 @@
 //! Record batches for the native client. `chronik_wal` builds a batch in place in one buffer, computes its
-//! checksum last, and reads batches without copying. This module adds what a client needs: tracking of the
-//! pending message behind each record, and errors for formats that the client cannot read.
+//! checksum last, and reads batches without copying. This module adds two things that a client needs. It
+//! tracks which outstanding message each record belongs to, and it reports errors for formats that the client
+//! cannot read.
 
 use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
@@ -36,7 +37,7 @@ pub struct OpenBatch {
 pub struct Batch {
     /// The encoded batch.
     pub bytes: Bytes,
-    /// The batch's messages. Empty once they have timed out.
+    /// The batch's messages. The list is emptied when the messages time out.
     pub stamps: Vec<Stamp>,
     /// Time at which the first message was added.
     pub first_ns: u64,
@@ -161,8 +162,8 @@ mod tests {
             producer_epoch: -1,
             timestamp_type: TimestampType::Creation,
             offset: at as i64,
-            // The encoder keeps records in one batch while sequences rise with the offsets. The first is -1,
-            // which means no sequence.
+            // The reference encoder keeps records in one batch as long as their sequence numbers increase
+            // with their offsets. The first sequence number is -1, which means that the batch has none.
             sequence: at as i32 - 1,
             timestamp: *timestamp,
             key: key.map(Bytes::copy_from_slice),

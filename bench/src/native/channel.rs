@@ -1,6 +1,7 @@
-//! A channel to one broker: the broker's address, the connection if there is one, and the outstanding
-//! requests with the caller's context for each. If the cluster requires SASL, the channel authenticates
-//! before any other request.
+//! A channel to one broker. It holds the broker's address, the current connection (if any), and the
+//! outstanding requests. The caller attaches a context value to each request, and gets it back when the
+//! request completes or is lost. If the cluster requires SASL, the channel authenticates before any other
+//! request.
 //!
 //! Invariant: responses are matched in request order, and each correlation id is checked.
 
@@ -30,7 +31,7 @@ pub struct Channel<T> {
     attempt_count: usize,
     access: Access,
     connection: Option<Connection>,
-    /// The SASL exchange, until authentication completes.
+    /// The SASL exchange in progress. `None` once authentication is complete.
     login: Option<Login>,
     is_login_begun: bool,
     connect_by_ns: u64,
@@ -53,7 +54,8 @@ struct InFlight<T> {
 enum Due {
     /// The response has arrived.
     Answer,
-    /// This many bytes in total have been written to the socket. Used for acks=0, which has no response.
+    /// The total number of bytes written to the socket has reached this value. Used for acks=0, which has no
+    /// response.
     Written(u64),
 }
 
@@ -130,8 +132,8 @@ impl<T> Channel<T> {
         Ok(())
     }
 
-    /// Sends a request and stores the context from `kept` until the request completes. The channel must be
-    /// up.
+    /// Sends a request. `kept` builds the request's context, which is stored until the request completes. The
+    /// channel must be connected and authenticated.
     pub fn send(
         &mut self,
         (api, api_version): (ApiKey, i16),
@@ -235,8 +237,8 @@ impl<T> Channel<T> {
         }
     }
 
-    /// Closes a connection that is no longer needed. The next one may be opened immediately and uses the same
-    /// address.
+    /// Closes a connection that is no longer needed. The next connection may be opened without a backoff, and
+    /// uses the same socket address.
     pub fn hang_up(&mut self) {
         self.attempt_count -= 1;
         (self.connection, self.woken) = (None, false);

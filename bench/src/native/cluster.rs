@@ -1,5 +1,6 @@
-//! Tracks the partition leaders and keeps one connection per leader and lane. A lane is a set of partitions
-//! that share connections. A producer has a single lane, and each consumer has its own.
+//! Tracks the partition leaders and keeps the connections to them. Partitions are divided into sets called
+//! lanes, and each lane has its own connection to each leader. A producer has a single lane, and each
+//! consumer has its own.
 //!
 //! Metadata is requested on a separate connection, from any broker that responds, so that it never waits
 //! behind other requests. It is requested at the start, on demand, and after a connection is lost. The
@@ -33,7 +34,7 @@ const METADATA_TIMEOUT_NS: u64 = 5_000 * NANOS_PER_MILLISECOND;
 const ANSWER_GRACE_NS: u64 = 1_000 * NANOS_PER_MILLISECOND;
 /// Poller token of the metadata connection. The token of a channel is its index.
 const METADATA_TOKEN: u64 = u64::MAX;
-/// Poller token for the sockets of another `Cluster`, which handles their events itself.
+/// Poller token for the sockets of another `Cluster`. That `Cluster` handles their events itself.
 const BESIDE_TOKEN: u64 = u64::MAX - 1;
 
 /// One thread's view of the brokers. `T` is the caller's context for each request.
@@ -322,7 +323,8 @@ impl<T> Cluster<T> {
             let Some(lane) = self.lanes[partition] else { continue };
             let found = listing.partitions.iter().find(|found| found.partition as usize == partition);
             let node = found.and_then(|found| response.brokers.iter().find(|b| b.node_id == found.leader_id));
-            // If the leader is unknown, keep the previous one, which knows best whether it still leads.
+            // If the leader is unknown, keep sending to the previous leader. That broker returns an error if
+            // it has lost leadership.
             match node {
                 Some(node) => {
                     let address = format!("{}:{}", &*node.host, node.port);

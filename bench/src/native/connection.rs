@@ -1,8 +1,8 @@
 //! One nonblocking socket, with optional TLS. Frames are sent with vectored writes and received with large
 //! reads.
 //!
-//! Small frames are split off a fixed buffer, which one read fills with as many frames as are available. A
-//! frame that does not fit gets its own buffer and is read directly into it.
+//! One read fills a fixed-size buffer with as many frames as are available, and small frames are taken from
+//! that buffer. A frame that does not fit gets its own buffer and is read directly into it.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};
@@ -238,7 +238,7 @@ mod tests {
         bytes
     }
 
-    /// Feeds the bytes in pieces of `piece` at most and collects the frames.
+    /// Feeds the bytes in reads of at most `piece` bytes, and collects the frames.
     fn frames(bytes: &[u8], piece: usize) -> Vec<BytesMut> {
         let (mut inbound, mut found, mut rest) = (Inbound::new(), Vec::new(), bytes);
         loop {

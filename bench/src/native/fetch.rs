@@ -42,8 +42,8 @@ pub struct Fetcher {
     fetch_count: usize,
 }
 
-/// Returns the consumer of each partition, or `None` if that consumer does not belong to thread `index`.
-/// Partitions are assigned round-robin to consumers, and consumers round-robin to threads.
+/// Returns, for each partition, the consumer that reads it. The entry is `None` if that consumer does not run
+/// on thread `index`. Partitions are assigned round-robin to consumers, and consumers round-robin to threads.
 pub fn lanes(
     index: usize,
     thread_count: usize,
@@ -57,8 +57,8 @@ pub fn lanes(
 }
 
 impl Fetcher {
-    /// Connects to the leaders of the partitions that have a lane and starts fetching at the offsets in
-    /// `starts`.
+    /// Connects to the leaders of the partitions whose entry in `lanes` is `Some`, and starts fetching at the
+    /// offsets in `starts`.
     pub fn connect(
         options: &Options,
         clock: Clock,

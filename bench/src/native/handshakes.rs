@@ -37,7 +37,7 @@ struct Tasks {
     errors: BTreeSet<String>,
 }
 
-/// Starts the threads; each reports to the run when it is done.
+/// Starts the threads. Each thread sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>) -> Result<Vec<JoinHandle<Outcome>>> {
     let all: Vec<_> =
         (0..options.clients).map(|client| Tasks::new(options, run, client)).collect::<Result<_>>()?;

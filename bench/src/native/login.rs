@@ -132,7 +132,7 @@ mod tests {
     }
 
     fn body<T: Decodable>(frame: &ResponseFrame, version: i16) -> T {
-        // Length, key, version, correlation id and client id.
+        // Skip the request header: length, API key, version, correlation id and client id.
         let mut bytes = frame.to_contiguous().slice(4 + 2 + 2 + 4 + 2 + "chronik-bench".len()..);
         let request = T::decode(&mut bytes, version).unwrap();
         assert!(bytes.is_empty());

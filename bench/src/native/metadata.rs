@@ -1,9 +1,9 @@
 //! Metadata mode with the native client, and connections mode.
 //!
-//! Each task has one connection, assigned round-robin to the bootstrap brokers. It sends its next request as
-//! soon as the previous response arrives, or on the schedule. Each of the `--clients` is a thread with an
-//! event loop that serves its share of the tasks. All connections are established before the measurement
-//! starts, and the time that this took is reported.
+//! Each task has one connection, and the connections are spread round-robin over the bootstrap brokers. A
+//! task sends its next request as soon as the previous response arrives, or on the schedule if there is a
+//! rate. Each of the `--clients` is a thread with an event loop that serves its share of the tasks. All
+//! connections are established before the measurement starts, and the time that this took is reported.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::run::{Event, Run, spawn};
 use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder, histogram};
 
-/// Maximum time without a newly established connection during startup.
+/// Startup fails if no further connection is established for this long.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent connection attempts. More would only fill the broker's accept queue.
 const CONNECTING_MAX: usize = 128;
@@ -49,8 +49,8 @@ struct Tasks {
     errors: BTreeSet<String>,
 }
 
-/// Round-robin queue of the channels without an outstanding request, so that all channels send equally often.
-/// Some of them may be disconnected.
+/// Round-robin queue of the channels that have no outstanding request. It makes all channels send equally
+/// often. A channel in the queue may be disconnected.
 struct Turns(VecDeque<usize>);
 
 impl Turns {
@@ -83,7 +83,7 @@ struct Beginning<'a> {
     last_made_ns: u64,
 }
 
-/// Starts the threads; each reports to the run when it is done.
+/// Starts the threads. Each thread sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>) -> Result<(Vec<JoinHandle<Outcome>>, Connecting)> {
     let began_ns = run.clock.now_ns();
     let mut connecting = Connecting { elapsed_ns: 0, latency_us: histogram() };

@@ -150,7 +150,7 @@ mod tests {
         let client_id = Some(StrBytes::from_static_str("c"));
         let header = RequestHeader { api, api_version, correlation_id: 7, client_id };
         let frame = encode(&header, "t", 3, Place::First).unwrap().to_contiguous();
-        // Length, key, version, correlation id, and a client id of one byte.
+        // Skip the request header: length, API key, version, correlation id, and a client id of one byte.
         let mut body = frame.slice(4 + 2 + 2 + 4 + 2 + 1..);
         let request = ListOffsetsRequest::decode(&mut body, LIST_OFFSETS_VERSION).unwrap();
         let asked = &request.topics[0].partitions[0];

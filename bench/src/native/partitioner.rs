@@ -1,7 +1,7 @@
 //! Sticky partitioner for messages without a key. It uses one partition until a batch for that partition is
 //! closed, and then moves to the next.
 
-/// The partition of messages without a key.
+/// Chooses the partition for messages without a key.
 #[derive(Debug)]
 pub struct Sticky {
     current: usize,
@@ -20,8 +20,9 @@ impl Sticky {
         self.current
     }
 
-    /// Handles a closed batch of `partition`. If that is the current partition, moves to the next one for
-    /// which `has_leader` is true. Stays if there is none.
+    /// Handles the closing of a batch for `partition`. If that is the current partition, moves to the next
+    /// partition for which `has_leader` is true. If no partition has a leader, the current partition does not
+    /// change.
     pub fn batch_closed(&mut self, partition: usize, has_leader: impl Fn(usize) -> bool) {
         if partition == self.current {
             let others = (1..=self.partition_count).map(|step| (self.current + step) % self.partition_count);

@@ -1,6 +1,6 @@
-//! Producer ids for idempotent producing. With an id from the broker and a sequence number for each record of
-//! a partition, a retried batch is not stored twice. InitProducerId v1 is encoded by hand, because it has
-//! only two fields.
+//! Producer ids for idempotent producing. The broker assigns the id, and the client numbers the records of
+//! each partition, so that the broker does not store a retried batch twice. InitProducerId v1 is encoded by
+//! hand, because it has only two fields.
 
 use anyhow::{Context, Result, bail};
 use chronik_net::codec::{
@@ -99,7 +99,7 @@ mod tests {
         let header =
             RequestHeader { api, api_version: INIT_PRODUCER_ID_VERSION, correlation_id: 7, client_id };
         let frame = encode_request(&header).unwrap().to_contiguous();
-        // Length, key, version, correlation id, and a client id of one byte.
+        // Skip the request header: length, API key, version, correlation id, and a client id of one byte.
         let mut body = frame.slice(4 + 2 + 2 + 4 + 2 + 1..);
         let request = InitProducerIdRequest::decode(&mut body, INIT_PRODUCER_ID_VERSION).unwrap();
         assert!(request.transactional_id.is_none() && body.is_empty());

@@ -1,8 +1,8 @@
 //! The send queue of one partition: batches to retry, full batches in order, and the open batch that still
 //! accepts messages. Pure.
 //!
-//! With a producer id, a batch gets its base sequence when it is first taken and keeps it across retries.
-//! Only one batch may then be in flight at a time.
+//! With a producer id, a batch gets its base sequence when it is first taken from the queue, and keeps that
+//! sequence across retries. In that case only one batch may be in flight at a time.
 
 use std::collections::VecDeque;
 
@@ -19,8 +19,8 @@ pub struct Queue {
     returned: VecDeque<Batch>,
     full: VecDeque<OpenBatch>,
     open: Option<OpenBatch>,
-    /// Producer id for assigning sequence numbers. Set to `None` once it is unknown which batches the broker
-    /// has stored.
+    /// Producer id for assigning sequence numbers. It becomes `None` when the client loses track of which
+    /// batches the broker has stored.
     producer: Option<ProducerId>,
     next_record_number: i32,
     /// Number of in-flight requests that contain a batch of this partition.

@@ -1,4 +1,5 @@
-//! Builds Produce requests from batches, and recovers the batches for a retry without copying them.
+//! Builds Produce requests from batches. After a request is encoded, its batches are extracted again without
+//! copying, so that they can be retried.
 
 use bytes::BytesMut;
 use chronik_net::codec::{ProducePartition, ProduceRequest, ProduceTopic, ResponseFrame, StrBytes, TopicRef};
@@ -26,13 +27,14 @@ pub fn acks(options: &Options) -> i16 {
     }
 }
 
-/// Batches whose bytes are in a request that is not encoded yet.
+/// The bookkeeping of batches whose bytes have been moved into a request that is not encoded yet.
 pub struct Waiting(Vec<(usize, Vec<Stamp>, u64)>);
 
 impl Waiting {
     /// Recovers the batches' bytes from the encoded frame, so that they can be retried.
     pub fn into_sent(self, frame: &ResponseFrame) -> Vec<Sent> {
-        // The frame's slices alternate between surrounding request fields and batches.
+        // The frame's slices alternate: request fields, a batch, more request fields, the next batch, and so
+        // on.
         let slices = frame.slices().iter().skip(1).step_by(2);
         assert_eq!(frame.slices().len(), 2 * self.0.len() + 1, "each batch is one slice between two others");
         let sent = |((partition, stamps, first_ns), bytes): (_, &bytes::Bytes)| Sent {

@@ -1,6 +1,6 @@
 //! Round-trip mode with the native client. Each client is one thread that sends as in produce mode and reads
-//! all partitions. A task becomes idle again when its message has been received. The thread waits on producer
-//! and consumer sockets together, because the consumer's sockets also wake the producer's poller.
+//! all partitions. A task becomes idle again when its message has been received. The consumer's sockets also
+//! wake the producer's poller, so the thread can wait for all its sockets at once.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -20,7 +20,7 @@ use crate::source::{Polled, Received};
 use crate::topic::next_offsets;
 use crate::validation::Checker;
 
-/// Starts the clients; each reports to the run when it is done.
+/// Starts the clients. Each client sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<JoinHandle<Outcome>>> {
     let starts = next_offsets(options, partitions)?;
     let lanes = vec![Some(0); partitions as usize];

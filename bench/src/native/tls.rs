@@ -1,6 +1,6 @@
 //! The TLS state of one connection. Converts between the caller's plaintext and the socket's ciphertext.
 //!
-//! Records are decrypted in the receive buffer and copied once, into the caller's buffer. Invariant:
+//! TLS records are decrypted in the receive buffer and copied once, into the caller's buffer. Invariant:
 //! ciphertext is sent in the order in which it was produced, and unsent ciphertext is sent before more data
 //! is encrypted.
 
@@ -36,7 +36,7 @@ pub struct Tls {
     rest: Vec<u8>,
     rest_start: usize,
     sealed: Sealed,
-    /// Payload bytes in `sealed`.
+    /// Number of plaintext bytes whose ciphertext is in `sealed`.
     sealed_payload_bytes: usize,
     is_open: bool,
     is_ended: bool,

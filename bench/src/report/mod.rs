@@ -26,7 +26,8 @@ use crate::schedule::{Extent, Span};
 use crate::stats::Sample;
 use crate::validation::Findings;
 
-/// Percentiles of the latency curve, with three points per additional nine.
+/// Percentiles of the latency curve. The tail has three points for each factor of ten (99 to 99.9, 99.9 to
+/// 99.99, and so on).
 const CURVE: [f64; 22] = [
     0.0, 10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.75, 99.9, 99.95, 99.975, 99.99, 99.995,
     99.9975, 99.999, 99.9995, 99.99975, 99.9999, 100.0,
@@ -82,7 +83,7 @@ pub struct Report<S = Options, H = Host> {
     /// Hints for interpreting the results, such as a missed target rate or an interruption.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// The measurement by report interval.
+    /// The results of each report interval.
     pub time_line: Vec<Interval>,
 }
 
@@ -109,8 +110,8 @@ pub struct Latency {
     pub p999_ms: f64,
     pub p9999_ms: f64,
     pub max_ms: f64,
-    /// Pairs of percentile and latency in milliseconds. A percentile is included only if there are enough
-    /// messages for at least one to lie above it. The last pair is always the maximum.
+    /// Pairs of percentile and latency in milliseconds. A percentile is included only if there are so many
+    /// messages that at least one is above it. The last pair is always the maximum.
     pub curve: Vec<(f64, f64)>,
 }
 

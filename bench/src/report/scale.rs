@@ -90,7 +90,7 @@ pub fn logarithmic_ticks((first, last): (f64, f64)) -> Vec<f64> {
 
 fn marks(multiples: &[f64]) -> Vec<f64> {
     let of_power = |power: f64| multiples.iter().map(move |multiple| multiple * power);
-    // Round via text, because 10^-3 computed by multiplication differs from the literal 0.001.
+    // Round by formatting and parsing, because the computed value of 10^-3 differs from the literal 0.001.
     EXPONENTS.flat_map(|exponent| of_power(10_f64.powi(exponent))).map(tidy).collect()
 }
 
@@ -131,7 +131,7 @@ pub fn time_unit(length_seconds: f64) -> &'static str {
 }
 
 /// Returns the position of a percentile as its number of nines: 90 % is 1 and 99 % is 2. The maximum of
-/// `count` values is positioned at a tail probability of one in `count`.
+/// `count` values is treated as the percentile that one in `count` values exceeds.
 pub fn nines(percentile: f64, count: u64) -> f64 {
     let beyond = (1.0 - percentile / 100.0).max(1.0 / count.max(1) as f64);
     -beyond.log10()

@@ -25,7 +25,7 @@ pub fn render(report: &Report) -> String {
         let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
         let [all, own, peak] =
             [broker.resident_bytes, broker.anonymous_bytes, broker.resident_peak_bytes].map(mebibytes);
-        rows.push(("broker memory", format!("{all:.0} MiB, {own:.0} of its own, at most {peak:.0} MiB")));
+        rows.push(("broker memory", format!("{all:.0} MiB resident, {own:.0} MiB anonymous, {peak:.0} MiB peak")));
     }
     if let Some(version) = &report.broker_version {
         let file_system = report.broker_file_system.as_deref().unwrap_or("an unknown file system");
@@ -100,11 +100,11 @@ pub fn settings(report: &Report, rows: &mut Vec<(&str, String)>) {
         let group = settings.consumer_group.as_deref().unwrap_or("none");
         rows.push((
             "consumers",
-            format!("{}, group {group}", settings.concurrency.min(report.partitions as u32)),
+            format!("{}, consumer group: {group}", settings.concurrency.min(report.partitions as u32)),
         ));
         return;
     }
-    let rate = settings.rate_limit.map_or("as fast as it goes".to_owned(), |rate| format!("{rate} msg/s"));
+    let rate = settings.rate_limit.map_or("no rate limit".to_owned(), |rate| format!("{rate} msg/s"));
     let tasks = match (settings.mode, settings.client) {
         (Mode::Metadata, Client::Librdkafka) => settings.concurrency.min(THREADS_MAX),
         _ => settings.concurrency,
@@ -126,7 +126,7 @@ pub fn settings(report: &Report, rows: &mut Vec<(&str, String)>) {
 
 fn results<'a>(report: &'a Report, rows: &mut Vec<(&'a str, String)>) {
     let what = match report.settings.mode {
-        Mode::Topics => "topics made",
+        Mode::Topics => "topics created",
         Mode::Metadata | Mode::Connections => "answers",
         Mode::Handshakes => "connections",
         _ => "messages",
@@ -157,10 +157,10 @@ pub fn latency_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Produce => "ack latency",
         Mode::Consume => "age on receipt",
-        Mode::RoundTrip | Mode::EndToEnd => "end to end",
+        Mode::RoundTrip | Mode::EndToEnd => "end-to-end latency",
         Mode::Backlog => "age on receipt",
-        Mode::Metadata | Mode::Connections => "answer latency",
-        Mode::Handshakes => "first answer",
+        Mode::Metadata | Mode::Connections => "response latency",
+        Mode::Handshakes => "time to response",
         Mode::Topics | Mode::Scenario => "request latency",
     }
 }
@@ -168,7 +168,7 @@ pub fn latency_name(mode: Mode) -> &'static str {
 fn rate(report: &Report, per_second: f64, megabytes_per_second: f64) -> String {
     match report.settings.mode {
         Mode::Topics => format!("{per_second:.1} topics/s"),
-        Mode::Metadata | Mode::Connections => format!("{per_second:.0} answers/s"),
+        Mode::Metadata | Mode::Connections => format!("{per_second:.0} responses/s"),
         Mode::Handshakes => format!("{per_second:.0} connections/s"),
         _ => format!("{per_second:.0} msg/s, {megabytes_per_second:.1} MB/s"),
     }

@@ -1,8 +1,8 @@
 //! The state of one run: its clock, its measurement window, and (in `reporter`) the thread that collects
 //! results from the measuring threads.
 //!
-//! The end of the window is an instant fixed in advance, not the moment at which a thread notices it. It
-//! changes only if `--message-count` or the end of a topic stops the run early.
+//! The end of the window is fixed in advance, and does not depend on when a thread notices that it has
+//! passed. It changes only if `--message-count` or the end of a topic stops the run early.
 
 mod reporter;
 
@@ -22,7 +22,8 @@ use crate::stats::{Part, Recorder, Sample};
 /// Maximum time that a thread sleeps before it checks whether the run was stopped.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 
-/// Monotonic clock that counts nanoseconds since its creation, which is the run's base.
+/// Monotonic clock that counts nanoseconds since its creation. The instant of its creation is called the
+/// run's base.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     base: Instant,
@@ -87,7 +88,8 @@ pub struct Run {
     /// Time at which a signal interrupted the run, or `NEVER`.
     interrupted_ns: AtomicU64,
     at_last_record: AtomicBool,
-    /// Number of producers that have not finished. Consumers that read their messages wait for zero.
+    /// Number of producers that have not finished. Consumers that read these producers' messages wait until
+    /// it is zero.
     producers_left: AtomicU32,
     /// Number of readers that must finish before the run stops. Set by `stop_after_readers`.
     readers_left: AtomicI64,
@@ -148,8 +150,9 @@ impl Run {
         let _ = self.events.send(event);
     }
 
-    /// Returns whether a message with the intended time `intended_ns` may be sent, or counted on receipt.
-    /// Counts the message toward `--message-count` if that is set.
+    /// Returns whether a message with the intended time `intended_ns` still belongs to the run. A producer
+    /// may then send it, and a consumer may count it. Also counts the message toward `--message-count` if
+    /// that is set.
     pub fn admit(&self, window: Window, intended_ns: u64) -> bool {
         if intended_ns >= window.end_ns || self.stopped() {
             return false;

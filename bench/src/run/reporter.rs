@@ -64,7 +64,8 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Makes the run finish even if a signal requests a stop. Used for cleanup steps.
+    /// Makes the run ignore a stop requested by a signal, so that it runs to completion. Used for cleanup
+    /// steps.
     pub fn until_done(self) -> Self {
         Self { heeds_signals: false, ..self }
     }

@@ -25,8 +25,8 @@ impl Driver {
         }
         let may_send = !group.is_paced(from) && !group.sated.contains(&from);
         let Some(progress) = group.node.raft.mut_prs().get_mut(from.0) else { return };
-        // Free the in-flight window here, because acknowledgements of synced entries alone would free it too
-        // slowly.
+        // Free the follower's in-flight window here. If it were freed only by acknowledgements, which wait
+        // for a sync, replication would be too slow.
         let is_replicating = progress.state == ProgressState::Replicate;
         let was_full = is_replicating && progress.ins.full();
         if is_replicating {
@@ -47,9 +47,9 @@ impl Driver {
         }
     }
 
-    /// Returns the index up to which every voter holds the log on disk or in its write cache. `own` is that
-    /// index for this replica. Returns `None` if this replica does not lead, or while a voter could restart
-    /// with a different membership.
+    /// Returns the index up to which every voter holds the log on disk or in its write cache. `own` is the
+    /// index up to which this replica holds it. Returns `None` if this replica does not lead, or while some
+    /// voter would recover an outdated membership if it restarted.
     #[must_use]
     pub fn held_by_all(&self, group: RaftGroupId, own: RaftIndex) -> Option<RaftIndex> {
         let group = self.group(group)?;
@@ -78,8 +78,9 @@ impl Driver {
 }
 
 impl Group {
-    /// Records the next log index after an election or a membership change. Each voter receives and stores
-    /// that entry together with a commit index that covers all membership changes so far.
+    /// Sets `members_settled_at` to the index of the first entry after an election or a membership change.
+    /// That entry reaches each voter together with a commit index that covers all membership changes so far.
+    /// A voter that has synced the entry therefore recovers the current membership.
     pub(super) fn note_members_settled(&mut self) {
         if self.members_settled_at.is_none() && matches!(self.leadership(), Leadership::Leader { .. }) {
             self.members_settled_at = Some(self.last_index().next());

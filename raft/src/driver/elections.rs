@@ -1,10 +1,11 @@
 //! Handles peer connections that fail and recover, and the fast elections that follow.
 //!
-//! When a follower loses the connection to its leader's node, it forgets that leader. This lets it grant
-//! votes, which raft-rs otherwise refuses for an election timeout after the leader's last message. The
-//! follower then starts an election after a delay that depends on its rank. Every such election begins with a
-//! pre-vote, so it never deposes a live leader that a majority can reach. Elections are queued by due time,
-//! and only a limited number start per tick, so that thousands of groups do not starve the shard.
+//! When a follower loses the connection to its leader's node, it forgets that leader. The follower can then
+//! grant votes, which raft-rs would otherwise refuse for an election timeout after the leader's last message.
+//! The follower also starts an election after a delay that depends on its rank, which is its position among
+//! the remaining replicas. Every such election begins with a pre-vote, so it never deposes a live leader that
+//! a majority can reach. Elections are queued by due time, and only a limited number start per tick, so that
+//! thousands of groups do not starve the shard.
 //!
 //! | situation | delay of the first attempt |
 //! |-----------|----------------------------|
@@ -14,9 +15,11 @@
 //! These delays apply to an election timeout of 300 ms, and scale up with longer timeouts.
 //!
 //! `gate.rs` limits the number of concurrent elections. Attempts are repeated after 15, 30, 60, … ms, because
-//! the other replicas may learn of the loss slightly later and refuse their vote until then. A replica with a
-//! scheduled election starts it immediately if it sees a candidate whose log is behind its own, and postpones
-//! it if the candidate is up to date.
+//! the other replicas may notice the leader's failure slightly later and refuse their vote until then.
+//!
+//! A replica that has scheduled an election also reacts to other candidates. If a candidate's log is behind
+//! the replica's log, the replica starts its election immediately. If the candidate is up to date, the
+//! replica postpones its election.
 
 use chronik_wal::types::{PeerId, RaftGroupId};
 use raft::StateRole;
@@ -30,11 +33,12 @@ use crate::group::peers::{Election, Lost};
 /// call, after messages have been handled.
 const ELECTIONS_PER_TICK_MAX: usize = 256;
 
-/// Delay between the first attempts of two remaining replicas. An election takes a few round trips and three
-/// WAL writes.
+/// Additional delay per rank, which separates the first election attempts of the remaining replicas. It
+/// allows for one election, which takes a few round trips and three WAL writes.
 const RANK_DELAY_MS: u64 = 100;
 
-/// Time to wait for a message from the leader when only its connection is known to be down.
+/// Time to wait for a message from the leader when the connection to it is down but its process may still be
+/// alive.
 const DOUBT_MS: u64 = 30;
 
 /// Random jitter added to delays, so that groups and replicas do not act in lockstep.
@@ -69,10 +73,10 @@ impl Seen {
 impl Driver {
     /// Records that the connection to a peer's node is down.
     ///
-    /// If the peer was the leader, this replica starts an election. The lower its `rank` among the remaining
-    /// replicas, the sooner it does so. `refused` means that the peer's process is known to be gone. The call
-    /// may be repeated when more is known. If this replica leads, the peer does not count towards its quorum
-    /// until the peer responds again.
+    /// If the peer was the leader, this replica starts an election. The lower this replica's `rank` among the
+    /// remaining replicas, the sooner the election starts. `refused` means that the peer's process is known
+    /// to be gone. The call may be repeated when the caller learns more about the failure. If this replica
+    /// leads, the peer does not count towards its quorum until the peer responds again.
     pub fn peer_lost(&mut self, group: RaftGroupId, peer: PeerId, rank: usize, refused: bool) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -98,11 +102,11 @@ impl Driver {
     pub fn peer_found(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
         self.gate.link_up();
-        // Keep any scheduled election, because the returning peer may be a new process that leads nothing.
+        // Keep any scheduled election, because the peer may have restarted and lost its leadership.
         let group = self.at(slot);
         group.lost.retain(|lost| lost.peer != peer);
-        // The peer may lack entries, or may be a new process that knows no leader. Wake the leader so that it
-        // contacts the peer.
+        // The peer may lack entries, or may have restarted and not know the leader. If this replica leads,
+        // wake it so that it contacts the peer.
         if group.node.raft.state == StateRole::Leader {
             self.wake(slot);
         }
@@ -140,9 +144,9 @@ impl Driver {
         }
     }
 
-    /// Returns whether the group may start an election now ([`super::gate`]). If not, the group is queued and
-    /// starts when it is admitted. A group that cannot reach a quorum is always admitted, because it sends
-    /// nothing.
+    /// Returns whether the group may start an election now, given the limit on concurrent elections
+    /// ([`super::gate`]). If not, the group is queued until it gets a permit. A group that cannot reach a
+    /// quorum needs no permit, because it sends nothing.
     pub(super) fn is_admitted(&mut self, slot: usize, cause: Cause) -> bool {
         if !self.at(slot).has_quorum_in_reach() || self.gate.admit(slot, cause, self.now_ms) {
             return true;
@@ -151,7 +155,7 @@ impl Driver {
         false
     }
 
-    /// Starts the elections of queued groups for which the gate has a free permit.
+    /// Starts the elections of queued groups, as long as permits are available.
     fn admit_elections(&mut self) {
         self.gate.expire(self.now_ms);
         while let Some(slot) = self.gate.next(self.now_ms) {
@@ -183,7 +187,8 @@ impl Driver {
         let Some(election) = self.at(slot).election else { return };
         self.cancel_election(slot);
         let group = self.at(slot);
-        // Forget a leader that sent messages after its connection failed but has been silent since.
+        // The leader may have sent messages after its connection failed. It has been silent since then, so
+        // forget it again.
         let silent =
             group.lost.iter().find(|lost| lost.peer.0 == group.node.raft.leader_id).map(|lost| lost.peer);
         if let Some(silent) = silent {
@@ -209,7 +214,8 @@ impl Driver {
     }
 
     fn schedule_retry(&mut self, slot: usize, tries: u32) {
-        // When responses are slow, a second attempt within the lifetime of one gate permit gains nothing.
+        // If responses are slow, wait at least for the lifetime of an election permit, because an earlier
+        // retry would gain nothing.
         let retry_ms =
             if self.gate.is_narrow() { PLACE_MS.max(RETRY_MS << tries) } else { RETRY_MS << tries };
         let due_ms = self.now_ms + self.config.scaled(retry_ms) + self.at(slot).noise(NOISE_MS);
@@ -244,8 +250,8 @@ impl Driver {
         }
     }
 
-    /// Handles a late message from a leader whose process is gone. Such a message must not renew its
-    /// leadership.
+    /// Handles a late message from a leader whose process is gone. Such a message must not make this replica
+    /// follow that leader again.
     fn saw_leftover(&mut self, slot: usize, lost: Lost) {
         let has_election = self.at(slot).election.is_some();
         self.at(slot).let_go(lost.peer);

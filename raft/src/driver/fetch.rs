@@ -1,5 +1,5 @@
-//! Reads entries from the partition files for lagging followers, and evicts entries from the tails, which is
-//! what makes such reads necessary.
+//! Evicts entries from the in-memory tails, and reads evicted entries back from the partition files for
+//! lagging followers.
 
 use bytes::Bytes;
 use chronik_wal::entry::{LogEntry, LogStart};
@@ -7,13 +7,14 @@ use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::Driver;
 
-/// Maximum number of queued evictions that one call processes. A shard calls at least once per step.
+/// Maximum number of queued evictions that one call to `evict` processes. It is called at least once per
+/// shard step.
 const EVICTIONS_PER_CALL_MAX: usize = 256;
 
 impl Driver {
-    /// Supplies the entries for an [`super::EntryFetch`]. They must be contiguous and start at its `low`. An
-    /// empty list means that they could not be read. raft-rs then requests them again at the follower's next
-    /// response.
+    /// Supplies the entries for an [`super::EntryFetch`]. They must be contiguous and start at the request's
+    /// `low` index. An empty list means that they could not be read. raft-rs then requests them again at the
+    /// follower's next response.
     pub fn on_entries_fetched(&mut self, group: RaftGroupId, low: RaftIndex, entries: Vec<LogEntry>) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -27,8 +28,9 @@ impl Driver {
         self.mark_dirty(slot);
     }
 
-    /// Records that the group's entries up to `up_to` are written to the partition files, so that the tail
-    /// may evict them when it exceeds its budget. The WAL retains the entries until the files are synced.
+    /// Releases the group's entries up to `up_to`, because they have been written to the partition files.
+    /// Released entries may be evicted when the tails exceed their memory budget. The WAL retains the entries
+    /// until the files are synced.
     ///
     /// # Panics
     /// If `up_to` is above the applied index. Only committed entries are ever written to the files.
@@ -49,7 +51,7 @@ impl Driver {
     /// Advances the log start. The group's log then begins after `log_start.index`, and its first readable
     /// offset is `log_start.offset`. `snapshot_data` is the state at that point.
     ///
-    /// Call this once a `LogStart` entry has been applied and its index is known (from
+    /// Call this once a `LogStart` entry has been applied and the Raft index for its offset is known (from
     /// [`Driver::position_before`] or the segment index). When the change takes effect and is written to the
     /// WAL, it is reported in [`super::DriverOutput::compacted`].
     ///
@@ -70,7 +72,7 @@ impl Driver {
             "the first retained entry begins at or before the log start offset"
         );
         let term = group.storage().term_runs.term(log_start.index);
-        assert_eq!(term, Some(log_start.term), "the log start names an entry of the log");
+        assert_eq!(term, Some(log_start.term), "the index and term of the log start must match an entry of the log");
         group.compaction = Some((log_start, snapshot_data));
         self.mark_dirty(slot);
     }
@@ -102,8 +104,9 @@ impl Driver {
         }
     }
 
-    /// Reports a group's applied index to raft-rs, and requeues the entries whose eviction was waiting for
-    /// that. An idle group would otherwise keep them, and Produce requests would wait for their memory.
+    /// Reports a group's applied index to raft-rs. Entries that could not be evicted before that report are
+    /// queued for eviction again. An idle group would otherwise keep these entries in memory, and Produce
+    /// requests would wait for that memory.
     pub(super) fn advance_applied(&mut self, slot: usize) {
         let group = self.at(slot);
         group.advance_applied();

@@ -1,25 +1,26 @@
 //! Limits the number of concurrent elections on a shard. Pure.
 //!
-//! Raft's timers ignore load. If so many groups need a leader that vote responses take longer than an
-//! election timeout, every timer that fires sends more vote requests, which delays the responses further. The
-//! shard then stays busy indefinitely with elections that never succeed. To prevent this, a group needs a
-//! permit (a `Place`) to start an election. The number of permits is the window, and the other groups wait in
-//! a queue.
+//! Raft's timers ignore load. Suppose that so many groups need a leader that vote responses take longer than
+//! an election timeout. Every timer that fires then sends more vote requests, which delays the responses
+//! further. The shard stays busy indefinitely with elections that never succeed. To prevent this, a group
+//! needs a permit to start an election, and groups without a permit wait in a queue. The number of permits is
+//! called the window.
 //!
 //! - A permit is held until the election ends, or for at most [`PLACE_MS`]. raft-rs still counts responses
 //!   that arrive later.
-//! - The window starts small and grows by one with each successful election, so it doubles with each round.
-//!   It is halved when a permit expires before its election has received any response, but only once for
-//!   elections that ran concurrently.
-//! - New groups and groups known to have lost their leader are admitted before groups whose election timer
-//!   fired.
+//! - The window starts small and grows by one with each successful election, so it doubles when a full window
+//!   of elections succeeds.
+//! - The window is halved when a permit expires before its election has received any response. If several
+//!   concurrent elections expire in this way, the window is halved only once.
+//! - New groups, and groups that are known to have lost their leader, get permits before groups whose
+//!   election timer fired.
 //!
-//! Invariants: a group's slot is in the queue at most once. Every queued slot is eventually admitted, whether
-//! or not elections receive responses.
+//! Invariants: a group, identified by its slot in the driver, is in the queue at most once. Every queued
+//! group eventually gets a permit, whether or not elections receive responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum window: about a millisecond of work.
+/// Maximum window. Starting this many elections takes about a millisecond.
 const WINDOW_MAX: usize = 256;
 /// Initial window, and the minimum window right after a peer connection is established.
 const WINDOW_FIRST: usize = 64;
@@ -60,8 +61,8 @@ pub(super) struct Gate {
     in_line: BTreeMap<usize, (Cause, u64)>,
     queued: u64,
     begun: u64,
-    /// Value of `begun` when the window was last halved. Elections that started earlier do not reflect the
-    /// current window.
+    /// Value of `begun` when the window was last halved. Elections that started before then do not halve it
+    /// again.
     halved_at: u64,
 }
 
@@ -234,7 +235,7 @@ mod tests {
             let more = next(&mut gate, now_ms).len();
             widths.push(more);
             admitted += more;
-            assert!(now_ms < 100_000, "{admitted} of 1,000");
+            assert!(now_ms < 100_000, "only {admitted} of 1,000 groups got a permit");
         }
         assert_eq!(widths[..5], [32, 16, WINDOW_MIN, WINDOW_MIN, WINDOW_MIN]);
         assert!(gate.is_narrow());

@@ -29,7 +29,8 @@ pub struct GroupInit {
     pub entries: Vec<LogEntry>,
     /// End of the partition files. Everything in them is committed and applied. Zero if there are no files.
     pub flushed: FlushPoint,
-    /// First index and term of each term run in the files, oldest first, from the log start on.
+    /// First index and term of each run of entries with the same term in the files. The list is ordered
+    /// oldest first and begins at the log start.
     pub file_term_runs: Vec<(RaftIndex, Term)>,
 }
 
@@ -46,7 +47,7 @@ pub struct NewGroup {
     /// For a replica that joins later: the index of the entry that established `voters`, if they are not the
     /// original voters. Configuration changes up to this index are not applied again.
     pub configuration_index: RaftIndex,
-    /// State before the first entry.
+    /// The state machine's state before the first entry.
     pub snapshot_data: Bytes,
 }
 
@@ -176,8 +177,8 @@ impl Driver {
     }
 }
 
-/// Returns where the tail begins: after the files, or after the log start if that is later (the files were
-/// emptied or a snapshot was installed).
+/// Returns the position at which the tail begins. This is the end of the partition files, or the log start if
+/// that is later. The log start is later after the files were emptied or a snapshot was installed.
 fn start_of(init: &GroupInit) -> LogPosition {
     let (flushed, log_start) = (init.flushed, init.state.log_start);
     if flushed.index > log_start.index {
@@ -242,7 +243,7 @@ fn restore_hard_state(id: RaftGroupId, start: LogPosition, storage: &mut GroupSt
         let commit = hard.commit;
         tracing::error!(group = %id, %commit, %last, "the log ends before its commit index: committed entries are missing");
     }
-    // A configuration from a snapshot may stem from an entry that has not arrived yet.
+    // A configuration from a snapshot may come from an entry that this replica has not received yet.
     let commit = hard.commit.max(start.index).max(configuration_index);
     // A vote belongs to the term it was cast in.
     let vote = if last_term > hard.term { PeerId(0) } else { hard.vote };

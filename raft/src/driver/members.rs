@@ -1,14 +1,16 @@
-//! Membership changes, one member at a time. The leader moves a group towards its replica assignment
-//! (core/docs/safety.md, rule 9).
+//! Membership changes, one member at a time. The leader changes a group's members until they match its
+//! replica assignment (core/docs/safety.md, rule 9).
 //!
 //! ```text
 //! AddLearner ──▶ replicate by snapshot or log ──▶ caught up ──▶ Promote ──▶ Remove the old replica
 //! ```
 //!
-//! A joining replica creates its group from the voters that it was given, which do not include itself, and
-//! the index of the entry that established them. It accepts appends and snapshots from any leader, and starts
-//! no election until the log or a snapshot has made it a voter. A removed replica that is unaware of its
-//! removal requests pre-votes, but replicas that are in contact with a leader do not grant them.
+//! A joining replica is given the group's voters and the index of the entry that established them. It creates
+//! its group with that configuration, in which it is not yet a member. It accepts appends and snapshots from
+//! any leader, and starts no election until the log or a snapshot has made it a voter.
+//!
+//! A removed replica may be unaware of its removal and request pre-votes. Replicas that are in contact with a
+//! leader do not grant them.
 
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 use raft::ProgressState;
@@ -18,15 +20,17 @@ use super::Driver;
 use crate::error::ProposeError;
 use crate::group::Group;
 
-/// Maximum number of entries that a caught-up learner may lag by. On a busy partition that many are in
-/// flight. The lag is limited because commits may wait for the replica once it votes.
+/// Maximum lag, in entries, at which a learner counts as caught up. A busy partition has about this many
+/// entries in flight. The lag is limited because commits may wait for the replica once it is a voter.
 const CATCH_UP_ENTRIES_MAX: u64 = 1024;
 
-/// Maximum number of bytes that a caught-up learner may lag by. This corresponds to a few milliseconds.
+/// Maximum lag, in bytes, at which a learner counts as caught up. Replicating this much takes a few
+/// milliseconds.
 const CATCH_UP_BYTES_MAX: usize = 4 << 20;
 
-/// Maximum lag in bytes for a throttled learner, less than one append. Commits may wait for the replica once
-/// it votes, so the next append must deliver everything that it lacks.
+/// Maximum lag, in bytes, at which a throttled learner counts as caught up. It is less than the size of one
+/// append. Commits may wait for the replica once it is a voter, so the next append must deliver all entries
+/// that the replica lacks.
 const HELD_BACK_BYTES_MAX: usize = 512 << 10;
 
 /// A change of one member.
@@ -103,8 +107,8 @@ impl Driver {
     }
 
     /// Changes one member of a group that this replica leads. The next change is accepted only once this one
-    /// is applied and locally durable. Until then, and while a joint configuration is being left, the result
-    /// is [`ProposeError::ConfigurationBusy`].
+    /// is applied and locally durable. Until then the result is [`ProposeError::ConfigurationBusy`]. The same
+    /// error is returned while the group is leaving a joint configuration.
     ///
     /// A leader that is asked to remove itself first transfers leadership and returns
     /// [`ProposeError::Transferring`]. The change must then be requested from the new leader.
@@ -119,7 +123,8 @@ impl Driver {
         let slot = self.slot_of(group).ok_or(ProposeError::UnknownGroup(group))?;
         self.at(slot).check_proposable(0)?;
         if !self.at(slot).storage().configuration.get_voters_outgoing().is_empty() {
-            // raft-rs leaves a joint configuration automatically, unless the leader has changed in between.
+            // raft-rs normally leaves a joint configuration automatically, but not if the leader has changed
+            // in the meantime. Propose the exit explicitly.
             let _ = self.propose_configuration(group, &ConfChangeV2::default());
             return Err(ProposeError::ConfigurationBusy);
         }
@@ -179,8 +184,8 @@ impl Group {
             return true;
         }
         let Some(progress) = self.node.raft.prs().get(peer.0) else { return false };
-        // A node that reconnects may have a different disk. Its entries count again only after it has
-        // acknowledged them.
+        // A node that reconnects may have a new, empty disk. Its replica counts as caught up again only after
+        // it has responded.
         let is_there = !self.is_lost(peer) && !self.unheard.contains(&peer);
         let is_fed = progress.matched > 0 && progress.state != ProgressState::Snapshot && is_there;
         if !is_fed || progress.matched + CATCH_UP_ENTRIES_MAX < self.last_index().0 {

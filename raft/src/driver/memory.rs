@@ -1,21 +1,23 @@
 //! Memory accounting for Raft groups, and backpressure from a follower whose shard is low on memory
-//! (core/docs/safety.md, rule 7).
+//! (core/docs/safety.md, rule 7). Such a follower sets the backpressure flag (`SHORT`) in its responses.
 //!
 //! ```text
 //!   leader                                          follower, low on memory
 //!     ── append, entries 8..20 ──────────────────▶  accepts 8..11, as if no more had been sent
-//!     ◀── accepted up to 11, SHORT ───────────────
+//!     ◀── accepted up to 11, flag set ────────────
 //!   puts this follower in the probe state and
 //!   sends it only heartbeats
-//!     ◀── heartbeat response, SHORT ──────────────  hidden from raft-rs, which would send entries
-//!     ◀── heartbeat response ─────────────────────  memory is available again
+//!     ◀── heartbeat response, flag set ───────────  still low on memory
+//!   hides the response from raft-rs, which
+//!   would send entries
+//!     ◀── heartbeat response, flag clear ─────────  memory is available again
 //!     ── append, entries 12.. ────────────────────▶
 //! ```
 //!
 //! Accepting only a prefix of an append is always safe, because the leader could have sent just that prefix.
-//! The append's commit index, and any conflict that it reveals, still take effect. The `SHORT` flag uses a
-//! field that raft-rs ignores in these messages. The flag is repeated in every response, so the protocol
-//! needs no state for it and a lost message cannot stall replication.
+//! The append's commit index still takes effect, and conflicting entries are still detected. The flag uses a
+//! field that raft-rs ignores in these messages. It is repeated in every response, so the protocol needs no
+//! state for it and a lost message cannot stall replication.
 
 use bytes::Bytes;
 use chronik_wal::tail::ENTRY_OVERHEAD_BYTES;
@@ -28,7 +30,8 @@ use super::pace::says_short;
 use crate::error::StepError;
 use crate::group::Group;
 
-/// Value of `commit_term` by which a response signals that the follower cannot accept more entries.
+/// The backpressure flag. A follower sets `commit_term` to this value in its responses while it cannot accept
+/// more entries.
 pub(crate) const SHORT: u64 = 1;
 
 /// The memory that a shard has left for entries from remote leaders.
@@ -98,14 +101,15 @@ impl Driver {
         bytes
     }
 
-    /// Returns whether any group is signalling to its leader that it has no memory for more entries.
+    /// Returns whether any group on this shard is signalling to its leader that it has no memory for more
+    /// entries.
     #[must_use]
     pub fn is_short(&self) -> bool {
         !self.short.is_empty()
     }
 
-    /// Signals that memory is available again. Leaders resume sending at the next response from their
-    /// followers on this shard.
+    /// Clears the backpressure flag of all groups, because memory is available again. Each leader resumes
+    /// sending when it receives the next response from its follower on this shard.
     pub fn room_again(&mut self) {
         for slot in std::mem::take(&mut self.short) {
             self.at(slot).is_short = false;
@@ -174,8 +178,8 @@ fn cut(message: &mut Message, kept: usize) {
     let whole = bytes_of(message);
     message.entries.truncate(kept);
     if bytes_of(message) * 2 < whole {
-        // The payloads of an append share one buffer. Copy a small remainder, which would otherwise keep the
-        // whole buffer in memory without being counted.
+        // The payloads of an append share one buffer. If only a small part of them remains, copy that part.
+        // It would otherwise keep the whole buffer in memory, although only the part is counted.
         for entry in message.entries.iter_mut() {
             entry.data = Bytes::copy_from_slice(&entry.data);
         }
@@ -183,7 +187,7 @@ fn cut(message: &mut Message, kept: usize) {
 }
 
 impl Group {
-    /// Sets the `SHORT` flag in a response to the leader if this follower cannot accept more entries.
+    /// Sets the backpressure flag in a response to the leader if this follower cannot accept more entries.
     pub(crate) fn mark_short(&self, message: &mut Message) {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
         let has_room = !self.is_short && !self.is_held;
@@ -192,8 +196,8 @@ impl Group {
         }
     }
 
-    /// Returns whether this is a response from a member that must not be sent entries in return, because it
-    /// is out of memory or paced.
+    /// Returns whether this message is a response that the leader must not follow up with more entries. That
+    /// is the case if the sender is out of memory or is throttled (`pace.rs`).
     pub(crate) fn hears_sated(&self, message: &Message) -> bool {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
         let raft = &self.node.raft;
@@ -204,9 +208,9 @@ impl Group {
             && raft.prs().get(message.from).is_some()
     }
 
-    /// Handles a response from a member that must not be sent entries in return. A member that is out of
-    /// memory gets none until it responds without the `SHORT` flag. A paced member gets none until `feed` is
-    /// called.
+    /// Handles a response from a member that is out of memory or throttled, without sending it more entries.
+    /// A member that is out of memory gets no entries until it responds without the backpressure flag. A
+    /// throttled member gets none until [`Driver::feed`] is called.
     pub(crate) fn step_sated(&mut self, message: Message) -> raft::Result<()> {
         let (from, kind, is_short) = (message.from, message.get_msg_type(), says_short(&message));
         if kind == MessageType::MsgAppendResponse {
@@ -226,7 +230,8 @@ impl Group {
             progress.recent_active = true;
             progress.update_committed(message.commit);
         }
-        // A paced member is already paused, except while the entries for its next append are being read.
+        // A throttled member is already paused, except while the entries for its next append are being read.
+        // A plain heartbeat response must not pause it during that read.
         if is_short || kind == MessageType::MsgAppendResponse {
             self.pause(PeerId(from));
         }

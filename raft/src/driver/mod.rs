@@ -1,8 +1,9 @@
-//! All Raft groups of a shard, and the ready loop that serves them.
+//! All Raft groups of a shard, and the ready loop that processes their pending work. Processing one group
+//! once is called a visit.
 //!
-//! There is one driver per shard, owned by the shard's pump. The driver is pure: time, the WAL and the
-//! network appear only as arguments and results. In identifiers, a `turn` (`TurnNumber`) is one WAL write.
-//! One shard step looks like this:
+//! There is one driver per shard, owned by the shard's event loop (the pump). The driver is pure: time, the
+//! WAL and the network appear only as arguments and results. A `TurnNumber` identifies one WAL write, which
+//! the code also calls a `turn`. One shard step looks like this:
 //!
 //! ```text
 //!   step(..)  propose(..)  tick(now)  on_durable(turn)  on_entries_fetched(..)     in any order
@@ -19,15 +20,17 @@
 //! Invariants:
 //! - Committed entries are returned exactly once, in index order, and only when they are also durable
 //!   locally.
-//! - A vote or acknowledgement is sent only after the WAL write that backs it is durable.
+//! - A vote or acknowledgement is sent only after the WAL write that records it is durable.
 //! - A group is visited only after an event for it. Idle groups cost nothing, and single-replica groups never
 //!   tick.
 //!
-//! **Hard state.** The term and the vote are written whenever they change. A change of only the commit index
-//! is not written. Each entry's WAL frame carries the commit index known at that time, and a replica that
-//! loses the latest value in a restart learns it again from its leader (a single-replica group by committing
-//! again). The exception is a configuration change, which is written together with the hard state. Otherwise
-//! a replica could forget that the previous change was committed, and vote under a configuration that is two
+//! **Hard state.** The term and the vote are written to the WAL whenever they change. A change of only the
+//! commit index is not written. Instead, each entry's WAL frame carries the commit index known at that time.
+//! A replica that loses the latest commit index in a restart learns it again from its leader, or, in a
+//! single-replica group, by committing again.
+//!
+//! The exception is a configuration change, which is written together with the hard state. Otherwise a
+//! replica could forget that the previous change was committed, and vote under a configuration that is two
 //! changes old.
 
 mod cached;
@@ -72,7 +75,7 @@ pub struct DriverConfig {
     /// Base election timeout, in ticks without a message from the leader. The actual timeout is random, at
     /// least this value and less than twice this value.
     pub election_ticks: usize,
-    /// Number of idle ticks after which a leader offers its followers to become quiescent.
+    /// Number of idle ticks after which a leader proposes to its followers that the group become quiescent.
     pub rest_ticks: usize,
     /// Ticks between two heartbeats of a leader.
     pub heartbeat_ticks: usize,
@@ -83,10 +86,10 @@ pub struct DriverConfig {
     /// Maximum payload bytes per group that are proposed but not yet committed. Further proposals fail with
     /// [`crate::error::ProposeError::Full`].
     pub uncommitted_bytes_max: u64,
-    /// Maximum payload bytes of committed entries that one visit to a group returns.
+    /// Maximum payload bytes of committed entries that a group returns per visit of the ready loop.
     pub committed_bytes_per_ready_max: u64,
-    /// Memory budget of all tails together. Within it, tails keep entries that are already in the partition
-    /// files, as a cache for Fetch requests.
+    /// Memory budget for the tails of all groups together. As long as the budget allows, the tails keep
+    /// entries that are already in the partition files, as a cache for Fetch requests.
     pub tail_budget_bytes: usize,
 }
 
@@ -126,16 +129,15 @@ pub struct Driver {
     by_id: HashMap<RaftGroupId, usize>,
     /// Groups to visit, in the order of their events. Each group appears at most once.
     dirty: VecDeque<usize>,
-    /// Groups that tick.
+    /// Slots of the groups that are awake, which means that they tick.
     awake: BTreeSet<usize>,
-    /// Awake groups that were not awake at the last call to `tick`. The time that passed before they woke
-    /// does not count for them.
+    /// Groups that have woken since the last call to `tick`. They get no ticks for the time before they woke.
     fresh: BTreeSet<usize>,
-    /// Groups whose quorum has confirmed their leadership after `ask_quorum`.
+    /// Groups in which a quorum has confirmed this replica's leadership after `ask_quorum`.
     contacts: Vec<RaftGroupId>,
     /// WAL writes that groups are waiting for, oldest first.
     awaited: VecDeque<(TurnNumber, RaftGroupId)>,
-    /// Held messages that can be sent, because their WAL write is durable.
+    /// Messages that were waiting for a WAL write and can be sent, because that write is durable.
     unheld: Vec<Outgoing>,
     /// Groups and the index up to which their entries may be evicted, oldest first.
     evictable: VecDeque<(RaftGroupId, RaftIndex)>,
@@ -144,15 +146,16 @@ pub struct Driver {
     led_bytes: usize,
     /// Bytes that the leaders on this shard have proposed but not yet committed.
     uncommitted_bytes: usize,
-    /// Bytes of entries received from leaders, for groups that have not been visited since.
+    /// Bytes of entries that were accepted from leaders but are not in a tail yet, because the ready loop has
+    /// not visited their groups.
     taken_bytes: usize,
     /// Groups that have signalled to their leader that they have no memory for more entries.
     short: BTreeSet<usize>,
     last_tick_ms: Option<u64>,
     /// The latest known time.
     now_ms: u64,
-    /// After a pause, the inbox may hold responses from before the pause. Until this time (ms), only
-    /// responses to `ask_quorum` count as contact with the quorum.
+    /// Time (ms) until which only responses to `ask_quorum` count as contact with the quorum. It is set after
+    /// the process was paused, because the inbox may still hold responses from before the pause.
     trust_from_ms: u64,
     /// Scheduled elections, as due time and group slot.
     elections: BTreeSet<(u64, usize)>,
@@ -246,8 +249,8 @@ impl Driver {
         self.group(group).map(|group| group.applied)
     }
 
-    /// Returns the tail, which holds the newest entries. Proposals of the current shard step are added by
-    /// [`Driver::run_ready`].
+    /// Returns the group's tail, which holds its newest entries in memory. Proposals of the current shard
+    /// step appear in it only after [`Driver::run_ready`].
     #[must_use]
     pub fn tail(&self, group: RaftGroupId) -> Option<&Tail> {
         self.group(group).map(|group| &group.storage().tail)
@@ -266,7 +269,8 @@ impl Driver {
         self.group(group).map(|group| &group.storage().state)
     }
 
-    /// Returns the log start, including a pending move by [`Driver::compact_to`].
+    /// Returns the log start, including a change that [`Driver::compact_to`] has requested but that is still
+    /// pending.
     #[must_use]
     pub fn log_start(&self, group: RaftGroupId) -> Option<LogStart> {
         self.group(group).map(Group::log_start)
@@ -278,9 +282,9 @@ impl Driver {
         self.group(group).map(|group| &group.storage().configuration)
     }
 
-    /// Returns the position of the last entry in the tail that ends at or below `offset`. A log start at
-    /// `offset` compacts up to that entry. Returns `None` if the tail does not reach back that far, in which
-    /// case the partition's segment index has the position.
+    /// Returns the position of the last entry in the tail that ends at or below `offset`. This is the last
+    /// entry that is compacted if the log start moves to `offset`. Returns `None` if the entry is no longer
+    /// in the tail, in which case the partition's segment index has the position.
     #[must_use]
     pub fn position_before(&self, group: RaftGroupId, offset: KafkaOffset) -> Option<LogPosition> {
         self.group(group).and_then(|group| group.storage().tail.position_before(offset))
@@ -325,8 +329,7 @@ impl Driver {
         }
     }
 
-    /// Updates whether the group ticks. A quiescent group does not, and a group with no other member never
-    /// does.
+    /// Updates whether the group ticks. Quiescent groups and groups with no other member do not tick.
     fn update_awake(&mut self, slot: usize) {
         let group = self.at(slot);
         if group.is_only_member() || group.is_resting() {

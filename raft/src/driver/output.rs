@@ -24,7 +24,8 @@ pub struct Committed {
     /// The group.
     pub group: RaftGroupId,
     /// The entries in index order, continuing without a gap from those returned before. All kinds are
-    /// included. Configuration changes are informational, because the driver has already applied them.
+    /// included. The shard does not need to apply configuration changes, because the driver has already done
+    /// so.
     pub entries: Vec<LogEntry>,
 }
 
@@ -82,11 +83,12 @@ pub struct DriverOutput {
     pub committed: Vec<Committed>,
     /// Leadership changes. If a group has several, the last one is current.
     pub leadership: Vec<(RaftGroupId, Leadership)>,
-    /// Groups whose quorum has confirmed their leadership ([`crate::driver::Driver::ask_quorum`]).
+    /// Groups in which a quorum has confirmed this replica's leadership
+    /// ([`crate::driver::Driver::ask_quorum`]).
     pub contacts: Vec<RaftGroupId>,
     /// Entries to read from files.
     pub fetches: Vec<EntryFetch>,
-    /// Log starts that moved.
+    /// Groups whose log start has advanced.
     pub compacted: Vec<Compacted>,
 }
 
@@ -135,7 +137,7 @@ pub struct DriverCounters {
     pub leadership_changes: u64,
     /// Messages dropped because the group is unknown.
     pub dropped_unknown_group: u64,
-    /// Messages dropped because peers must not send their type, such as `MsgPropose`.
+    /// Messages dropped because they have a type that peers must not send, such as `MsgPropose`.
     pub dropped_kind: u64,
     /// Messages dropped because they would have crashed the process or corrupted the Raft log (see the table
     /// in `guard/mod.rs`).

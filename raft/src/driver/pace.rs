@@ -1,13 +1,14 @@
-//! Throttled replication: a paced member is sent entries only when the shard allows it, one append at a time.
+//! Throttled replication. The leader sends entries to a throttled member (also called a paced member) only
+//! when the shard allows it, one append at a time.
 //!
 //! Normally, when a member responds, raft-rs sends it all entries that it lacks. A paced member is instead
-//! treated like one that is out of memory (`memory.rs`). It gets only heartbeats until [`Driver::feed`] sends
-//! it one append. Once it has responded to that append, it is ready (`Hungry`) for the next one. This module
-//! has no clock, so an unanswered append counts as lost after a number of heartbeat responses. Pacing ends
-//! when this replica stops leading.
+//! treated like a member that is out of memory (`memory.rs`). It gets only heartbeats until [`Driver::feed`]
+//! sends it one append. Once the member has responded to that append, it is ready for the next one. This
+//! module has no clock, so an append without a response counts as lost after a fixed number of heartbeat
+//! responses. Pacing ends when this replica stops leading.
 //!
-//! A follower can also throttle its leader ([`Driver::hold_leader`]). It sets the same `SHORT` flag in its
-//! responses as a follower that is out of memory.
+//! A follower can also throttle its leader ([`Driver::hold_leader`]). To do so, it sets the backpressure flag
+//! (`SHORT`) in its responses, as if it were out of memory.
 
 use chronik_wal::types::{PeerId, RaftGroupId};
 use raft::eraftpb::{Message, MessageType};
@@ -18,10 +19,11 @@ use super::memory::SHORT;
 use super::output::Outgoing;
 use crate::group::Group;
 
-/// Number of heartbeat responses after which an unanswered append counts as lost. This takes about a second.
+/// Number of heartbeat responses after which an append without a response counts as lost. This many
+/// heartbeats take about a second.
 const LOST_AFTER_ANSWERS: u8 = 16;
 
-/// A member that is paced.
+/// A member whose replication is throttled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Paced {
     peer: PeerId,
@@ -73,7 +75,8 @@ impl Driver {
         group.paced.iter().any(is_hungry) && !group.is_lost(peer) && lacks_entries(peer.0)
     }
 
-    /// Sends a paced member one append with the next entries that it lacks, as soon as they have been read.
+    /// Sends a paced member one append with the next entries that it lacks. If the entries must first be read
+    /// from the partition files, the append is sent when the read completes.
     pub fn feed(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -85,8 +88,8 @@ impl Driver {
         self.mark_dirty(slot);
     }
 
-    /// Sends the next append to every voter that has signalled that it is out of memory, because commits may
-    /// be waiting for it. Call this after a membership change.
+    /// Sends the next append to each voter that has set the backpressure flag, because commits may be waiting
+    /// for that voter. Call this after a membership change.
     pub fn hurry_voters(&mut self, group: RaftGroupId) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
@@ -158,7 +161,8 @@ impl Group {
         }
     }
 
-    /// Builds an unsolicited heartbeat response for the leader. It acknowledges only the term.
+    /// Builds an unsolicited heartbeat response for the leader. The response confirms the leader's term but
+    /// acknowledges no entries.
     fn unasked_answer(&self) -> Option<Outgoing> {
         let raft = &self.node.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID;
@@ -173,7 +177,8 @@ impl Group {
     }
 }
 
-/// Returns whether a response has the `SHORT` flag, which means that its sender cannot accept more entries.
+/// Returns whether a response has the backpressure flag, which means that its sender cannot accept more
+/// entries.
 pub(super) fn says_short(message: &Message) -> bool {
     message.commit_term == SHORT
 }

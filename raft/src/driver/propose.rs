@@ -128,9 +128,9 @@ impl Driver {
         is_under_way
     }
 
-    /// Starts an election now, beginning with a pre-vote. Used by the first replica in the assignment of a
+    /// Starts an election now, beginning with a pre-vote. Called for the first replica in the assignment of a
     /// new group, and when the leader's node is known to be down. The election is retried a few times at
-    /// short intervals, because the other replicas may not have created a new group yet. Returns whether an
+    /// short intervals, because the other nodes may not have created the new group yet. Returns whether an
     /// election started.
     pub fn campaign(&mut self, group: RaftGroupId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };

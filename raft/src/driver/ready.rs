@@ -13,8 +13,8 @@ use crate::group::{Group, Unpersisted};
 use crate::leadership::Leadership;
 use crate::snapshot;
 
-/// Maximum number of group visits per call. They take at most a few milliseconds, so that the shard can
-/// return to its connections.
+/// Maximum number of groups that one call to [`Driver::run_ready`] visits. This many visits take at most a
+/// few milliseconds, so the shard soon returns to serving its connections.
 pub(super) const VISITS_PER_CALL_MAX: usize = 1024;
 
 /// Minimum for the visit limit, so that each call makes progress even on a slow machine.
@@ -24,9 +24,9 @@ const VISITS_PER_CALL_MIN: usize = 32;
 const BYTES_PER_CALL_MAX: usize = 16 << 20;
 
 impl Driver {
-    /// Serves the groups that have pending events. Records to persist go to `wal`, and all other output goes
-    /// to `out`. The caller must drain `out` before it calls the driver again. Entries returned as committed
-    /// count as applied from then on.
+    /// Processes the groups that have pending events. Records to persist go to `wal`, and all other output
+    /// goes to `out`. The caller must drain `out` before it calls the driver again. Entries returned as
+    /// committed count as applied from then on.
     ///
     /// The work per call is bounded. Returns whether more work remains, in which case the caller drains `out`
     /// and calls again.
@@ -48,8 +48,8 @@ impl Driver {
     }
 
     /// Sets how many groups one call to [`Self::run_ready`] may visit, clamped to fixed bounds. The runtime
-    /// calls this, because it measures the duration of shard steps. On an overloaded machine, a thousand
-    /// visits take longer than peers wait for a heartbeat.
+    /// adjusts this limit to the measured duration of shard steps. On an overloaded machine, a thousand
+    /// visits would take so long that peers time out waiting for a heartbeat.
     pub fn set_visits_max(&mut self, visits_max: usize) {
         self.visits_max = visits_max.clamp(VISITS_PER_CALL_MIN, VISITS_PER_CALL_MAX);
     }
@@ -60,7 +60,8 @@ impl Driver {
         self.visits_max
     }
 
-    /// Serves one group. Returns the payload bytes that were written or returned as committed.
+    /// Processes the pending work of one group. Returns the payload bytes that were written or returned as
+    /// committed.
     fn visit(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
         self.counters.visits += 1;
         let group = self.at(slot);
@@ -119,7 +120,8 @@ impl Driver {
         ready_bytes + self.hand_out(slot, committed, wal, out)
     }
 
-    /// Records that a group is waiting for a WAL write. Skips a repeat of the previous record.
+    /// Records that a group is waiting for a WAL write, unless the last queue entry already has the same
+    /// group and write.
     fn await_turn(&mut self, awaited: (TurnNumber, RaftGroupId)) {
         if self.awaited.back() != Some(&awaited) {
             assert!(
@@ -177,7 +179,8 @@ impl Driver {
         bytes
     }
 
-    /// Advances the log start, if that was requested and the applied index of raft-rs has reached it.
+    /// Performs a requested move of the log start, once the applied index of raft-rs has reached the new log
+    /// start.
     fn compact(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) {
         let group = self.at(slot);
         let reach = group.raft_applied();
@@ -291,17 +294,19 @@ fn end_before(group: &Group, index: u64) -> KafkaOffset {
     group.storage().tail.next_offset_after(before).expect("raft appends within or right after the tail")
 }
 
-/// Sends the messages that may be sent now, and holds those that depend on state that is not durable yet.
-/// Returns the number of the `Ready` if it has nothing to wait for. A `Ready` that writes nothing waits with
-/// the previous one, if that is not durable yet.
+/// Sends the messages that may be sent now, and holds back those that depend on state that is not durable
+/// yet. Returns the number of the `Ready` if it does not have to wait for a WAL write. A `Ready` that writes
+/// nothing must still wait if the previous `Ready` is not durable yet.
 ///
-/// A leader's messages do not wait for its disk, with one exception. A sole voter becomes leader without a
-/// round of votes, so its term may not be durable yet. If it sent entries of that term to learners and then
-/// lost the term in a crash, it could reuse the term for different entries.
+/// A leader's messages normally do not wait for the leader's disk. They wait only while its term is not
+/// durable, which is possible because a sole voter becomes leader without a round of votes. If that leader
+/// sent entries of the new term to learners and then lost the term in a crash, it could reuse the term for
+/// different entries.
 ///
 /// Heartbeat responses also wait only for their term to be durable, because they do not acknowledge any
-/// entries. Otherwise a follower's disk that stalls for an election timeout would cost the leader its quorum,
-/// and the groups would hold elections although no replica can commit.
+/// entries. If they waited for entries, follower disks that stall for an election timeout would make the
+/// leader lose its quorum. The groups would then hold useless elections, because no new leader could commit
+/// either.
 fn route_messages(
     group: &mut Group,
     ready: &mut Ready,
@@ -348,8 +353,8 @@ fn send_all(group: &Group, out: &mut DriverOutput, mut messages: Vec<Message>) {
 }
 
 /// Keeps only the last heartbeat for each peer. Catching up on missed ticks produces several heartbeats at
-/// once. The last one carries all their information, and a follower that is also overloaded then handles only
-/// one message.
+/// once, and the last one makes the others redundant. This also saves work for a follower that is overloaded
+/// too.
 fn keep_last_heartbeats(messages: &mut Vec<Message>) {
     let is_heartbeat = |message: &Message| message.get_msg_type() == MessageType::MsgHeartbeat;
     let mut at = messages.len();
@@ -381,8 +386,8 @@ fn apply_configuration(group: &mut Group, entry: &Entry) -> bool {
     if convert::kind_of(entry).is_none_or(|kind| !is_configuration_kind(kind)) {
         return false;
     }
-    // A configuration from a snapshot, or one that was durable before startup, already includes these changes
-    // (rule 9).
+    // Skip changes that the current configuration already includes, because it came from a snapshot or was
+    // recovered at startup (rule 9).
     if index <= group.storage().state.configuration_index {
         return false;
     }
@@ -398,8 +403,8 @@ fn apply_configuration(group: &mut Group, entry: &Entry) -> bool {
     group.storage_mut().set_configuration(configuration, index);
     group.members_settled_at = None;
     group.cached.clear();
-    // raft-rs lets a leader that is no longer a voter keep leading, and then crashes the process at the next
-    // commit. Step down first.
+    // raft-rs lets a leader keep leading after it has ceased to be a voter, and then crashes the process at
+    // the next commit. Step down before that happens.
     if group.node.raft.state == StateRole::Leader && !group.node.raft.promotable() {
         let term = group.node.raft.term;
         group.node.raft.become_follower(term, raft::INVALID_ID);

@@ -1,42 +1,46 @@
 //! Quiescence: an idle Raft group neither ticks nor sends messages (core/docs/safety.md, rule 16).
-//! Identifiers call this state `rest`.
+//!
+//! A leader whose group has been idle for a few ticks sends its followers an offer to become quiescent. Each
+//! new offer has a new round number.
 //!
 //! ```text
 //!   leader                                                follower
-//!   all followers match and everything is
-//!   applied, for a few ticks
+//!   all followers have the whole log, and
+//!   all entries are applied
 //!     ── heartbeat: offer to quiesce, round r, commit c ──▶  if its log ends at c and is durable
 //!     ◀── response: quiescent, round r ─────────────────────  and applied, it becomes quiescent
 //!   once all reachable members are quiescent and
 //!   form a quorum, the leader becomes quiescent
 //! ```
 //!
-//! The offer and its acceptance use heartbeat fields that raft-rs does not read: `reject`, and `index` for
-//! the round. While a group is quiescent, the liveness of the peer connections replaces its heartbeats. The
-//! group wakes when a peer connection fails ([`Driver::peer_lost`]) or recovers, on a proposal, a leadership
-//! transfer or a requested election, and on any message except those listed below.
+//! The offer and its acceptance use heartbeat fields that raft-rs does not read: `reject` as the flag, and
+//! `index` for the round. While a group is quiescent, it relies on the peer connections instead of heartbeats
+//! to detect failures. The group wakes when a peer connection fails ([`Driver::peer_lost`]) or recovers. It
+//! also wakes on a proposal, a leadership transfer or a requested election, and on any message except those
+//! mentioned below.
 //!
 //! Quiescence cannot stall a group in any of these cases:
 //! - *An offer or acceptance is lost.* The leader repeats the offer with each heartbeat until all members
 //!   have accepted.
-//! - *An offer arrives late, around an append.* Either its commit index is not the end of the follower's log,
-//!   or the append follows it and wakes the follower. A follower may be quiescent while its leader is not.
-//!   The leader's next message that is not an offer wakes it.
-//! - *An acceptance arrives late.* Each offer has a round number, and acceptances of other rounds are
-//!   ignored. Within one round the leader sends nothing that wakes a follower.
+//! - *An offer is delayed, and the leader sends an append in the meantime.* If the append arrives first, the
+//!   offer's commit index is not the end of the follower's log, so the follower ignores the offer. If the
+//!   offer arrives first, the append wakes the follower again. A follower may be quiescent while its leader
+//!   is not. It then wakes on the leader's next message that is not an offer.
+//! - *An acceptance arrives late.* The leader ignores acceptances of other rounds than the current one.
+//!   Within one round the leader sends nothing that wakes a follower.
 //! - *A follower's log differs* (it has entries of an old term, or unapplied commits or configuration
 //!   changes). The follower does not accept the offer, and the leader stays awake.
-//! - *A quiescent leader is deposed.* Only a quorum can do that, and each of its members must first have lost
-//!   its connection to the old leader. The new leader keeps sending to the old one until it responds. Until
-//!   then the old leader is harmless. Its proposals cannot commit, and responses that require recent contact
-//!   with a quorum wait for that contact ([`Driver::has_quorum_contact`]). Quiescence does not count as
-//!   contact.
+//! - *A quiescent leader is deposed.* Only a quorum can do that, and each member of that quorum must first
+//!   have lost its connection to the old leader. The new leader keeps sending messages to the old leader
+//!   until the old leader responds. Until then the old leader is harmless. Its proposals cannot commit, and
+//!   it delays every client response that requires recent contact with a quorum
+//!   ([`Driver::has_quorum_contact`]). Quiescence does not count as contact.
 //! - *A node restarts.* Its peer connections fail and recover. Both events wake the leader, which then sends
-//!   heartbeats. If the restarted follower requests pre-votes first, the leader wakes. Followers that are
-//!   quiescent under a known leader neither grant the pre-votes nor wake.
-//! - *A leader steps down before all members have accepted its offer*, because its process was paused, but
-//!   too briefly for its peer connections to time out. It soon requests votes itself, which wakes the
-//!   followers that are quiescent under it.
+//!   heartbeats. If the restarted follower requests pre-votes first, that request wakes the leader. Quiescent
+//!   followers that know a leader neither grant the pre-votes nor wake.
+//! - *A leader steps down before all members have accepted its offer.* This happens if its process was
+//!   paused, but too briefly for its peer connections to time out. The former leader soon requests votes,
+//!   which wakes its quiescent followers.
 //! - *A member is unreachable.* The others may become quiescent without it if they form a quorum. The leader
 //!   wakes when the connection recovers.
 //! - *A replica is no longer a member.* Its messages do not wake the group.
@@ -97,11 +101,12 @@ impl Driver {
     }
 
     /// Returns whether this replica leads and a quorum has responded to it within the last election timeout.
-    /// Responses that must not be stale require this (core/docs/safety.md, rule 22). `now_ms` is on the clock
-    /// of [`Driver::tick`].
+    /// The shard checks this before it sends a client a response that must not be stale (core/docs/safety.md,
+    /// rule 22). `now_ms` is on the clock of [`Driver::tick`].
     ///
-    /// A quiescent leader has no such contact, and a leader that was busy or suspended for a long time
-    /// briefly has none. In these cases call [`Driver::ask_quorum`].
+    /// The result is false for a leader that has been quiescent for an election timeout. It is also false for
+    /// a short time after the leader was busy or suspended for long. In these cases call
+    /// [`Driver::ask_quorum`].
     #[must_use]
     pub fn has_quorum_contact(&self, group: RaftGroupId, now_ms: u64) -> bool {
         let Some(group) = self.group(group) else { return false };
@@ -115,8 +120,8 @@ impl Driver {
     /// loses leadership first, the group is not reported there, and the shard gets the leadership change
     /// instead.
     ///
-    /// Returns whether a new confirmation was started. Returns false if an earlier one is still pending,
-    /// whose responses may be older than this call.
+    /// Returns whether a new confirmation was started. Returns false if an earlier confirmation is still
+    /// pending. The responses to that confirmation may be older than this call.
     pub fn ask_quorum(&mut self, group: RaftGroupId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };
         self.wake(slot);
@@ -150,8 +155,8 @@ impl Driver {
         if !was_resting {
             return;
         }
-        // While the group was quiescent, the peer connection replaced messages from the leader or the quorum.
-        // Restart the election timer from now.
+        // The quiescent group relied on its peer connections and expected no messages from the leader or the
+        // quorum. That time must not count towards the election timeout, so restart the timer.
         group.node.raft.election_elapsed = 0;
         self.counters.wakes += 1;
         self.update_awake(slot);

@@ -1,4 +1,4 @@
-//! Handles messages from peers and delivery reports about messages to peers.
+//! Handles messages from peers, and the shard's reports on whether messages to peers could be sent.
 
 use chronik_wal::types::{PeerId, RaftGroupId, Term};
 use raft::SnapshotStatus;
@@ -32,7 +32,8 @@ impl Driver {
     fn step_checked(&mut self, from: PeerId, group: RaftGroupId, message: Message) -> Result<(), StepError> {
         let slot = self.slot_of(group).ok_or(StepError::UnknownGroup)?;
         let group = self.at(slot);
-        // Flush proposals first, because the guard checks against the end of the log in raft-rs.
+        // Pass the pending proposals to raft-rs first, because the guard compares the message with the end of
+        // the log in raft-rs.
         group.flush_proposals();
         guard::check(group, from, &message)?;
         let seen = Seen::of(&message);

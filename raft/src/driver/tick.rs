@@ -1,18 +1,18 @@
-//! The Raft clock. Only awake groups tick, which excludes quiescent groups and groups with no other member.
-//! Elections of groups that lost their leader also start here.
+//! The Raft clock. All groups tick, except quiescent groups and groups with no other member. Elections of
+//! groups that lost their leader also start here.
 //!
 //! **Missed ticks** are replayed. Their effect depends on the length of the gap:
 //! - *Shorter than the longest election timeout* (twice the base timeout): the shard was busy, and the
 //!   messages that it missed may be in its inbox or in transit. Replayed ticks alone therefore neither make a
 //!   follower start an election nor make a leader check its quorum. The next regular tick may do so, after
-//!   the inbox has been processed. Responses that require contact with the quorum are delayed in the meantime
-//!   ([`Driver::has_quorum_contact`]).
+//!   the inbox has been processed. In the meantime, the shard delays client responses that require contact
+//!   with the quorum ([`Driver::has_quorum_contact`]).
 //! - *Longer*: the process or the machine was suspended, and another replica has probably become leader.
 //!   Leaders step down before they serve any request (rule 22).
 //!
 //! A group that was woken since the last clock update gets no ticks for the time before it woke. A leader
-//! that was quiescent during a pause cannot distinguish the pause from idleness. It has no contact with its
-//! quorum, so it sends no response that requires such contact.
+//! that was quiescent during a pause cannot distinguish the pause from idleness. This is safe, because that
+//! leader has no recent contact with its quorum, and so sends no client response that requires such contact.
 
 use raft::StateRole;
 
@@ -20,12 +20,12 @@ use super::Driver;
 use super::gate::Cause;
 use crate::group::rest::Rest;
 
-/// Maximum number of election timeouts that are replayed. A leader steps down after two election timeouts
-/// without its quorum, so replaying more would only add work.
+/// Maximum length of a gap for which ticks are replayed, in election timeouts. A leader steps down after two
+/// election timeouts without its quorum, so replaying more ticks would only add work.
 const CATCH_UP_ELECTION_TIMEOUTS: u64 = 3;
 
-/// Minimum gap, in election timeouts, that counts as a suspension and not as a busy shard. By then every
-/// follower has timed out on its leader.
+/// Minimum gap, in election timeouts, that counts as a suspension and not as a busy shard. After such a gap,
+/// the election timer of every follower has expired.
 const PAUSE_ELECTION_TIMEOUTS: u64 = 2;
 
 impl Driver {
@@ -75,9 +75,9 @@ impl Driver {
         }
     }
 
-    /// Handles the ticks of a follower or candidate without calling raft-rs, where possible. Returns true if
-    /// the ticks only advance its election timer, or if the timer fires but the election has to wait for
-    /// admission.
+    /// Handles the ticks of a follower or candidate without calling raft-rs, where possible, and returns true
+    /// if it did. That is possible if the ticks only advance the election timer, or if the timer fires but
+    /// the election has to wait for a permit (`gate.rs`).
     fn waits_on(&mut self, slot: usize, rounds: u64) -> bool {
         let group = self.at(slot);
         if group.node.raft.state == StateRole::Leader || !group.may_elect() {
@@ -114,7 +114,8 @@ impl Driver {
         } else if due >= PAUSE_ELECTION_TIMEOUTS * timeout {
             CATCH_UP_ELECTION_TIMEOUTS * timeout
         } else {
-            // Leave time for a response to the heartbeat that the replayed ticks send.
+            // Stop short of the next quorum check, so that the followers have time to respond to the
+            // heartbeat that the replayed ticks send.
             timeout.saturating_sub(elapsed + heartbeats)
         };
         due.min(made_up_max.max(1))

@@ -7,7 +7,8 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 /// The only version so far.
 pub(super) const VERSION: u8 = 1;
 
-/// Size of the small area in bytes. It equals that of the frames in `net::peer`.
+/// Size of the fixed-size frame header in bytes. It must equal the size of the `small` field of the frames in
+/// `net::peer`.
 pub(super) const SMALL_BYTES: usize = 24;
 
 pub(super) const FORM_FIXED: u8 = 1;
@@ -19,20 +20,22 @@ pub(super) const FORM_PROTOBUF: u8 = 5;
 /// Flag for the message's `reject` field. On a heartbeat it is the offer to quiesce (`driver/rest.rs`).
 pub(super) const FLAG_REJECT: u8 = 1;
 
-/// Flag on a heartbeat response whose sender cannot accept more entries (`driver/memory.rs`). Other forms
-/// carry this in the commit term.
+/// Flag on a heartbeat response whose sender cannot accept more entries (`driver/memory.rs`). Other frame
+/// layouts carry this signal in the `commit_term` field.
 pub(super) const FLAG_SHORT: u8 = 2;
 
 /// Maximum number of heartbeats per frame (192 KiB).
 pub const HEARTBEATS_MAX: usize = 4096;
 
-/// Maximum number of entries per append. The limit is needed because an entry takes more memory than its
-/// header on the wire. A longer message is truncated: the follower acknowledges what it received, and raft-rs
-/// sends the rest again. A message of 1 MiB has fewer entries unless nearly all of them are empty.
+/// Maximum number of entries per append. The limit is needed because a decoded entry takes more memory than
+/// its header does on the wire. A longer message is truncated: the follower acknowledges what it received,
+/// and raft-rs sends the rest again. A message of 1 MiB reaches the limit only if nearly all its entries are
+/// empty.
 pub const ENTRIES_MAX: usize = 65_536;
 
-/// Maximum number of payload parts per append. A frame on a peer connection holds up to 16,384 parts. Further
-/// payloads are copied into one last part. With this many entries, each payload has only a few dozen bytes.
+/// Maximum number of payload parts per append, because a frame on a peer connection holds at most 16,384
+/// parts. Further payloads are copied into one last part. The copy is cheap, because in an append with this
+/// many entries each payload has only a few dozen bytes.
 pub(super) const PAYLOAD_PARTS_MAX: usize = 16_000;
 
 /// Maximum size of a protobuf part. A configuration of 64 members takes less than 1 KiB. Once decoded, a part

@@ -1,8 +1,10 @@
-//! Encodes Raft messages as frames between nodes. A frame consists of a small fixed-size area and a list of
-//! byte slices (parts), so that record bytes are never copied.
+//! Encodes Raft messages as frames between nodes. A frame consists of a fixed-size header (`small`) and a
+//! list of byte slices (`parts`), so that record bytes are never copied. The header's `form` field selects
+//! the layout of the parts.
 //!
-//! Pure, and usable on any shard. A peer connection (`net::peer`) carries the small area and the parts
-//! unchanged, and adds the group id and its own checksum. All numbers are little-endian.
+//! Pure, and usable on any shard. A peer connection (`net::peer`) carries the header and the parts unchanged,
+//! and adds the group id and its own checksum. All numbers are little-endian, and numbers in parentheses are
+//! sizes in bytes.
 //!
 //! ```text
 //! small:  0 version u8   1 form u8   2 message type u8   3 flags u8   4 count u32   8 from u64   16 to u64
@@ -42,7 +44,7 @@ use crate::driver::memory::SHORT;
 /// A message encoded for a peer connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encoded {
-    /// Small fixed fields.
+    /// The fixed-size header.
     pub small: [u8; SMALL_BYTES],
     /// The remaining data. Payloads share the message's `Bytes` and are not copied.
     pub parts: Vec<Bytes>,
@@ -58,7 +60,7 @@ pub enum FrameFault {
          of all nodes"
     )]
     Version(u8),
-    /// The form is unknown or unexpected here.
+    /// The frame's layout (its form) is unknown or unexpected here.
     #[error("unknown or unexpected raft frame form {0}")]
     Form(u8),
     /// The message or entry type is unknown or unexpected here.
@@ -120,8 +122,8 @@ pub fn decode(
     result
 }
 
-/// Packs heartbeats and heartbeat responses into frames, in order. They must have no context. Those that have
-/// one are sent individually with [`encode`].
+/// Packs heartbeats and heartbeat responses into frames, in order. The messages must have no context. A
+/// heartbeat with a context must be sent individually with [`encode`].
 #[must_use]
 pub fn encode_heartbeats(heartbeats: &[(RaftGroupId, Message)]) -> Vec<Encoded> {
     let frame_of = |chunk: &[(RaftGroupId, Message)]| {
@@ -289,7 +291,7 @@ fn decode_protobuf(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFau
     if part.len() > PROTOBUF_BYTES_MAX {
         return Err(FrameFault::Length);
     }
-    // This variant returns slices of the part, whereas the plain parser would copy.
+    // This parser returns slices of the received bytes, whereas `parse_from_bytes` would copy them.
     let message = Message::parse_from_carllerche_bytes(part).map_err(|_| FrameFault::Protobuf)?;
     if kind_byte(message.get_msg_type()) != small.kind {
         return Err(FrameFault::Kind(small.kind));

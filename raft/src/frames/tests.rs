@@ -165,7 +165,7 @@ fn excess_payloads_are_joined_and_excess_entries_are_truncated() {
     many.set_entries((0..ENTRIES_MAX as u64 + 3).map(|nth| entry(9 + nth, Bytes::new())).collect());
     let Encoded { small, parts } = encode(many);
     let read = decode(GROUP, &small, parts).unwrap();
-    assert_eq!(read.entries.len(), ENTRIES_MAX, "the rest is sent again");
+    assert_eq!(read.entries.len(), ENTRIES_MAX, "the append is truncated to the maximum number of entries");
 }
 
 #[test]
@@ -229,7 +229,8 @@ fn lengths_that_do_not_fit_are_refused() {
     assert_eq!(decode_heartbeats(&frame.small, &[rows.into()]), Err(FrameFault::Kind(3)));
 }
 
-/// Any message that can be decoded from a corrupted frame encodes and decodes to the same message.
+/// If a corrupted frame can still be decoded, the resulting message must survive a round trip through
+/// `encode` and `decode`.
 #[test]
 fn garbage_never_panics() {
     let mut random = SmallRng::seed_from_u64(1);

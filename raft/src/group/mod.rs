@@ -1,9 +1,9 @@
 //! One Raft group on a shard: the raft-rs node, and the additional state that the driver keeps for it.
 //!
-//! Owned by the driver. Every change to the node's state goes through a method in this module that does two
-//! extra things. First it passes the pending proposals to the node ([`Group::flush_proposals`]), so that an
-//! accepted proposal keeps its index and term. At the end it restores the seeded election timeout
-//! ([`Group::settle`]).
+//! Owned by the driver. Every change to the raft-rs node goes through a method in this module, which does two
+//! extra things. Before the change, the method passes the pending proposals to the node
+//! ([`Group::flush_proposals`]), so that an accepted proposal keeps its index and term. After the change, it
+//! restores the deterministic election timeout ([`Group::settle`]).
 
 pub(crate) mod peers;
 pub(crate) mod rest;
@@ -62,7 +62,8 @@ pub(crate) struct Group {
     /// The WAL write of a snapshot that is installed but not yet durable. The applied index of raft-rs is
     /// then below the log start, so no election may start.
     pub installing: Option<TurnNumber>,
-    /// A pending log start, which takes effect once the applied index of raft-rs has reached it.
+    /// A requested log start and its snapshot data. They take effect once the applied index of raft-rs has
+    /// reached that log start.
     pub compaction: Option<(LogStart, Bytes)>,
     /// Index up to which entries are in the partition files.
     pub flushed_to: RaftIndex,
@@ -85,18 +86,21 @@ pub(crate) struct Group {
     pub is_held: bool,
     /// On the leader: members that are sent entries only when the shard allows it.
     pub paced: Vec<Paced>,
-    /// On the leader: members whose last append response signalled that they cannot accept more entries.
+    /// On the leader: members that cannot accept more entries. A member is added when it sets the
+    /// backpressure flag, and removed when it sends an append response without the flag.
     pub sated: Vec<PeerId>,
-    /// On the leader: the index up to which each follower has reported its log as cached.
+    /// On the leader: the index up to which each follower has reported that it holds the log in its write
+    /// cache.
     pub cached: Vec<(PeerId, RaftIndex)>,
-    /// On the leader: a voter that has synced the entry at this index restarts with the current membership.
+    /// On the leader: the index of the first entry after the latest election or membership change. A voter
+    /// that has synced this entry recovers the current membership after a restart.
     pub members_settled_at: Option<RaftIndex>,
     /// This group's contribution to the driver's memory totals.
     pub counted: Counted,
     /// Quiescence state.
     pub rest: rest::Rest,
-    /// On the leader: the round number of the latest offer to quiesce. On a quiescent follower: that of the
-    /// accepted offer.
+    /// On the leader: the round number of the latest offer to quiesce. On a quiescent follower: the round
+    /// number of the offer that it accepted.
     pub rest_round: u32,
     /// On the leader: the time of each peer's last response in the current term.
     pub heard: Vec<(PeerId, u64)>,
@@ -109,7 +113,8 @@ pub(crate) struct Group {
     seed: u64,
     noise_draws: u64,
     draws: u64,
-    /// The value of `draws` for which `election_timeout` was computed.
+    /// The value of `draws`, which counts the random election timeouts chosen so far, when `election_timeout`
+    /// was last computed.
     drawn: Option<u64>,
     election_timeout: usize,
     role: (u64, StateRole, u64),
@@ -206,7 +211,7 @@ impl Group {
         RaftIndex(self.node.raft.raft_log.committed)
     }
 
-    /// Returns the log start, including a pending move that waits for the applied index of raft-rs.
+    /// Returns the log start, including a requested change that has not taken effect yet.
     pub(crate) fn log_start(&self) -> LogStart {
         self.compaction.as_ref().map_or(self.storage().state.log_start, |(log_start, _)| *log_start)
     }
@@ -252,7 +257,8 @@ impl Group {
         self.is_sole_voter() && self.node.raft.prs().iter().len() == 1
     }
 
-    /// Returns whether this replica alone is a quorum (of both halves, in a joint configuration).
+    /// Returns whether this replica is the only voter, and therefore a quorum by itself. In a joint
+    /// configuration this must hold for both halves.
     pub(crate) fn is_sole_voter(&self) -> bool {
         let conf = self.node.raft.prs().conf();
         let voters = conf.voters().ids();
@@ -339,7 +345,7 @@ impl Group {
         self.node.raft.step(message).expect("raft-rs accepts every proposal that check_proposable accepts");
     }
 
-    /// Passes a message that the guard has accepted to raft-rs.
+    /// Passes a message to raft-rs. The message must have passed the checks in `guard`.
     pub(crate) fn step(&mut self, message: Message) -> raft::Result<()> {
         self.flush_proposals();
         let result = self.node.step(message);
@@ -350,8 +356,9 @@ impl Group {
     /// Advances the Raft clock by one tick. Returns false if the group must not tick at the moment.
     pub(crate) fn tick(&mut self) -> bool {
         let is_leader = self.node.raft.state == StateRole::Leader;
-        // A sole voter that does not lead campaigns on its own as soon as it may. If its timer made it leader
-        // before its log is durable, raft-rs would crash the process.
+        // A sole voter that does not lead needs no timer, because the ready loop starts its election as soon
+        // as that is safe. If the timer made it leader before its log is durable, raft-rs would crash the
+        // process.
         if !self.may_elect() || (self.is_sole_voter() && !is_leader) {
             return false;
         }
@@ -368,9 +375,9 @@ impl Group {
         true
     }
 
-    /// Marks snapshots as failed that have had no response for at least an election timeout, so that they are
-    /// sent again. raft-rs itself would wait forever for a lost snapshot. Snapshots are small, so a response
-    /// never takes that long.
+    /// Reports a failure for each snapshot that has had no response for at least an election timeout, so that
+    /// raft-rs sends the snapshot again. raft-rs itself would wait forever for a lost snapshot. Snapshots are
+    /// small, so a response never takes that long.
     fn retry_snapshots(&mut self) {
         let progress = self.node.raft.prs().iter();
         let mut waiting: Vec<u64> = progress
@@ -392,9 +399,9 @@ impl Group {
         if !self.may_elect() || self.node.raft.state == StateRole::Leader || !self.node.raft.promotable() {
             return false;
         }
-        // raft-rs makes a sole voter leader immediately and asserts that its whole log is durable. In
-        // addition, any unsent follower messages would then be sent as leader messages, before the entries
-        // that they acknowledge are on disk.
+        // raft-rs makes a sole voter leader immediately, and asserts that its whole log is durable. In
+        // addition, messages that the replica queued as a follower would then be treated as a leader's
+        // messages, which do not wait for the disk. They could acknowledge entries that are not durable yet.
         if self.is_sole_voter() && !self.is_at_rest() {
             return false;
         }
@@ -405,8 +412,8 @@ impl Group {
         self.node.raft.state != before
     }
 
-    /// Returns whether everything is durable and raft-rs has no pending output. This is unrelated to
-    /// quiescence.
+    /// Returns whether the whole log and state are durable and raft-rs has no pending output. This is
+    /// unrelated to quiescence.
     pub(crate) fn is_at_rest(&self) -> bool {
         let log = &self.node.raft.raft_log;
         log.persisted == log.last_index() && self.unpersisted.is_empty() && !self.node.has_ready()
@@ -432,17 +439,18 @@ impl Group {
     }
 
     /// Returns the randomized election timeout in ticks. It depends only on the seed, the group, the replica
-    /// and the number of draws.
+    /// and the number of timeouts chosen so far.
     fn draw_election_timeout(&self) -> usize {
         let noise =
             mix(self.seed ^ mix(self.id.0) ^ mix(self.peer.0 << 32) ^ mix(self.draws.rotate_left(17)));
         let spread = noise % self.election_ticks as u64;
-        self.election_ticks + usize::try_from(spread).expect("below the election ticks")
+        self.election_ticks + usize::try_from(spread).expect("the remainder is less than election_ticks, which is a usize")
     }
 
-    /// Restores the election timeout to a value derived from the shard's seed, because raft-rs draws it from
-    /// a thread-local random generator at each reset (core/docs/safety.md, rule 15). A new value is drawn
-    /// when the role has changed or the timer has fired.
+    /// Sets the election timeout to a value derived from the shard's seed. Whenever raft-rs resets its state,
+    /// it takes a timeout from a thread-local random generator, which would break determinism
+    /// (core/docs/safety.md, rule 15). A new value is derived when the role has changed or the timer has
+    /// fired.
     pub(crate) fn settle(&mut self) {
         let raft = &self.node.raft;
         let role = (raft.term, raft.state, raft.leader_id);

@@ -1,4 +1,5 @@
-//! A group's state about the reachability of its peers, in addition to what raft-rs tracks.
+//! The information that a group keeps about the reachability of its peers, in addition to what raft-rs
+//! tracks.
 
 use bytes::Bytes;
 use chronik_wal::types::PeerId;
@@ -11,7 +12,8 @@ use super::{Group, mix};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lost {
     pub peer: PeerId,
-    /// This replica's rank among the remaining replicas.
+    /// This replica's position among the remaining replicas. Replicas with a lower rank start their election
+    /// sooner.
     pub rank: usize,
     /// Whether the peer's process is known to be gone, and not just silent.
     pub is_gone: bool,
@@ -55,7 +57,8 @@ impl Group {
         self.settle();
     }
 
-    /// Excludes this peer from the next quorum check, which happens within an election timeout.
+    /// Marks this peer as inactive, so that it does not count in the leader's next quorum check. That check
+    /// happens within an election timeout.
     pub(crate) fn note_inactive(&mut self, peer: PeerId) {
         if self.node.raft.state == StateRole::Leader
             && let Some(progress) = self.node.raft.mut_prs().get_mut(peer.0)
@@ -74,8 +77,9 @@ impl Group {
         }
     }
 
-    /// Starts an election with a pre-vote, even if the previous pre-vote has had no response yet. Does not
-    /// interrupt a real vote in progress. Returns whether an election started.
+    /// Starts an election with a pre-vote, even if the previous pre-vote has had no response yet. Does
+    /// nothing if the replica has already passed the pre-vote and is a candidate. Returns whether an election
+    /// started.
     pub(crate) fn stand(&mut self) -> bool {
         let may = self.may_elect() && self.node.raft.promotable() && !self.is_sole_voter();
         if !may || !matches!(self.node.raft.state, StateRole::Follower | StateRole::PreCandidate) {
@@ -89,8 +93,8 @@ impl Group {
         true
     }
 
-    /// Returns whether the election timer may make this replica campaign. It must be one of several voters
-    /// and not the leader.
+    /// Returns whether this replica may start an election when its timer fires. The replica must be one of
+    /// several voters and not the leader.
     pub(crate) fn is_electable(&self) -> bool {
         let raft = &self.node.raft;
         raft.state != StateRole::Leader && raft.promotable() && self.may_elect() && !self.is_sole_voter()
@@ -101,8 +105,8 @@ impl Group {
         self.is_quorum(|id| !self.is_lost(PeerId(id)))
     }
 
-    /// Holds the election timer at its expiry. This replica no longer honours a leader's lease, and the next
-    /// tick starts the election.
+    /// Sets the election timer to its expiry without starting an election. This replica then grants votes
+    /// even if it knows a leader, and the next tick starts the election.
     pub(crate) fn hold_timer(&mut self) {
         let timeout = self.node.raft.randomized_election_timeout();
         self.node.raft.election_elapsed = timeout;
@@ -142,7 +146,7 @@ pub(crate) struct Heard<'a> {
     pub term: u64,
     pub kind: MessageType,
     pub context: &'a [u8],
-    /// Whether the message is certain not to predate a pause of this process.
+    /// Whether the message is known to have arrived after any pause of this process.
     pub is_trusted: bool,
 }
 
@@ -151,8 +155,8 @@ impl Group {
     /// Records a peer's response in the current term. Returns whether the response completes the quorum for a
     /// pending leadership confirmation.
     ///
-    /// Only responses to that specific request count, because others may have waited in the inbox while this
-    /// process was paused.
+    /// Only responses that echo the confirmation's number count towards that quorum. Other responses may have
+    /// waited in the inbox while this process was paused.
     pub(crate) fn note_heard(&mut self, heard: &Heard<'_>, now_ms: u64) -> bool {
         let peer = heard.peer;
         let is_answer =

@@ -61,8 +61,8 @@ impl Group {
             })
     }
 
-    /// Returns whether this follower is idle and has its leader's whole log. `commit` comes from a heartbeat
-    /// that reports the end of the leader's log as committed.
+    /// Returns whether this follower is idle and has its leader's whole log. `commit` is the commit index in
+    /// the leader's offer to quiesce, which is also the end of the leader's log.
     pub(crate) fn is_quiet_follower(&self, leader: PeerId, term: u64, commit: u64) -> bool {
         let raft = &self.node.raft;
         raft.state == StateRole::Follower
@@ -125,8 +125,9 @@ impl Group {
         self.lost.iter().any(|lost| lost.peer == peer)
     }
 
-    /// Adds the offer to quiesce to an outgoing heartbeat, or its acceptance to a heartbeat response. Also
-    /// adds the number of a pending leadership confirmation to a heartbeat, which followers echo.
+    /// Adds the offer to quiesce to an outgoing heartbeat, or the acceptance of the offer to a heartbeat
+    /// response. If a leadership confirmation is pending, also adds its number to a heartbeat. Followers echo
+    /// that number.
     pub(crate) fn mark_heartbeat(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat
             && let Some(asking) = &self.is_asking

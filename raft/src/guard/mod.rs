@@ -6,15 +6,15 @@
 //!
 //! | message | rejected when | behaviour of raft-rs without this check |
 //! |---------|---------------|-----------------------------------------|
-//! | any type except the ten that `check` accepts | always | forwards `MsgPropose`, `MsgReadIndex`; "term should not be set" on `MsgTransferLeader`; panics on an empty `MsgPropose` |
-//! | any | the term is 0 or exceeds 31 bits, or an index exceeds 2^62 | treats term 0 as a local message; overflows; a leader epoch must also fit an i32 |
-//! | append | indexes are not contiguous, terms decrease, or an entry's term exceeds the message's | "conflict with committed entry", "slice out of bound" |
-//! | append | the log term is 0 and the index is above 0 | matches an index past the end (whose term reads as 0) and leaves a gap |
+//! | any type except the ten that `check` accepts | always | forwards `MsgPropose` and `MsgReadIndex`; panics with "term should not be set" on `MsgTransferLeader`; panics on an empty `MsgPropose` |
+//! | any | the term is 0 or exceeds 31 bits (a leader epoch must fit an i32), or an index exceeds 2^62 | treats a message with term 0 as a local message; overflows in its arithmetic |
+//! | append | indexes are not contiguous, terms decrease, or an entry's term exceeds the message's term | panics with "conflict with committed entry" or "slice out of bound" |
+//! | append | the log term is 0 and the index is above 0 | accepts an index past the end of the log, whose term reads as 0, and leaves a gap |
 //! | append | an entry cannot be decoded, or a batch with records goes backwards in offset | stores the entry, and chronik's own assertions then crash the process |
-//! | heartbeat | the commit index is past the last index | "to_commit is out of range" |
-//! | append response | the index or hint is past the leader's last index, or a snapshot is requested | commits and probes past the end; "need non-empty snapshot" |
-//! | snapshot | the index is 0, the data cannot be decoded, the configuration is invalid, or the offset is below the committed offset | "unable to restore config", "invalid restore" |
-//! | timeout-now | a snapshot is being installed, or this replica is the sole voter and has unsynced entries | "error getting unapplied entries", assertion in `become_leader` |
+//! | heartbeat | the commit index is past the last index | panics with "to_commit is out of range" |
+//! | append response | the index or hint is past the leader's last index, or a snapshot is requested | commits and probes past the end of the log; panics with "need non-empty snapshot" |
+//! | snapshot | the index is 0, the data cannot be decoded, the configuration is invalid, or the offset is below the committed offset | panics with "unable to restore config" or "invalid restore" |
+//! | timeout-now | a snapshot is being installed, or this replica is the sole voter and has unsynced entries | panics with "error getting unapplied entries", or fails an assertion in `become_leader` |
 //!
 //! `RawNode::step` itself rejects responses from peers that are not members.
 
@@ -88,8 +88,8 @@ fn check_append(group: &Group, message: &Message) -> Result<(), StepError> {
     check_offsets(group, message)
 }
 
-/// Checks that the offsets increase from this log's offset at the message's index. Skips the check if raft-rs
-/// will not append the entries.
+/// Checks that the offsets of the message's entries never go backwards, starting from the offset at which
+/// they would be appended to the local log. Skips the check if raft-rs will not append the entries.
 fn check_offsets(group: &Group, message: &Message) -> Result<(), StepError> {
     let log = &group.node.raft.raft_log;
     let will_append = message.term >= group.node.raft.term
@@ -117,8 +117,8 @@ fn check_append_response(group: &Group, message: &Message) -> Result<(), StepErr
     }
     let raft = &group.node.raft;
     let hint_is_odd = message.reject && message.reject_hint > message.index;
-    // Only a leader processes this response. A former leader that lost its unsynced entries in a crash may
-    // legitimately receive responses about them as a follower.
+    // Only a leader processes this response, so only a leader checks it. A former leader may have lost its
+    // unsynced entries in a crash, and may still receive valid responses about those entries.
     let is_looked_at = message.term == raft.term && raft.state == StateRole::Leader;
     if is_looked_at && (message.index > group.last_index().0 || hint_is_odd) {
         return Err(StepError::PastEnd);
@@ -143,8 +143,8 @@ fn check_snapshot(group: &Group, message: &Message) -> Result<(), StepError> {
     }
     let content = snapshot::read(message.get_snapshot()).ok_or(StepError::Snapshot)?;
     let log = &group.node.raft.raft_log;
-    // The locally committed entries are a prefix of the leader's log, so a snapshot above them cannot begin
-    // at a lower offset.
+    // The locally committed entries are a prefix of the leader's log. A snapshot at or above the commit index
+    // therefore cannot have a lower offset than the end of those entries.
     let steps_back = meta.index >= log.committed
         && content.log_start.base_offset < group.offset_after(RaftIndex(log.committed));
     if steps_back { Err(StepError::Snapshot) } else { Ok(()) }

@@ -64,13 +64,13 @@ fn appends_that_would_corrupt_the_log_are_dropped() {
         ("a gap past the end", append(9, 0, vec![entry(10, 3, 9)]), StepError::Range),
         ("not contiguous", append(2, 3, vec![entry(3, 3, 2), entry(5, 3, 3)]), StepError::Entries),
         ("index zero", append(2, 3, vec![entry(0, 3, 2)]), StepError::Entries),
-        ("term steps back", append(2, 3, vec![entry(3, 2, 2)]), StepError::Entries),
-        ("term beyond the leader's", append(2, 3, vec![entry(3, 4, 2)]), StepError::Entries),
-        ("offset steps back", append(2, 3, vec![entry(3, 3, 1)]), StepError::Entries),
-        ("offset steps back within", append(2, 3, vec![entry(3, 3, 5), entry(4, 3, 5)]), StepError::Entries),
+        ("term decreases", append(2, 3, vec![entry(3, 2, 2)]), StepError::Entries),
+        ("entry term above the leader's term", append(2, 3, vec![entry(3, 4, 2)]), StepError::Entries),
+        ("offset below the end of the log", append(2, 3, vec![entry(3, 3, 1)]), StepError::Entries),
+        ("offset goes backwards within the append", append(2, 3, vec![entry(3, 3, 5), entry(4, 3, 5)]), StepError::Entries),
         ("unknown context", append(2, 3, vec![unknown]), StepError::Entries),
         ("torn batch", append(2, 3, vec![torn]), StepError::Entries),
-        ("unreadable change", append(2, 3, vec![change]), StepError::Entries),
+        ("undecodable configuration change", append(2, 3, vec![change]), StepError::Entries),
         ("index overflow", append(u64::MAX, 3, vec![entry(0, 3, 2)]), StepError::Range),
     ] {
         let mut replica = Replica::follower();
@@ -118,9 +118,9 @@ fn responses_about_entries_the_leader_never_had_are_dropped() {
 fn unusable_snapshots_are_dropped_and_a_good_one_replaces_the_log() {
     for (name, message) in [
         ("no voters", snapshot(9, 9, vec![])),
-        ("a voter twice", snapshot(9, 9, vec![1, 1])),
+        ("duplicate voter", snapshot(9, 9, vec![1, 1])),
         ("index zero", snapshot(0, 9, vec![1, 2])),
-        ("offset behind what is committed", snapshot(9, 0, vec![1, 2])),
+        ("offset below the committed offset", snapshot(9, 0, vec![1, 2])),
         ("index out of range", snapshot(u64::MAX, 9, vec![1, 2])),
     ] {
         assert_eq!(Replica::follower().step(message), Err(StepError::Snapshot), "{name}");

@@ -1,15 +1,16 @@
-//! Implements `raft::Storage` on a group's tail, term runs and durable state.
+//! Implements `raft::Storage` from a group's in-memory state: the newest entries (the tail), the terms of all
+//! entries (`term_runs.rs`), and the group's persistent state.
 //!
 //! Owned by the group's `RawNode`, on the group's shard. It never blocks and never accesses a file:
-//! - `term` is served from the term runs, for the whole log.
+//! - `term` is served from memory, for the whole log.
 //! - `entries` is served from the tail. Older entries exist only in files. raft-rs requests them only to send
 //!   them to a lagging follower, and accepts `LogTemporarilyUnavailable` in that case. The storage records
 //!   the request, the driver passes it to the shard, and the entries arrive through [`GroupStorage::supply`].
 //!
 //! raft-rs also reads entries in places where it cannot wait: the next entries to apply, and the unapplied
 //! entries before a campaign. All of these are above the applied index, and entries in `(applied, last]` are
-//! never evicted from the tail (core/docs/safety.md, rule 7). A missing one would mean a gap in the log. The
-//! storage then returns `Unavailable` and raft-rs crashes the process, which is the correct outcome.
+//! never evicted from the tail (core/docs/safety.md, rule 7). If such an entry is missing, the log has a gap.
+//! The storage then returns `Unavailable` and raft-rs crashes the process, which is the correct outcome.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -30,8 +31,8 @@ use crate::term_runs::TermRuns;
 /// reasonable size. Further requests are dropped, and raft-rs repeats them at the follower's next heartbeat.
 const FETCHES_MAX: usize = 8;
 
-/// Maximum number of pending sends per range. Several followers may be at the same index, or the same
-/// follower's request may be repeated.
+/// Maximum number of appends that may wait for the same range to be read. Several followers may be at the
+/// same index, or the same follower's request may be repeated.
 const WAITERS_MAX: usize = 8;
 
 /// A range of entries that raft-rs has requested and that exists only in files.
@@ -60,7 +61,8 @@ pub(crate) struct GroupStorage {
     pub(crate) configuration: ConfState,
     /// Requested ranges, keyed by their first index.
     wanted: RefCell<BTreeMap<RaftIndex, Wanted>>,
-    /// The range that was just supplied. It is kept while its pending sends are retried.
+    /// The entries that were just read from files. They are kept while the appends that waited for them are
+    /// retried.
     supplied: Vec<LogEntry>,
     /// Whether file reads are suppressed, because the entries that raft-rs requests now will not be sent.
     pub(crate) is_mute: bool,
@@ -126,9 +128,10 @@ impl GroupStorage {
         Some(wanted.range)
     }
 
-    /// Makes fetched entries readable until [`GroupStorage::drop_supply`], and returns the pending sends to
-    /// retry. If the entries do not match the request, they are ignored and nothing is sent. raft-rs then
-    /// requests them again at the follower's next response.
+    /// Makes entries that were read from files available to raft-rs until [`GroupStorage::drop_supply`].
+    /// Returns the appends that waited for these entries and must be retried. If the entries do not match the
+    /// request, they are ignored and nothing is sent. raft-rs then requests them again at the follower's next
+    /// response.
     pub(crate) fn supply(&mut self, low: RaftIndex, entries: Vec<LogEntry>) -> Vec<GetEntriesContext> {
         let Some(wanted) = self.wanted.get_mut().remove(&low) else { return Vec::new() };
         if low < self.first() {

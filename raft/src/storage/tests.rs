@@ -1,4 +1,5 @@
-//! Tests of the storage: what raft-rs reads above, at and below the tail.
+//! Tests of what raft-rs reads from the storage, both for entries in the in-memory tail and for entries that
+//! are only in files.
 
 use chronik_wal::entry::EntryKind;
 use chronik_wal::types::{KafkaOffset, Term};
@@ -18,7 +19,7 @@ fn entry(index: u64, term: u64) -> LogEntry {
     }
 }
 
-/// Entries 1 to 6, of which 1 to 3 are only in files; terms 1, 1, 2, 2, 2, 3.
+/// Creates a storage with entries 1 to 6, whose terms are 1, 1, 2, 2, 2, 3. Entries 1 to 3 are only in files.
 fn storage() -> GroupStorage {
     let tail = Tail::new(LogPosition::default());
     let runs = TermRuns::starting_at(RaftIndex(0), Term(0));

@@ -65,7 +65,7 @@ fn new_leader_is_elected_soon_after_the_leader_process_dies() {
     }
     times_ms.sort_unstable();
     let (median, p90) = (times_ms[times_ms.len() / 2], times_ms[times_ms.len() * 9 / 10]);
-    assert!(median <= 150 && p90 <= 300, "median {median}, p90 {p90}: {times_ms:?}");
+    assert!(median <= 150 && p90 <= 300, "failover is too slow: median {median} ms, p90 {p90} ms, all times {times_ms:?}");
 }
 
 /// A follower that is paused for 450 ms starts no election afterwards. A paused leader keeps leading if its
@@ -126,8 +126,8 @@ fn partitioned_quiescent_leader_is_replaced_and_then_follows() {
     }
 }
 
-/// A follower restarts before any peer notices. It comes back without a known leader, and learns the leader
-/// from the quiescent leader itself.
+/// A follower restarts before any peer notices that it was down. After the restart it knows no leader, until
+/// the quiescent leader wakes and contacts it.
 #[test]
 fn a_follower_that_restarts_deposes_no_leader() {
     for seed in 0..50 {

@@ -1,6 +1,6 @@
-//! Simulates the peer connections as the peer transport provides them. Each node knows which of its own
-//! outgoing connections are up. A dead process is noticed within milliseconds, and a network partition by a
-//! timeout. Nothing is sent on a connection that is down.
+//! Simulates peer connections with the same behaviour as the real transport. Each node knows which of its own
+//! outgoing connections are up. A dead process is noticed within milliseconds, and a network partition is
+//! noticed after a timeout. Nothing is sent on a connection that is down.
 
 use chronik_wal::types::{PeerId, RaftGroupId};
 use raft::eraftpb::{Message, MessageType};

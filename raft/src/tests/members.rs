@@ -50,7 +50,8 @@ impl Cluster {
     }
 }
 
-/// Groups move from three nodes to others and back, under load, while nodes crash and restart.
+/// Groups move from their initial three nodes to other nodes and back, under load, while nodes crash and
+/// restart.
 #[test]
 fn members_change_one_by_one_while_nodes_crash() {
     let targets: [&[u64]; 4] = [&[1, 2, 3, 4, 5], &[3, 4, 5], &[1, 4, 5], &[1, 2, 3]];
@@ -92,8 +93,8 @@ fn members_change_one_by_one_while_nodes_crash() {
     assert!(snapshots > 5, "some members must catch up by snapshot: {snapshots}");
 }
 
-/// A replica that was removed while it was cut off returns and requests votes. This must not disturb the
-/// group.
+/// A replica is removed while it is isolated from the network. It then returns and requests votes, which must
+/// not disturb the group.
 #[test]
 fn removed_replica_does_not_disturb_the_group() {
     for seed in 0..30 {

@@ -203,9 +203,9 @@ impl Cluster {
         }
     }
 
-    /// Checks that a leader with quorum contact is not stale. Its contact is less than an election timeout
-    /// old (300 ms, plus 60 ms for the slowest message), so no newer leader can have been ready to serve
-    /// before then.
+    /// Checks that a leader that reports quorum contact is not stale. The contact is less than an election
+    /// timeout old (300 ms, plus 60 ms for the slowest message). No newer leader can have been ready to serve
+    /// before that contact.
     fn check_contact(&mut self, number: usize) {
         for group in GROUPS {
             let driver = &self.nodes[number].driver;
@@ -228,7 +228,7 @@ impl Cluster {
             assert_eq!(
                 &installed.data[..],
                 installed.log_start.offset.0.to_le_bytes(),
-                "state of the log start"
+                "the snapshot's data must match its log start offset"
             );
             self.truth.snapshots_installed += 1;
         }
@@ -278,11 +278,11 @@ impl Cluster {
     fn check_committed(&mut self, number: usize, group: RaftGroupId, entry: &LogEntry) {
         let seed = self.seed;
         let is_durable = entry.index <= self.nodes[number].sink.last_index(group);
-        assert!(is_durable, "seed {seed}: node {number} committed what its disk does not have");
+        assert!(is_durable, "seed {seed}: node {number} committed an entry that is not on its disk");
         let committed = self.truth.committed.entry(group).or_default();
         let at = usize::try_from(entry.index.0).unwrap() - 1;
         let Some(known) = committed.get(at) else {
-            assert_eq!(at, committed.len(), "seed {seed}: a gap");
+            assert_eq!(at, committed.len(), "seed {seed}: the committed entries have a gap");
             let end = committed.last().map_or(KafkaOffset(0), LogEntry::next_offset);
             assert_eq!(entry.base_offset, end, "seed {seed}: offsets have no gaps");
             committed.push(entry.clone());
@@ -353,7 +353,7 @@ impl Cluster {
         node.is_up && matches!(node.driver.leadership(group), Some(Leadership::Leader { .. }))
     }
 
-    /// Returns the nodes that the leader lists as members and that are down or not quiescent.
+    /// Returns the nodes that are down or not quiescent, among those that the leader lists as members.
     fn awake_members(&self, group: RaftGroupId) -> Vec<usize> {
         let Some(leader) = self.leader_of(group) else { return (0..NODES).collect() };
         let members = self.nodes[leader].driver.progress(group).into_iter();
@@ -418,8 +418,8 @@ impl Cluster {
         self.truth.rests += node.driver.counters().rests;
         node.fetches.clear();
         node.unflushed.clear();
-        // Files are deleted only after the WAL write that records the change. An earlier crash leaves them
-        // unchanged.
+        // Files are deleted only after the WAL write that records the deletion is durable. A crash before
+        // that leaves the files unchanged.
         node.on_durable.clear();
     }
 
@@ -493,7 +493,7 @@ impl Cluster {
         for (group, before) in GROUPS.into_iter().zip(before) {
             let leader =
                 self.leader_of(group).unwrap_or_else(|| panic!("seed {}: no leader of {group}", self.seed));
-            assert!(self.committed_len(group) > before, "seed {}: group {group} commits again", self.seed);
+            assert!(self.committed_len(group) > before, "seed {}: group {group} must commit again after the faults are healed", self.seed);
             assert_eq!(
                 self.awake_members(group),
                 [],
@@ -502,7 +502,7 @@ impl Cluster {
             );
             let driver = &self.nodes[leader].driver;
             let last = driver.last_index(group).unwrap();
-            assert_eq!(driver.commit(group), Some(last), "seed {}: all is committed", self.seed);
+            assert_eq!(driver.commit(group), Some(last), "seed {}: all entries must be committed", self.seed);
             for member in driver.progress(group) {
                 let number = usize::try_from(member.peer.0).unwrap() - 1;
                 let applied = self.nodes[number].driver.applied(group);

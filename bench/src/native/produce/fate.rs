@@ -49,7 +49,8 @@ impl Producer {
         let answers: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
         for (at, sent) in batches.into_iter().enumerate() {
             let is_its = |answer: &&&ProducePartitionResponse| answer.index as usize == sent.partition;
-            // Brokers list partitions in request order. Search only if this broker does not.
+            // Brokers normally list partitions in request order. Search the list only if the partition is not
+            // at its expected position.
             let in_order = answers.get(at).filter(is_its);
             let Some(answer) = in_order.or_else(|| answers.iter().find(is_its)) else {
                 self.retry(sent, "the Produce response does not include the partition", now_ns);

@@ -3,8 +3,9 @@
 //! sends the due batches in one request per leader.
 //!
 //! Up to five requests are in flight per connection. A retried batch may therefore be stored after a newer
-//! one, or stored twice, as with any non-idempotent producer. `--validate` checks order, so it allows at most
-//! one batch per partition in flight, and with acks=all it makes the producer idempotent.
+//! one, or stored twice, as with any non-idempotent producer. Because `--validate` checks the order of
+//! records, it limits each partition to one batch in flight. With acks=all, `--validate` also makes the
+//! producer idempotent.
 
 mod fate;
 
@@ -39,9 +40,9 @@ const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The event that completes a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completion {
-    /// Its acknowledgement. The message is recorded under the given part.
+    /// The broker acknowledges the message. The measurement is recorded under the given part of the run.
     Acknowledgement(Part),
-    /// Its receipt, as reported by the consumer. The message is recorded under the main part.
+    /// The consumer receives the message. The measurement is recorded under [`Part::Main`].
     Receipt,
 }
 
@@ -81,7 +82,8 @@ pub struct Producer {
 /// A client's connections, and its producer id if it is idempotent.
 pub type Connected = (Cluster<Vec<Sent>>, Option<ProducerId>);
 
-/// Starts the producers of a part of the run; each reports to the run when it is done.
+/// Starts the producer threads. Each thread records its measurements under `part`, and sends `Event::Done`
+/// when it finishes.
 pub fn start(
     options: &Options,
     run: &Arc<Run>,

@@ -35,7 +35,8 @@ const INCIDENTAL: [&str; 9] = [
     "scenario",
     "verbose",
 ];
-/// Host field that is not compared, because load averages describe a moment and not the machine.
+/// The host field with the load averages. It is not compared, because it describes the momentary load and not
+/// the machine.
 const MOMENTARY: &str = "load";
 
 /// A report recorded by any version of this tool. Its settings and host may have different fields.
@@ -69,7 +70,7 @@ impl Earlier {
     /// single run or both a scenario, and the modes must be equal.
     pub fn read(path: &Path, planned: Planned<'_>) -> Result<Self> {
         let text = file::read(path, Latin1::Nowhere)
-            .with_context(|| format!("cannot read {} to compare with", path.display()))?;
+            .with_context(|| format!("cannot read the --compare file {}", path.display()))?;
         let runs = parse(text.as_bytes(), planned)
             .with_context(|| format!("cannot compare with {}", path.display()))?;
         Ok(Self { path: path.to_owned(), runs })
@@ -97,7 +98,8 @@ fn parse(text: &[u8], planned: Planned<'_>) -> Result<BTreeMap<String, Recorded>
     let same_mode = |name: &str, options: &Options| match runs.get(name).and_then(mode_of) {
         Some(then) if then != options.mode.name() => {
             bail!(
-                "its mode was {then}, and this is {}: results of different modes cannot be compared",
+                "the earlier run used {then} mode, but this run uses {} mode: results of different modes \
+                 cannot be compared",
                 options.mode.name()
             )
         }
@@ -105,14 +107,14 @@ fn parse(text: &[u8], planned: Planned<'_>) -> Result<BTreeMap<String, Recorded>
     };
     match planned {
         Planned::Single(_) if is_scenario => {
-            bail!("it holds the runs of a scenario, and this is a single run")
+            bail!("the file holds the runs of a scenario, but this is a single run")
         }
         Planned::Single(options) => same_mode("", options)?,
-        Planned::Scenario(_) if !is_scenario => bail!("it holds a single run, and this is a scenario"),
+        Planned::Scenario(_) if !is_scenario => bail!("the file holds a single run, but this is a scenario"),
         Planned::Scenario(planned) => {
             ensure!(
                 planned.iter().any(|run| runs.contains_key(&run.name)),
-                "it has none of this scenario's runs; it has {}",
+                "the file has none of this scenario's runs; it has {}",
                 runs.into_keys().collect::<Vec<_>>().join(", ")
             );
             for run in planned {
@@ -132,11 +134,11 @@ fn mode_of(run: &Recorded) -> Option<&str> {
 pub struct Comparison {
     /// The file of the earlier run.
     pub path: PathBuf,
-    /// Seconds from the earlier run's end to this one's.
+    /// Seconds between the end of the earlier run and the end of this run.
     pub age_seconds: u64,
     /// The figures.
     pub rows: Vec<Row>,
-    /// Settings that differ and bear on the result.
+    /// Settings that differ and can affect the result.
     pub settings: Vec<Difference>,
     /// Names of differing settings that do not affect the result.
     pub incidental: Vec<String>,
@@ -276,14 +278,14 @@ pub fn render(comparison: &Comparison) -> String {
     }
     for (group, differences) in comparison.groups() {
         if differences.is_empty() {
-            let _ = writeln!(text, "{group:<16} the same");
+            let _ = writeln!(text, "{group:<16} unchanged");
         }
         for Difference { name, then, now } in differences {
-            let _ = writeln!(text, "{group:<16} DIFFER: {name} was {then}, is {now}");
+            let _ = writeln!(text, "{group:<16} DIFFERENT: {name} was {then}, is now {now}");
         }
     }
     if !comparison.incidental.is_empty() {
-        let _ = writeln!(text, "{:<16} {} differ too", "of no influence", comparison.incidental.join(", "));
+        let _ = writeln!(text, "{:<16} {} (no effect on the results)", "also changed", comparison.incidental.join(", "));
     }
     text
 }

@@ -6,10 +6,10 @@ use super::{Recorded, mode_of};
 use crate::report::Latency;
 use crate::report::figures::{bytes, figure};
 
-/// A ratio within this distance of one counts as noise and is not highlighted.
+/// A ratio that differs from 1 by no more than this counts as noise and is not highlighted.
 const RATIO_NOISE: f64 = 0.05;
 
-/// A figure of both runs.
+/// One figure, with its values in both runs.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// Its name, with its unit.
@@ -30,7 +30,7 @@ pub enum Change {
     Better,
     /// Worse by more than run-to-run noise.
     Worse,
-    /// Neither, or unknown.
+    /// Unchanged within run-to-run noise, or the ratio is unknown.
     Same,
 }
 
@@ -92,7 +92,7 @@ pub fn rows(then: &Recorded, now: &Recorded) -> Vec<Row> {
         row("broker CPU per GB (s)", &|run| Some(per_gigabyte(run)?.cpu_seconds_per_gb), figure),
         row(each, &|run| Some(run.broker?.cpu_seconds_per_million), figure),
         row("broker memory", &|run| Some(run.broker?.resident_bytes as f64), memory),
-        row("broker memory of its own", &|run| Some(run.broker?.anonymous_bytes as f64), memory),
+        row("broker anonymous memory", &|run| Some(run.broker?.anonymous_bytes as f64), memory),
     ]);
     let mut names: Vec<&str> = now.beside.iter().chain(&then.beside).map(|beside| &*beside.name).collect();
     let mut known = BTreeSet::new();

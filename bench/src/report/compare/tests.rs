@@ -53,7 +53,7 @@ fn equal_runs_have_ratios_of_one_and_no_difference() {
     assert_eq!(comparison.rows[0].ratio(), Some(1.0));
     assert!(comparison.rows.iter().all(|row| row.change() == Change::Same));
     let text = render(&comparison);
-    assert!(text.contains("host             the same") && !text.contains("DIFFER"), "{text}");
+    assert!(text.contains("host             unchanged") && !text.contains("DIFFER"), "{text}");
 }
 
 #[test]
@@ -112,8 +112,8 @@ fn every_setting_that_differs_is_named() {
     assert_eq!(found, expected);
     assert_eq!(comparison.incidental, ["--json-output"]);
     let text = render(&comparison);
-    assert!(text.contains("settings         DIFFER: --acks was all, is 1"), "{text}");
-    assert!(text.contains("--json-output differ too"), "{text}");
+    assert!(text.contains("settings         DIFFERENT: --acks was all, is now 1"), "{text}");
+    assert!(text.contains("--json-output (no effect on the results)"), "{text}");
 }
 
 #[test]
@@ -127,9 +127,9 @@ fn host_differences_are_listed_except_load_averages() {
     let comparison = compare(report(), now);
     assert_eq!((comparison.host.len(), comparison.programs.len()), (2, 1));
     let text = render(&comparison);
-    assert!(text.contains("host             DIFFER: cpu was A, is B"), "{text}");
-    assert!(text.contains("DIFFER: memory was not recorded, is 4.00 GiB"), "{text}");
-    assert!(text.contains("broker was unknown, is chronik-server 0.2.0"), "{text}");
+    assert!(text.contains("host             DIFFERENT: cpu was A, is now B"), "{text}");
+    assert!(text.contains("DIFFERENT: memory was not recorded, is now 4.00 GiB"), "{text}");
+    assert!(text.contains("broker was unknown, is now chronik-server 0.2.0"), "{text}");
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn the_runs_of_a_scenario_are_compared_by_name() {
     assert!(said(&single, Planned::Scenario(&other)).contains("a single run"));
     other[0].options = options("consume");
     let text = said(&scenario, Planned::Scenario(&other));
-    assert!(text.contains("run \"small\": its mode was produce, and this is consume"), "{text}");
+    assert!(text.contains("run \"small\": the earlier run used produce mode, but this run uses consume mode"), "{text}");
     assert!(said(&scenario, Planned::Single(&options("produce"))).contains("the runs of a scenario"));
 }
 
@@ -189,7 +189,7 @@ fn a_run_of_another_mode_is_refused() {
     let text = report().to_string().into_bytes();
     parse(&text, Planned::Single(&options("produce"))).unwrap();
     let said = parse(&text, Planned::Single(&options("end-to-end"))).unwrap_err().to_string();
-    assert!(said.contains("its mode was produce, and this is end-to-end"), "{said}");
+    assert!(said.contains("the earlier run used produce mode, but this run uses end-to-end mode"), "{said}");
 }
 
 #[test]

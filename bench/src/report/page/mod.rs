@@ -22,7 +22,8 @@ const SCRIPT: &str = include_str!("../assets/page.js");
 const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
-/// Maximum length of a figure in normal type. Longer figures use smaller type to fit their tile.
+/// Maximum number of characters of a figure in the normal font size. Longer figures use a smaller font to fit
+/// their tile.
 const TILE_CHARS_MAX: usize = 6;
 
 /// Writes the page of a run to a file, replacing it.
@@ -117,7 +118,7 @@ fn overview(runs: &[&Named]) -> Markup {
         "p50 (ms)",
         "p99 (ms)",
         "p99.9 (ms)",
-        "broker CPU (µs each)",
+        "broker CPU per operation (µs)",
         "verdict",
     ];
     let cells = |report: &Report| {
@@ -176,7 +177,7 @@ fn badge(report: &Report) -> Markup {
     html! { span class=(class) { (text) } }
 }
 
-/// Renders one figure in large type, with its unit and a remark below it.
+/// Renders a tile: one figure in a large font, with its unit and a remark below it.
 fn tile(name: &str, value: &str, unit: &str, remark: &str) -> Markup {
     html! {
         div.tile {
@@ -196,7 +197,7 @@ fn tiles(report: &Report, latency_name: &str) -> Markup {
         section.tiles {
             (tile("throughput", &figure(report.messages_per_second), &format!("{unit}/s"), &measured))
             @if report.bytes > 0 {
-                (tile("volume", &figure(report.megabytes_per_second), "MB/s", "10⁶ bytes of values"))
+                (tile("volume", &figure(report.megabytes_per_second), "MB/s", "message values, 1 MB = 10⁶ bytes"))
             }
             @if latency.count > 0 {
                 (percentile("p50", latency.p50_ms))
@@ -209,9 +210,9 @@ fn tiles(report: &Report, latency_name: &str) -> Markup {
                     0 => String::new(),
                     _ => format!("{} s per GB", figure(cost.cpu_seconds_per_gb)),
                 };
-                (tile("broker CPU", &figure(cost.cpu_seconds_per_million), "µs each", &by_bytes))
+                (tile("broker CPU", &figure(cost.cpu_seconds_per_million), "µs per operation", &by_bytes))
                 @let [all, own] = [cost.resident_bytes, cost.anonymous_bytes].map(mebibytes);
-                (tile("broker memory", &all, "MiB", &format!("{own} anonymous")))
+                (tile("broker memory", &all, "MiB", &format!("{own} MiB anonymous")))
             }
         }
     }
@@ -289,10 +290,10 @@ fn result(report: &Report) -> Vec<(String, String)> {
     let latency = &report.latency;
     let mut rows = vec![
         (table::unit(report.settings.mode).to_owned(), grouped(report.messages)),
-        ("bytes of values".to_owned(), grouped(report.bytes)),
-        ("measured for".to_owned(), format!("{:.3} s", report.elapsed_seconds)),
+        ("bytes of message values".to_owned(), grouped(report.bytes)),
+        ("measurement duration".to_owned(), format!("{:.3} s", report.elapsed_seconds)),
         ("failed".to_owned(), grouped(report.failures)),
-        ("completed after the end".to_owned(), grouped(report.stragglers)),
+        ("completed after the measurement".to_owned(), grouped(report.stragglers)),
         ("partitions of the topic".to_owned(), report.partitions.to_string()),
     ];
     rows.extend(latencies(latency));
@@ -303,7 +304,7 @@ fn result(report: &Report) -> Vec<(String, String)> {
 fn of_beside(beside: &Beside, unit: &str) -> Vec<(String, String)> {
     let mut rows = vec![
         (unit.to_owned(), grouped(beside.messages)),
-        ("measured for".to_owned(), format!("{:.3} s", beside.elapsed_seconds)),
+        ("measurement duration".to_owned(), format!("{:.3} s", beside.elapsed_seconds)),
         (format!("{unit}/s"), figure(beside.messages_per_second)),
         ("MB/s".to_owned(), figure(beside.megabytes_per_second)),
     ];
@@ -340,7 +341,7 @@ fn broker(report: &Report) -> Option<Vec<(String, String)>> {
             rows.push(("CPU per GB".to_owned(), format!("{} s", figure(cost.cpu_seconds_per_gb))));
         }
         rows.extend([
-            ("CPU while measuring".to_owned(), format!("{} s", figure(cost.cpu_seconds))),
+            ("CPU time during the measurement".to_owned(), format!("{} s", figure(cost.cpu_seconds))),
             (format!("CPU per million {unit}"), format!("{} s", figure(cost.cpu_seconds_per_million))),
             ("memory at the end".to_owned(), bytes(cost.resident_bytes)),
             ("anonymous memory".to_owned(), bytes(cost.anonymous_bytes)),

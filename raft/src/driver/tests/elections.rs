@@ -59,7 +59,7 @@ fn first_ranked_replica_campaigns_at_once_when_the_leader_process_is_gone() {
     replica.step(vote).unwrap();
     assert_eq!(sent_at(&mut replica, 1040), [MessageType::MsgAppend]);
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Elected { term: Term(4) }));
-    assert_eq!(sent_at(&mut replica, 1090), [], "no more tries");
+    assert_eq!(sent_at(&mut replica, 1090), [], "the election is not retried after it is won");
     assert_eq!(replica.driver.counters().elections_begun, 2);
 }
 
@@ -180,7 +180,7 @@ fn requested_election_is_retried_soon() {
     heartbeat.from = 3;
     replica.step(heartbeat).unwrap();
     assert_eq!(sent_at(&mut replica, 1200), [], "another replica leads");
-    assert_eq!(replica.driver.next_wake_ms(), Some(1210), "the next tick");
+    assert_eq!(replica.driver.next_wake_ms(), Some(1210), "only the next regular tick is scheduled");
 }
 
 #[test]
@@ -194,8 +194,8 @@ fn transfer_to_an_unreachable_peer_is_aborted() {
     assert!(replica.driver.propose(GROUP, proposal).is_ok());
 }
 
-/// Ticks once and grants peer 3's votes to the groups that started an election. Returns the number of these
-/// groups.
+/// Ticks once, and makes peer 3 vote for this replica in every group that started an election. Returns the
+/// number of these groups.
 fn stand_and_win(replica: &mut Replica, now_ms: u64) -> u64 {
     replica.driver.tick(now_ms);
     replica.run();
@@ -212,7 +212,8 @@ fn stand_and_win(replica: &mut Replica, now_ms: u64) -> u64 {
     groups.len() as u64
 }
 
-/// A node that led thousands of groups is lost. Elections start in order, and only a limited number per tick.
+/// A node that led thousands of groups fails. The elections start in order, and only a limited number start
+/// per tick.
 #[test]
 fn a_storm_of_elections_is_bounded() {
     const GROUPS: u64 = 1000;
@@ -243,11 +244,11 @@ fn a_storm_of_elections_is_bounded() {
     let mut now_ms = 1000;
     while begun < GROUPS {
         let stand = stand_and_win(&mut replica, now_ms);
-        assert!((1..=256).contains(&stand), "{stand} at a time");
+        assert!((1..=256).contains(&stand), "{stand} elections started in one tick");
         begun += stand;
         now_ms += 5;
     }
-    assert!(now_ms < 1050, "{now_ms}: successful elections must grow the window");
+    assert!(now_ms < 1050, "the elections lasted until {now_ms} ms: each success must allow more concurrent elections");
     assert_eq!(begun, GROUPS);
     for id in 2..=GROUPS {
         replica.driver.remove_group(RaftGroupId(id), &mut replica.sink);
@@ -255,7 +256,7 @@ fn a_storm_of_elections_is_bounded() {
     assert!(replica.driver.elections.len() <= 1);
 }
 
-/// Unanswered vote requests must not cause an ever-growing number of requests.
+/// Vote requests that get no response must not cause an ever-growing number of further requests.
 #[test]
 fn unanswered_elections_are_throttled() {
     let mut replica = Replica::new();

@@ -46,8 +46,8 @@ fn sole_voter_adds_a_learner_and_promotes_it_once_it_has_caught_up() {
     assert_eq!(replica.driver.configuration(GROUP).unwrap().get_voters(), [1, 2]);
 }
 
-/// A node that reconnects may have lost its disk. It does not count as caught up until it has responded, so
-/// that a member needed for the quorum is not removed.
+/// A node that reconnects may have lost its disk, so it does not count as caught up until it has responded.
+/// Otherwise the leader might rely on it and remove another member that the quorum needs.
 #[test]
 fn reconnected_member_counts_as_caught_up_only_after_it_responds() {
     let mut replica = Replica::leader();
@@ -147,13 +147,14 @@ fn changed(index: u64, kind: ConfChangeType, peer: u64) -> Entry {
     entry
 }
 
-/// A joining replica skips the changes that led from the original members to its initial configuration, as it
+/// A joining replica skips the configuration changes that its initial configuration already includes, as it
 /// would after a snapshot. Applying them again would temporarily make peer 2 a learner and leave no voter, or
 /// would bring back a member that was removed long ago.
 #[test]
 fn joining_replica_applies_only_changes_after_its_initial_configuration() {
     use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
-    // Peers 1 and 3 created the group. Then 2 joined and they left. As of entry 6, peer 2 is the only member.
+    // Peers 1 and 3 created the group. Then peer 2 joined, and peers 1 and 3 left. As of entry 6, peer 2 is
+    // the only member.
     let history =
         [(AddLearnerNode, 2), (AddNode, 2), (RemoveNode, 3), (AddNode, 9), (RemoveNode, 9), (RemoveNode, 1)];
     let later = [(AddLearnerNode, 4), (AddNode, 4)];

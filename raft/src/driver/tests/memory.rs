@@ -67,7 +67,7 @@ fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
     follow(&mut replica, message(MessageType::MsgHeartbeat, 3), NONE);
     assert_eq!(answers(&mut replica, 2).remove(0).commit_term, 0);
     follow(&mut replica, rest, Room { bytes: 0, takes_one: true });
-    assert_eq!(last(&replica), 5, "one entry passes whatever its size");
+    assert_eq!(last(&replica), 5, "one entry is accepted regardless of its size");
     assert_eq!(answers(&mut replica, 2).remove(0).commit_term, 0);
     assert_eq!(replica.driver.counters().appends_cut, 2);
 }
@@ -176,8 +176,8 @@ fn leader_sends_no_entries_to_a_follower_that_is_out_of_memory() {
     assert_eq!(sends(&mut leader, 3), 1);
 }
 
-/// Dropped entries are not lost. The leader detects the gap on its own, even if the `SHORT` flag arrives late
-/// or never.
+/// Entries that a follower drops are not lost. The leader detects the gap on its own, even if the
+/// backpressure flag arrives late or never.
 #[test]
 fn entries_dropped_by_a_follower_are_sent_again() {
     let mut leader = Replica::leader();
@@ -190,7 +190,7 @@ fn entries_dropped_by_a_follower_are_sent_again() {
         leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
         assert_eq!(sends(&mut leader, 3), 1);
     }
-    // The `SHORT` flag has no effect if it comes from a non-member or from another term.
+    // The backpressure flag has no effect if it comes from a non-member or from another term.
     let mut stranger = answer(MessageType::MsgHeartbeatResponse, 0, SHORT);
     stranger.from = 7;
     assert!(leader.step(stranger).is_err());

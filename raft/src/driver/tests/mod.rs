@@ -58,7 +58,7 @@ impl Shard {
         while self.driver.run_ready(&mut self.sink, &mut self.out) {}
         for committed in self.out.committed.drain(..) {
             let last = committed.entries.last().unwrap().index;
-            assert!(last <= self.sink.last_index(committed.group), "committed before durable");
+            assert!(last <= self.sink.last_index(committed.group), "an entry was returned as committed before it was durable");
             self.committed.extend(committed.entries);
         }
         assert!(
@@ -280,8 +280,8 @@ fn after_a_restart_committed_entries_come_before_leadership() {
     let mut shard = restart(shard, true, &[]);
     assert_eq!(shard.driver.applied(GROUP), Some(RaftIndex(0)));
     shard.run();
-    // The recovered commit index comes from the last WAL frame, so it is at most one entry behind. Everything
-    // up to it is applied, but the replica does not serve clients yet.
+    // The recovered commit index comes from the last WAL frame, so it is at most one entry behind. All
+    // entries up to that index are applied, but the replica does not serve clients yet.
     assert!(shard.committed.len() >= 3);
     assert_eq!(shard.driver.leadership(GROUP), Some(Leadership::Elected { term: Term(2) }));
     shard.settle();
@@ -356,7 +356,7 @@ fn tail_stays_within_its_budget_and_evicts_only_released_entries() {
     }
     assert!(shard.driver.tail_bytes() <= 10_000);
     assert_eq!(shard.driver.tail_bytes(), shard.driver.tail(GROUP).unwrap().bytes());
-    assert!(shard.driver.tail(GROUP).unwrap().len() > 20, "the newest stay as cache");
+    assert!(shard.driver.tail(GROUP).unwrap().len() > 20, "the newest released entries stay in the tail as a cache");
     shard.propose(1).unwrap();
     shard.settle();
     assert!(shard.driver.remove_group(GROUP, &mut shard.sink));
@@ -427,7 +427,7 @@ fn three_thousand_idle_groups_cost_nothing() {
     }
     let after = shard.driver.counters();
     assert!(after.visits - before.visits <= 400, "visits: {}", after.visits - before.visits);
-    assert_eq!(after.states_written, before.states_written, "a commit alone writes no state");
+    assert_eq!(after.states_written, before.states_written, "a change of only the commit index must not write the group's state");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Tests of throttled replication: a paced member, and a follower that holds back its leader.
+//! Tests of throttled replication: a leader that throttles (paces) a member, and a follower that throttles
+//! its leader.
 
 use chronik_wal::entry::EntryKind;
 use chronik_wal::types::PeerId;
@@ -11,7 +12,8 @@ use crate::test_support::batch_bytes;
 
 const PACED: PeerId = PeerId(3);
 
-/// More than half of the maximum size of an append.
+/// Size of a test batch. It is more than half of the maximum size of an append, so each append holds one
+/// batch.
 const LARGE_BYTES: usize = 600 << 10;
 
 fn propose(replica: &mut Replica) {

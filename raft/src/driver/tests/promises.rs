@@ -1,5 +1,5 @@
-//! Tests of when a replica may vote or acknowledge. Each test checks one ordering that would be unsafe in a
-//! crash if it were violated.
+//! Tests of when a replica may vote or acknowledge. Each test checks one ordering rule that keeps the group
+//! safe in a crash.
 
 use chronik_wal::entry::EntryKind;
 use chronik_wal::types::{KafkaOffset, PeerId, RaftIndex, Term};
@@ -39,8 +39,8 @@ fn a_follower_acknowledges_only_what_is_durable() {
     assert_eq!(sent(&mut replica), [MessageType::MsgAppendResponse; 2]);
 }
 
-/// If the response waited, a disk that stalls for an election timeout would cost the leader its quorum for no
-/// benefit.
+/// If heartbeat responses waited for entries to be durable, a disk that stalls for an election timeout would
+/// make the leader lose its quorum needlessly.
 #[test]
 fn heartbeat_response_does_not_wait_for_entries_to_be_durable() {
     let mut replica = Replica::follower();

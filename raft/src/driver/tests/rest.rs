@@ -49,7 +49,7 @@ fn offer(replica: &mut Replica, now_ms: &mut u64) -> u64 {
             );
             return offer.index;
         }
-        assert!(*now_ms < 3000, "no offer");
+        assert!(*now_ms < 3000, "the leader did not offer to quiesce");
     }
 }
 
@@ -223,7 +223,7 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
     assert!(!replica.driver.is_resting(GROUP));
     replica.turn();
     replica.step(offered(2, 1)).unwrap();
-    assert!(replica.driver.is_resting(GROUP), "applied now");
+    assert!(replica.driver.is_resting(GROUP), "the offer is accepted once the entry is applied");
     // An offer of an old term.
     let mut replica = follower();
     let mut old = offered(2, 1);
@@ -241,7 +241,7 @@ fn quiescent_follower_grants_no_vote_while_its_leader_is_reachable() {
     (candidate.from, candidate.index, candidate.log_term) = (3, 2, 3);
     replica.step(candidate.clone()).unwrap();
     replica.run();
-    assert!(replica.out.messages.is_empty(), "no vote");
+    assert!(replica.out.messages.is_empty(), "the follower must not grant the pre-vote");
     assert!(replica.driver.is_resting(GROUP));
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
     assert!(replica.driver.is_resting(GROUP), "losing another follower does not wake a follower");
@@ -261,7 +261,7 @@ fn quiescent_follower_is_woken_when_its_leader_requests_votes() {
     replica.turn();
     let mut candidate = message(MessageType::MsgRequestPreVote, 4);
     (candidate.index, candidate.log_term) = (2, 3);
-    assert_eq!(candidate.from, 2, "from the leader");
+    assert_eq!(candidate.from, 2, "the request must come from the leader");
     replica.step(candidate.clone()).unwrap();
     assert!(!replica.driver.is_resting(GROUP));
     let grants = |now_ms: u64| {
@@ -271,7 +271,7 @@ fn quiescent_follower_is_woken_when_its_leader_requests_votes() {
         let said = replica.out.messages.drain(..).map(|outgoing| outgoing.message);
         said.into_iter().any(|m| m.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !m.reject)
     };
-    assert!((30..=900).step_by(30).any(grants), "within three election timeouts");
+    assert!((30..=900).step_by(30).any(grants), "the follower must grant the pre-vote within three election timeouts");
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn quiescent_follower_is_woken_by_messages_from_its_leader() {
         replica.driver.tick(3_600_000);
         replica.driver.tick(3_600_030);
         replica.run();
-        assert!(replica.out.messages.iter().all(|outgoing| outgoing.to == PeerId(2)), "no election");
+        assert!(replica.out.messages.iter().all(|outgoing| outgoing.to == PeerId(2)), "the follower must not start an election");
     }
 }
 

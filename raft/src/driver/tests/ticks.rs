@@ -1,5 +1,5 @@
-//! Tests of missed ticks. A busy shard neither deposes nor elects a leader, whereas the leaders of a
-//! suspended shard step down.
+//! Tests of missed ticks. A short stall of a busy shard causes no leader change. After a long suspension, the
+//! leaders on the shard step down.
 
 use chronik_wal::types::PeerId;
 use raft::eraftpb::MessageType;
@@ -19,7 +19,7 @@ fn leads(replica: &Replica) -> bool {
     matches!(replica.driver.leadership(GROUP), Some(Leadership::Leader { .. }))
 }
 
-/// Creates a ticking leader whose followers respond, `phase` ticks after a quorum check.
+/// Creates a leader whose followers respond, and advances it to `phase` ticks after a quorum check.
 fn leader(phase: u64) -> (Replica, u64) {
     let mut replica = Replica::leader();
     replica.driver.tick(0);
@@ -32,8 +32,8 @@ fn leader(phase: u64) -> (Replica, u64) {
     (replica, now_ms)
 }
 
-/// In every phase, the responses from before the stall are in the inbox, and the responses to later
-/// heartbeats arrive in time.
+/// The stall may start at any tick between two quorum checks. The responses from before the stall are in the
+/// inbox, and the responses to later heartbeats arrive in time.
 #[test]
 fn leader_keeps_leading_after_its_shard_stalls() {
     for phase in 0..10 {
@@ -42,7 +42,7 @@ fn leader_keeps_leading_after_its_shard_stalls() {
             answer_all(&mut replica);
             now_ms += stall_ms;
             replica.driver.tick(now_ms);
-            assert!(leads(&replica), "phase {phase}, {stall_ms} ms");
+            assert!(leads(&replica), "phase {phase}: the leader stepped down after a stall of {stall_ms} ms");
             if stall_ms > 300 {
                 assert!(
                     !replica.driver.has_quorum_contact(GROUP, now_ms),
@@ -56,7 +56,7 @@ fn leader_keeps_leading_after_its_shard_stalls() {
                 }
                 replica.driver.tick(now_ms + later_ms);
                 replica.turn();
-                assert!(leads(&replica), "phase {phase}, {stall_ms} ms and {later_ms} more");
+                assert!(leads(&replica), "phase {phase}: the leader stepped down {later_ms} ms after a stall of {stall_ms} ms");
             }
             assert!(replica.driver.has_quorum_contact(GROUP, now_ms + 900));
         }
