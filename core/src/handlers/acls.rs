@@ -1,8 +1,8 @@
 //! DescribeAcls, CreateAcls and DeleteAcls, versions 1 to 3.
 //!
-//! Runs on the connection's shard. ACLs are described from the metadata snapshot. Changes go to the active
-//! controller, and the response is sent once this node has applied them too, because tools read them back
-//! immediately.
+//! Runs on the connection's shard. DescribeAcls reads the metadata snapshot. Changes go to the active
+//! controller. The response is sent only after this node has applied the change too, because tools read the
+//! ACLs back immediately.
 //!
 //! Invariant: a node without `[authorization]` in its node file rejects all three APIs, so that nobody relies
 //! on ACLs that are not enforced.

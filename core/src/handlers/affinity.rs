@@ -2,17 +2,17 @@
 //!
 //! New sockets are assigned to shards round-robin. A request for another shard costs two more cross-shard
 //! messages and two more wake-ups than a local one, so a connection that uses only one shard moves to that
-//! shard (`chronik_net::connection::moving`). Pure. Each connection has its own `Affinity`, which moves with
-//! it. It is unused on a node with one shard.
+//! shard (`chronik_net::connection::moving`). This module is pure. Each connection has its own `Affinity`,
+//! which moves with the connection. A node with one shard does not track affinity.
 //!
-//! Only Produce, Fetch and heartbeats of stable groups are counted: other requests are rare, or can be
-//! handled on any shard. A request that targets several shards, or whose partitions are all rejected
-//! immediately, counts as targeting no shard.
+//! Only Produce, Fetch and heartbeats of stable groups are counted, because other requests are rare or can be
+//! handled on any shard. A request counts as targeting no shard if it targets several shards, or if all its
+//! partitions are rejected immediately.
 
 use chronik_wal::types::ShardId;
 
-/// Number of requests on which one decision is based. This takes a few milliseconds for a busy client, and
-/// minutes for a client so quiet that its shard does not matter.
+/// Number of consecutive requests (the window) on which one decision is based. A busy client fills a window
+/// in a few milliseconds. A quiet client may take minutes, but its shard hardly matters.
 const WINDOW_REQUESTS: u32 = 64;
 
 /// Maximum number of requests per window that may target anything but the candidate shard. At least fifteen
@@ -37,8 +37,8 @@ pub struct Affinity {
 }
 
 impl Affinity {
-    /// Records a request that targets only `owner`, or, with `None`, no shard or several. Returns the shard
-    /// to move to from `own`, if any.
+    /// Records a request. `owner` is the only shard that the request targets, or `None` if it targets no
+    /// shard or several. `own` is the connection's current shard. Returns the shard to move to, if any.
     ///
     /// If the window can no longer lead to a move, it restarts with this request. A client's first requests
     /// (for example, the one that redirected it to the right partition) therefore delay the decision by only
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(moves(&mut affinity, 11_499, &[THERE; 640]), []);
         assert_eq!(moves(&mut affinity, 11_500, &[THERE; 640]), [(64, 1)]);
         affinity.moved(11_600);
-        assert_eq!(moves(&mut affinity, 11_500, &[THERE; 640]), [], "a clock that went back");
+        assert_eq!(moves(&mut affinity, 11_500, &[THERE; 640]), [], "a clock that goes backwards must not cause a move");
     }
 
     #[test]

@@ -4,9 +4,9 @@
 //! took effect are logged. Runs on the connection's shard, for admin requests only.
 //!
 //! Invariants:
-//! - No value that could be a secret is logged: only the names of configs, and only the users whose passwords
-//!   changed.
-//! - Names supplied by clients are quoted, so that they cannot be mistaken for another part of the log.
+//! - No value that could be a secret is logged. For a config, only the name is logged, and for a password,
+//!   only the user and the mechanism.
+//! - Names supplied by clients are quoted, so that they cannot be mistaken for another part of the audit log.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -194,7 +194,8 @@ fn configs<'a>(kind: i8, resource: &str, names: impl Iterator<Item = &'a str>) -
     }
 }
 
-/// An accepted ACL has been validated, so its text cannot be mistaken for another log line.
+/// Formats an ACL without quoting it. An accepted ACL has been validated, so its text cannot be mistaken for
+/// another log line.
 fn acl(creation: &AclCreation) -> String {
     binding(creation).map_or_else(|why| why, |binding| binding.to_string())
 }

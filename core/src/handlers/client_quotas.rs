@@ -1,6 +1,6 @@
 //! DescribeClientQuotas and AlterClientQuotas, versions 0 and 1.
 //!
-//! Runs on the connection's shard. Quotas are described from the metadata snapshot; changes go to the active
+//! Runs on the connection's shard. DescribeClientQuotas reads the metadata snapshot; changes go to the active
 //! controller.
 
 use std::rc::Rc;

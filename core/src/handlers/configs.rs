@@ -1,7 +1,8 @@
-//! DescribeConfigs, versions 1 to 4: every config that Kafka 4.3.1 knows, with its value and its source.
+//! DescribeConfigs, versions 1 to 4. Reports every config that Kafka 4.3.1 knows, with its value and its
+//! source.
 //!
-//! Any node can describe a topic, but a broker can only be described by itself, because no other node knows
-//! its startup settings. A broker has one logger, whose level is set at startup.
+//! Any node can describe a topic. A broker's configs are available only from that broker, because no other
+//! node knows its startup settings. A broker has one logger, whose level is set at startup.
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,14 @@
 //! Creates many topics in chunks. The next chunk is requested once the topics of the previous chunk exist and
 //! either have leaders or will not get any soon.
 //!
-//! When CPU is scarce, planning and applying a thousand topics at once blocks shard 0 of every node for
-//! longer than the other nodes wait for a heartbeat. The active controller then loses its leadership, and its
-//! successor starts over. With chunks, each step is short, and new Raft groups are created no faster than the
-//! nodes can elect their leaders.
+//! Without chunks, planning and applying a thousand topics at once can block shard 0 of every node. When CPU
+//! is scarce, this takes longer than the other nodes wait for a heartbeat. The active controller then loses
+//! its leadership, and its successor starts over. With chunks, each step is short, and new Raft groups are
+//! created no faster than the nodes can elect their leaders.
 //!
 //! Each chunk is a separate controller request with its own id (core/docs/safety.md, rule 21), so none is
-//! executed twice. The client still sees a single request: duplicate names are rejected together, and a
-//! request that exceeds a limit is sent unsplit so that it is rejected as a whole.
+//! executed twice. To the client, it still behaves as a single request. All entries with a duplicate name are
+//! rejected together. A request that exceeds a limit is sent unsplit, so that it is rejected as a whole.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -71,7 +71,7 @@ pub(super) async fn auto_create(
     let deadline_ms = clock::monotonic_ms() + u64::from(timeout_ms);
     let partitions = usize::try_from(context.router.snapshot().config.num_partitions).unwrap_or(1).max(1);
     let mut failed = Vec::new();
-    // The client retries for topics that are not created in time.
+    // If a topic is not created in time, the client requests it again.
     for piece in names.chunks((PIECE_PARTITIONS / partitions).max(1)) {
         let left_ms = left_until(deadline_ms);
         if left_ms == 0 {
@@ -191,13 +191,13 @@ mod tests {
     fn does_not_split_requests_that_must_be_validated_as_a_whole() {
         let many = |partitions: i32| request(vec![topic("a", partitions), topic("b", partitions)]);
         assert_eq!(cut(many(50)).len(), 2);
-        assert_eq!(cut(many(5_001)).len(), 1, "too many partitions");
+        assert_eq!(cut(many(5_001)).len(), 1, "a request over the partition limit must not be split");
         assert_eq!(cut(many(50).with_validate_only(true)).len(), 1);
         let long = StrBytes::from_string("x".repeat(REQUEST_CONFIG_BYTES_MAX / 2 + 1));
         let mut large = many(50);
         large.topics.iter_mut().for_each(|topic| {
             topic.configs = vec![CreatableTopicConfig::default().with_value(Some(long.clone()))];
         });
-        assert_eq!(cut(large).len(), 1, "too many bytes of configs");
+        assert_eq!(cut(large).len(), 1, "a request over the config size limit must not be split");
     }
 }

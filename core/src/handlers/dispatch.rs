@@ -1,10 +1,12 @@
 //! Decodes a request frame, logs it at debug level and passes it to the handler for its API.
 //!
 //! Runs on the connection's shard, once per request, in arrival order. A request that needs only the metadata
-//! snapshot gets its response immediately; a request that needs the owning shard becomes a future.
+//! snapshot gets its response immediately. For a request that needs the shard that owns a partition, a future
+//! is returned.
 //!
-//! Invariant: handlers act only on authorized resources. `rights` removes the unauthorized parts of a request
-//! first. The handlers for Produce, Fetch, Metadata and similar APIs authorize each topic themselves.
+//! Invariant: handlers act only on authorized resources. The `rights` module first removes the unauthorized
+//! parts of a request. The handlers for Produce, Fetch, Metadata and similar APIs authorize each topic
+//! themselves.
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -71,7 +73,7 @@ impl Outcome {
 pub type Later = std::pin::Pin<Box<dyn Future<Output = Outcome>>>;
 
 /// Returns whether a request may start before earlier requests have completed. This is true only for Produce,
-/// whose order the owning shards preserve.
+/// because the shard that owns a partition keeps its Produce requests in order.
 #[must_use]
 pub fn pipelines(frame: &[u8]) -> bool {
     frame.get(..2).is_some_and(|key| key == ApiKey::Produce.key().to_be_bytes())
@@ -313,9 +315,9 @@ fn now(header: &RequestHeader, response: Response) -> Later {
 
 /// Like [`frame`], but closes the connection after the response if `is_orphaned` is set.
 ///
-/// `is_orphaned` means that this node has known no leader for one of the partitions for a while, and so may
-/// be cut off from the cluster. Clients request metadata from nodes that they are already connected to, so
-/// the client would keep asking this node. Closing the connection makes it ask another node.
+/// `is_orphaned` means that one of the partitions has had no known leader on this node for some time, so this
+/// node may be cut off from the cluster. Clients request metadata from nodes that they are already connected
+/// to, so the client would keep asking this node. Closing the connection makes the client ask another node.
 pub fn frame_or_leave(encoded: Result<ResponseFrame, EncodeError>, is_orphaned: bool) -> Outcome {
     match frame(encoded) {
         outcome if is_orphaned => outcome.then_close(

@@ -2,8 +2,8 @@
 //! response within the byte limits.
 //!
 //! Runs on the connection's shard. The shards share a count of the bytes available for the fetch
-//! (`FoundElsewhere`). The first shard that sees enough bytes ends the wait on the others (`FetchNow`), so a
-//! fetch across many shards waits no longer than a fetch from one.
+//! (`FoundElsewhere`). As soon as one shard sees enough bytes, the other shards stop waiting too
+//! (`FetchNow`). A fetch from many shards therefore waits no longer than a fetch from one.
 //!
 //! Invariants: a session caches partitions but not permissions. Every request is authorized, and authorized
 //! again if the ACLs changed while it waited. A client that claims to be a replica is treated like any other
@@ -41,8 +41,8 @@ use crate::shard::message::{FetchItem, FetchOutcome, FetchSlice, FoundElsewhere,
 const BY_ID_FROM: i16 = 13;
 /// First version in which a client sends its rack.
 const RACK_FROM: i16 = 11;
-/// First version that may receive a response containing only a batch without records. On such a response,
-/// kafka-go, which supports up to version 10, would rewind to offset 1.
+/// First Fetch version to which a batch without records may be sent. kafka-go supports versions up to 10, and
+/// would rewind to offset 1 if a response contained only such a batch.
 const EMPTY_BATCH_FROM: i16 = 11;
 /// First version with fetch sessions. In earlier versions the session fields have defaults that mean "no
 /// session".
@@ -189,7 +189,7 @@ fn session_request<'a>(
     SessionRequest { who, id, epoch, by_id: version >= BY_ID_FROM, partitions, forgotten }
 }
 
-/// A session outlives the request's frame, so names are copied out of it.
+/// Copies a topic's name or id out of the request frame, because the session outlives the frame.
 fn topic_key(topic: &TopicRef) -> TopicKey {
     match topic {
         TopicRef::Name(name) => TopicKey::Name(Bytes::copy_from_slice(name.as_bytes())),

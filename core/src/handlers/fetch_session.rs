@@ -238,7 +238,8 @@ impl SessionCache {
     }
 
     /// Inserts a session that comes from another shard. The session is dropped, as if evicted, if the cache
-    /// is full or its id is in use. An id can only be in use after a shard's ids have wrapped around.
+    /// is full or already has a session with the same id. Ids can collide only after a shard's id counter has
+    /// wrapped around.
     pub fn put(&mut self, parcel: SessionParcel, now_ms: u64) {
         let SessionParcel { id, session } = parcel;
         let partition_count = session.slots.len();
@@ -355,7 +356,7 @@ impl SessionCache {
 }
 
 /// Returns whether the request contains a name that is too long for a topic. Sessions never store such a
-/// name, because it can take 32 KiB.
+/// name, because it can be up to 32 KiB long.
 fn has_invalid_name(request: &SessionRequest<'_>) -> bool {
     let is_too_long =
         |topic: &TopicKey| matches!(topic, TopicKey::Name(name) if name.len() > NAME_LENGTH_MAX);
@@ -419,14 +420,14 @@ mod tests {
         let opened = cache.plan(request(0, 0, &[(0, 5), (1, 6)], &[]), 0).unwrap();
         assert!(opened.session_id > 0 && opened.session_id % 2 == 1 && !opened.incremental);
         let id = opened.session_id;
-        assert!(cache.tell(id, &key(0), told(9), false), "not reported before");
+        assert!(cache.tell(id, &key(0), told(9), false), "a partition that has never been reported must be included");
         assert!(cache.tell(id, &key(1), told(9), true));
 
         let next = cache.plan(request(id, 1, &[(1, 7)], &[]), 1).unwrap();
         assert!(next.incremental);
         assert_eq!(next.partitions, [(key(0), wanted(5)), (key(1), wanted(7))]);
-        assert!(!cache.tell(id, &key(0), told(9), false), "nothing changed");
-        assert!(cache.tell(id, &key(0), told(10), false), "the high watermark moved");
+        assert!(!cache.tell(id, &key(0), told(9), false), "an unchanged partition must be omitted");
+        assert!(cache.tell(id, &key(0), told(10), false), "a partition whose high watermark changed must be included");
 
         let dropped = cache.plan(request(id, 2, &[], &[0]), 1).unwrap();
         assert_eq!(dropped.partitions, [(key(1), wanted(7))]);
@@ -452,7 +453,7 @@ mod tests {
         by_id.by_id = true;
         assert_eq!(cache.plan(by_id, 0), Err(ErrorCode::FetchSessionTopicIdError));
         assert_eq!(cache.plan(request(id, -1, &[(0, 0)], &[]), 0).unwrap().session_id, 0);
-        assert_eq!(cache.sizes(), (0, 0), "closed by epoch -1");
+        assert_eq!(cache.sizes(), (0, 0), "epoch -1 must close the session");
     }
 
     #[test]

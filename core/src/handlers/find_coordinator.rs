@@ -53,8 +53,8 @@ pub fn leaders(snapshot: &Snapshot, request: &FindCoordinatorRequest, version: i
     keys.iter().take(LEADERS_MAX).filter_map(leader).collect()
 }
 
-/// Handles a FindCoordinator request received on `listener`. Nodes in `lost` are never returned as
-/// coordinators.
+/// Handles a FindCoordinator request received on `listener`. `lost` holds the nodes that were just found to
+/// be unreachable, which are never returned as coordinators.
 #[must_use]
 pub fn find_coordinator(
     snapshot: &Snapshot,

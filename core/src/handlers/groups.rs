@@ -24,7 +24,7 @@ use crate::security::access::Access;
 use crate::security::identity::Identity;
 use crate::shard::message::{Reply, Request as Question};
 
-/// First OffsetFetch version that asks for several groups.
+/// First OffsetFetch version that supports several groups in one request.
 pub(super) const FETCH_BATCH_FROM: i16 = 8;
 
 /// First DescribeGroups version that returns the authorized operations for each group.
@@ -113,8 +113,8 @@ async fn ask(context: &Rc<HandlerContext>, caller: &Caller, group: &str, kind: R
         .unwrap_or_else(|| request.refused(ResponseError::NotCoordinator))
 }
 
-/// Sends a request to the shard of its group immediately. The future resolves to `None` if there is no
-/// coordinator.
+/// Sends a request to the shard of the group's coordinator, without waiting for the future to be polled. The
+/// future resolves to `None` if there is no coordinator.
 pub(super) fn send(
     context: &HandlerContext,
     group: &str,

@@ -1,5 +1,5 @@
-//! DescribeLogDirs reports the size of each partition on this node and the disk space. AlterReplicaLogDirs
-//! moves a replica to a log directory of this node.
+//! DescribeLogDirs and AlterReplicaLogDirs. The first reports this node's disk space and the size of each of
+//! its partitions. The second moves a replica to a log directory of this node.
 //!
 //! Runs on the connection's shard; each shard reports the sizes of its own partitions. A node has one log
 //! directory, so a replica can only be moved to the directory that it is already in.
@@ -120,7 +120,8 @@ pub fn alter_replica_log_dirs(
     AlterReplicaLogDirsResponse::default().with_results(results.collect())
 }
 
-/// Returns no error if this node holds a replica of the partition, and the reason otherwise.
+/// Returns `ErrorCode::None` if this node holds a replica of the partition, and otherwise the error for the
+/// client.
 fn replica_here(snapshot: &Snapshot, topic: &str, partition: i32) -> ErrorCode {
     match snapshot.topic(topic).and_then(|view| view.partition(partition)) {
         None => ErrorCode::UnknownTopicOrPartition,

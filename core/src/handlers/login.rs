@@ -34,7 +34,7 @@ pub const TURNED_AWAY: &str = "this node may have missed changes to the client's
 /// First SaslAuthenticate version that returns the session lifetime.
 const LIFETIME_FROM: i16 = 1;
 
-/// Handles a frame that is part of authentication, or that the client may not send yet.
+/// Handles a frame that is part of authentication, or a request that is not allowed before authentication.
 ///
 /// # Errors
 /// Returns the frame unchanged if it is a regular request to be served.
@@ -84,7 +84,8 @@ fn choose(connection: &mut Connection, header: &RequestHeader, mechanism: &str) 
     })
 }
 
-/// Processes a SASL token, which is either in a SaslAuthenticate request (with `header`) or raw.
+/// Processes a SASL token. The token comes from a SaslAuthenticate request if `header` is set, and is a raw
+/// frame without a request header otherwise.
 fn authenticate(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,

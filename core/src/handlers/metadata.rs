@@ -4,8 +4,8 @@
 //! The response holds references into the snapshot. The codec iterates over [`MetadataAnswer::topics`] and
 //! their [`TopicRow::partitions`], so listing 3,000 topics copies no names.
 //!
-//! Invariant: neither the response nor its timing reveals whether a topic exists if the client may not
-//! describe it.
+//! Invariant: if the client may not describe a topic, neither the response nor its timing reveals whether
+//! that topic exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -268,8 +268,8 @@ fn named_row(
     }
 }
 
-/// Builds the row for a topic requested by id. An id does not reveal the name, so the response may confirm
-/// that the id exists even if the client may not describe the topic.
+/// Builds the row for a topic requested by id. If the client may not describe the topic, the response still
+/// confirms that the id exists. This is safe because an id does not reveal the topic's name.
 fn row_by_id(snapshot: &Snapshot, query: &MetadataQuery<'_>, id: Uuid) -> TopicRow {
     match snapshot.topic_by_id(&id) {
         None => refused_row(None, id, ResponseError::UnknownTopicId),

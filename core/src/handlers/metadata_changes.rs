@@ -216,8 +216,8 @@ pub(super) async fn ask(
 }
 
 /// Waits until this node has applied every change that any node has acknowledged. Tools often write through
-/// one node and immediately read through another. If there is no active controller, this times out shortly
-/// and the client sees this node's current state.
+/// one node and immediately read through another. If there is no active controller, the wait ends after a
+/// short timeout, and the client sees this node's current state.
 pub(super) async fn catch_up(context: &Rc<HandlerContext>) {
     const CATCH_UP_MS: u32 = 2_000;
     ask(context, ControllerRequest::CATCH_UP, CATCH_UP_MS).await;

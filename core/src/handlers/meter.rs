@@ -4,8 +4,8 @@
 //! the throttle time to the client, and the connection starts no further request until that time has passed.
 //! If the client has no quotas, the meter is empty and costs only a comparison.
 //!
-//! Request time is the time spent on this shard between frame and response: decoding, planning and encoding.
-//! It excludes work on the shards that own the partitions.
+//! The request time quota counts the time that this shard spends on decoding the request, planning it and
+//! encoding the response. It excludes work on the shards that own the partitions.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -87,8 +87,8 @@ impl Meter {
         wait_ms == 0
     }
 
-    /// Charges record bytes that are sent regardless of the quota, because they are already locked for this
-    /// client.
+    /// Charges the record bytes of a share fetch. The records are sent even if they exceed the quota, because
+    /// they are already locked for this client.
     pub fn delivered(&self, bytes: usize) {
         if let Some(running) = &self.0 {
             let wait_ms = running.limits.delivered(bytes as u64, clock::monotonic_ms());
@@ -109,8 +109,8 @@ impl Meter {
         }
     }
 
-    /// Sets the throttle time in the response, taking into account any that the active controller has already
-    /// set.
+    /// Sets the throttle time in the response. If the active controller has already set one, the longer of
+    /// the two is used.
     pub fn tell(&self, response: &mut Response) {
         let Some(running) = &self.0 else { return };
         let asked_ms = match response {
@@ -134,8 +134,8 @@ impl Meter {
         i32::try_from(running.wait_ms()).unwrap_or(i32::MAX)
     }
 
-    /// Returns how long to mute the connection. Called once, when the request has either started or
-    /// completed.
+    /// Returns the time to mute the connection, in milliseconds. Called once per request: for Produce when it
+    /// has been started, and for other requests when they have completed.
     #[must_use]
     pub fn end(&self) -> u64 {
         let Some(running) = &self.0 else { return 0 };

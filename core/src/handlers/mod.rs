@@ -2,11 +2,12 @@
 //!
 //! Responses that need only the metadata snapshot (Metadata, FindCoordinator, DescribeConfigs and similar)
 //! are built by pure functions `(snapshot, request, context) -> response`, so that they do not depend on
-//! another shard or node. Before leaders are reported to a client, `settle` may wait briefly to check that
-//! they are still reachable.
+//! another shard or node. Before a response names partition leaders, the `settle` module may wait briefly to
+//! check that those leaders are still reachable.
 //!
-//! The other handlers wait for a reply: Produce, Fetch, and the offset, group and transaction APIs from the
-//! shard that owns the partition, and metadata changes from the active controller (`metadata::controller`).
+//! The other handlers wait for a reply. Produce, Fetch, and the offset, group and transaction APIs wait for
+//! the shard that owns the partition. Metadata changes wait for the active controller
+//! (`metadata::controller`).
 
 mod acls;
 pub mod affinity;
@@ -59,7 +60,7 @@ pub const NONE: i16 = 0;
 /// Value of an authorized-operations field when the client did not request it.
 pub const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
 
-/// Broker ids of one partition; four replicas fit without an allocation.
+/// Broker ids of a partition's replicas. Up to four ids fit without an allocation.
 pub type NodeIds = SmallVec<[i32; 4]>;
 
 /// One partition as clients of one listener see it.
@@ -84,8 +85,9 @@ pub struct PartitionRow {
 impl PartitionRow {
     /// Builds the response row for a partition.
     ///
-    /// `version` is the Metadata API version: below 6, a leader that lacks the listener is reported as
-    /// LEADER_NOT_AVAILABLE. A leader that is in `lost` is reported as not available in every version.
+    /// `version` is the Metadata API version. Below version 6, a leader that lacks the listener is reported
+    /// as LEADER_NOT_AVAILABLE. `lost` holds the nodes that were just found to be unreachable. A leader on
+    /// such a node is reported as not available in every version.
     #[must_use]
     pub fn new(
         snapshot: &Snapshot,

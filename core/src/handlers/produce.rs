@@ -40,7 +40,8 @@ const ZSTD_FROM: i16 = 7;
 /// First version whose clients know TRANSACTION_ABORTABLE.
 const ABORTABLE_FROM: i16 = 11;
 
-/// First version whose clients leave it to the leaders to add partitions to a transaction (KIP-890).
+/// First version in which the partition leader, rather than the client, adds a partition to the transaction
+/// (KIP-890).
 const ADDED_BY_LEADERS_FROM: i16 = 12;
 
 /// The position of an item's result in the response.
@@ -64,12 +65,12 @@ struct Gather {
     listener: Arc<str>,
     header: RequestHeader,
     silent: bool,
-    /// How far the batch headers from this client can be trusted.
+    /// The level of trust in the batch headers from this client.
     trust: HeaderTrust,
     /// The transaction that the request's transactional batches belong to.
     transaction: Option<Arc<ProduceTransaction>>,
     response: ProduceResponse,
-    /// Whether this node has known no leader for one of the partitions for a while.
+    /// Whether one of the partitions has had no known leader on this node for some time.
     is_orphaned: bool,
     missing: usize,
     meter: Meter,
@@ -193,8 +194,8 @@ impl Gather {
         let refused = refused_count(&self.response);
         self.context.metrics.produce_failed.add(refused);
         if self.silent {
-            // With acks=0 there is no response for an error. Closing the connection makes the client look up
-            // the leader again.
+            // With acks=0 there is no response that could carry an error. Closing the connection makes the
+            // client look up the leader again.
             return done(if refused == 0 { Outcome::NoReply } else { Outcome::Close });
         }
         name_leaders(&mut self.response, &self.snapshot, &self.listener);
@@ -203,9 +204,11 @@ impl Gather {
     }
 }
 
-/// Returns the transaction of a request, or `None` if no batch is transactional, even if the request has a
-/// transactional id. As in Kafka, the whole request is rejected if it has no transactional id that the client
-/// may write to, or if its transactional batches come from several producers.
+/// Returns the transaction of a request. Returns `None` if no batch is transactional, even if the request has
+/// a transactional id.
+///
+/// As in Kafka, a request with transactional batches is rejected as a whole in two cases: its transactional
+/// id is missing or not authorized for Write, or the batches come from several producers.
 fn transaction_of(
     request: &ProduceRequest,
     version: i16,

@@ -1,8 +1,8 @@
 //! InitProducerId: assigns a producer its id and epoch.
 //!
-//! Runs on the connection's shard. An idempotent producer gets a previously unused id, which shard 0
-//! allocates from blocks reserved through the metadata quorum. A transactional producer gets its id from its
-//! transaction coordinator.
+//! Runs on the connection's shard. An idempotent producer gets a previously unused id. Shard 0 allocates
+//! these ids from blocks that it reserves through the metadata quorum. A transactional producer gets its id
+//! from its transaction coordinator.
 
 use std::rc::Rc;
 

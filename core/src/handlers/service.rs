@@ -45,7 +45,8 @@ use crate::shard::message::HeaderTrust;
 pub struct HandlerContext {
     /// Routes requests to the shards.
     pub router: Rc<Router>,
-    /// This thread's shard. Used only for [`Shard::renew`]; everything else goes through the router.
+    /// This thread's shard. Used only for [`Shard::renew`], which handles a group heartbeat directly. All
+    /// other requests go through the router.
     pub own_shard: Weak<RefCell<Shard>>,
     /// Checks whether other nodes are reachable.
     pub node_probe: Box<dyn NodeProbe>,
@@ -68,8 +69,9 @@ pub struct HandlerContext {
     pub data_dir: PathBuf,
 }
 
-/// Maximum load, in thousandths of a core, of a shard that connections may move to. Any shard can do the
-/// client-facing work of reading, validating and responding.
+/// Maximum load, in thousandths of a core, at which a shard still accepts connections from other shards.
+/// Above it, a connection stays where it is, because any shard can read requests, validate them and send
+/// responses.
 const JOIN_LOAD_MAX_PERMILLE: u64 = 700;
 
 impl HandlerContext {

@@ -27,7 +27,8 @@ const WAIT_MS: u64 = 50;
 /// Interval between checks for a new leader.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// Maximum number of leaders to check. A client that requests more partitions has other sources of delay.
+/// Maximum number of leaders to check. A response with more partitions than this is slow for other reasons
+/// anyway.
 pub const LEADERS_MAX: usize = 256;
 
 /// The next action of a leader check.
@@ -87,8 +88,8 @@ impl Look {
     }
 }
 
-/// Waits, for at most `WAIT_MS`, until the leaders that `leaders` finds in the latest snapshot are known to
-/// be reachable. Returns the nodes that were found to be down.
+/// Waits, for at most `WAIT_MS`, until the leaders that a response will name are known to be reachable. The
+/// `leaders` callback extracts them from the latest snapshot. Returns the nodes that were found to be down.
 pub async fn settle(
     context: &HandlerContext,
     leaders: impl Fn(&Snapshot) -> Vec<Leader>,

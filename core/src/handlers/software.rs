@@ -1,9 +1,9 @@
 //! Identifies client libraries that write correct batch headers, by the name that they send in ApiVersions.
 //!
-//! A batch header contains the maximum timestamp of its records. Retention and timestamp lookups rely on it,
-//! and checking it requires decompressing a compressed batch. kafkajs writes the last record's timestamp
-//! there, and sarama before 1.45.1 writes none. Batches from libraries that are not listed here are
-//! decompressed and validated, so a missing name costs only time.
+//! A batch header contains the maximum timestamp of its records. Retention and timestamp lookups rely on this
+//! field, but to verify it, a compressed batch must be decompressed. kafkajs writes the last record's
+//! timestamp there, and sarama before 1.45.1 writes none. Batches from libraries that are not listed here are
+//! decompressed and validated, so a library that is missing from the list only costs CPU time.
 
 use crate::shard::message::HeaderTrust;
 
@@ -14,7 +14,7 @@ const EXACT: [&str; 3] = ["apache-kafka-java", "librdkafka", "kgo"];
 /// Name prefix of librdkafka wrappers.
 const LIBRDKAFKA_WRAPPERS: &str = "confluent-kafka-";
 
-/// Returns how far the batch headers from this client can be trusted.
+/// Returns the level of trust in the batch headers from this client library.
 #[must_use]
 pub fn header_trust(name: &str, version: &str) -> HeaderTrust {
     // Other wrappers mention librdkafka in their version: `0.36.2-librdkafka-2.3.0`.

@@ -170,7 +170,7 @@ fn behaviour_13_and_14_leaders_and_epochs_are_rafts() {
     let led = partitions(&world.ask(13, None)).remove(0);
     assert_eq!((led.error_code, led.leader_id, led.leader_epoch), (0, 2, 7));
     world.lead(1, 0, 6, 3);
-    assert_eq!(partitions(&world.ask(13, None)).remove(0), led, "the epoch never goes down");
+    assert_eq!(partitions(&world.ask(13, None)).remove(0), led, "the leader epoch must never decrease");
     // The leader's node is down, so there is no leader until the next election.
     world.builder.broker_reachable(NodeId(2), false);
     let gone = partitions(&world.ask(13, None)).remove(0);
@@ -210,7 +210,7 @@ fn behaviour_14_endpoints_are_those_of_the_listener_that_was_used() {
 fn behaviour_15_the_controller_is_any_broker_that_can_be_reached() {
     let mut world = World::new();
     let controller = |world: &World| world.ask(13, None).controller_id();
-    assert_eq!(controller(&world), 1, "this node, while no leader is known (field report 000)");
+    assert_eq!(controller(&world), 1, "this node must be reported while no active controller is known (field report 000)");
     world.builder.controller_changed(NodeId(3));
     assert_eq!(controller(&world), 3);
     world.builder.broker_reachable(NodeId(3), false);
@@ -267,12 +267,12 @@ fn authorized_operations_are_returned_when_requested() {
         metadata(&world.snapshot(), &asked)
     };
     assert_eq!(ask(10).cluster_authorized_operations, 8096);
-    assert_eq!(ask(11).cluster_authorized_operations, i32::MIN, "the field is gone from v11");
+    assert_eq!(ask(11).cluster_authorized_operations, i32::MIN, "the field does not exist in v11 and later");
     assert_eq!(ask(11).topics[0].authorized_operations, 3576);
     assert_eq!(world.ask(11, None).topics[0].authorized_operations, i32::MIN);
 }
 
-/// Topics with their error and partitions, and the cursor.
+/// A page of results: each topic with its error code and partition indexes, and the cursor for the next page.
 type Page = (Vec<(String, i16, Vec<i32>)>, Option<(String, i32)>);
 
 fn page(world: &World, topics: &[&str], limit: i32, cursor: Option<(&str, i32)>) -> Page {
@@ -312,7 +312,7 @@ fn behaviour_19_partitions_are_paged_by_cursor() {
     assert_eq!(topics, [row("..", 17, &[]), row("a", 0, &[0, 1]), row("c", 0, &[0]), row("no", 3, &[])]);
     assert_eq!(next, None);
     let (topics, _) = page(&world, &["a"], -5, None);
-    assert_eq!(topics, [row("a", 0, &[0])], "at least one partition");
+    assert_eq!(topics, [row("a", 0, &[0])], "a page must have at least one partition");
     let bad = Cursor::default().with_topic_name(TopicName(text("a"))).with_partition_index(-1);
     let request = DescribeTopicPartitionsRequest::default().with_cursor(Some(bad));
     assert!(describe_topic_partitions(&world.snapshot(), &request, LISTENER, &ACCESS).is_err());
@@ -396,8 +396,8 @@ fn coordinators_are_the_leaders_of_the_offsets_topic() {
     let named = super::find_coordinator::leaders(&world.snapshot(), &request, 4);
     assert_eq!(named.iter().map(|leader| leader.node.0).collect::<Vec<_>>(), [3, 1]);
     let old = ask(&world, 0, 1, &["a"]).response;
-    assert_eq!((old.error_code, old.node_id.0), (0, 3), "v0 knows groups only");
-    // A transactional id is found the same way, by its own topic.
+    assert_eq!((old.error_code, old.node_id.0), (0, 3), "v0 must treat every key as a group id");
+    // The coordinator of a transactional id is found the same way, through `__transaction_state`.
     let missing = ask(&world, 6, 1, &["a"]);
     assert_eq!(missing.needs_topic, Some("__transaction_state"));
     assert_eq!(missing.response.coordinators[0].error_code, 15);
@@ -426,12 +426,12 @@ fn describe(
         .with_include_synonyms(true)
         .with_include_documentation(true);
     let mut results = describe_configs(&world.snapshot(), &request).results;
-    assert_eq!(results.len(), 1, "named twice, described once");
+    assert_eq!(results.len(), 1, "a resource that is requested twice must be described once");
     let result = results.remove(0);
     if result.error_code == 0 { Ok(result.configs) } else { Err(result.error_code) }
 }
 
-/// Value, source, type, read-only, synonyms with their sources.
+/// A described config: its value, source, type, read-only flag, and synonyms with their sources.
 type Shown = (Option<String>, i8, i8, bool, Vec<(String, i8)>);
 
 fn shown(configs: &[DescribeConfigsResourceResult], name: &str) -> Shown {
@@ -472,7 +472,7 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     assert_eq!(shown(&topic, "retention.ms"), (own("5"), 1, 5, false, synonyms));
     assert_eq!(shown(&topic, "cleanup.policy").0, own("delete"));
     assert_eq!(shown(&topic, "cleanup.policy").2, 7);
-    assert_eq!(shown(&topic, "unclean.leader.election.enable").0, own("false"), "Raft never does it");
+    assert_eq!(shown(&topic, "unclean.leader.election.enable").0, own("false"), "Raft never elects an unclean leader");
     assert!(topic.iter().find(|config| &*config.name == "retention.ms").unwrap().documentation.is_some());
     let broker = describe(&world, 4, "1", None).unwrap();
     assert_eq!(broker.len(), 344);
@@ -485,7 +485,7 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     assert_eq!(shown(&broker, "ssl.key.password").0, None);
     assert!(broker.iter().find(|config| &*config.name == "ssl.key.password").unwrap().is_sensitive);
     let all = describe(&world, 4, "", None).unwrap();
-    assert_eq!(all.len(), 1, "only what is set for all brokers");
+    assert_eq!(all.len(), 1, "only the configs that are set cluster-wide must be listed");
     assert_eq!(
         shown(&all, "log.retention.ms"),
         (own("6"), 3, 5, false, vec![synonym("log.retention.ms", 3)])
@@ -496,6 +496,6 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     for (kind, name, code) in
         [(2, "no", 3), (2, "..", 17), (4, "2", 42), (4, "x", 42), (8, "2", 42), (16, "", 42), (32, "", 42)]
     {
-        assert_eq!(describe(&world, kind, name, None), Err(code), "{kind} {name}");
+        assert_eq!(describe(&world, kind, name, None), Err(code), "resource type {kind}, name {name}");
     }
 }

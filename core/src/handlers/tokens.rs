@@ -1,10 +1,10 @@
 //! CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken and DescribeDelegationToken.
 //!
-//! Runs on the connection's shard. Tokens are described from the metadata snapshot; changes go to the active
-//! controller. Authorization happens here, because it depends on the token's owner.
+//! Runs on the connection's shard. DescribeDelegationToken reads the metadata snapshot; changes go to the
+//! active controller. Authorization happens here, because it depends on the token's owner.
 //!
 //! Invariants: anonymous clients, and clients that authenticated with a delegation token, cannot create,
-//! renew, expire or describe tokens. The HMAC in a request is never forwarded.
+//! renew, expire or describe tokens. The HMAC in a request is never forwarded to the controller.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -193,8 +193,8 @@ impl Asker<'_> {
             let mut users = [&grant.owner, &grant.requester].into_iter().chain(&grant.renewers);
             named.as_ref().is_none_or(|named| users.any(|user| named.contains(user.as_str())))
         };
-        // Apply the ACLs even if they are not enforced yet, because the response contains the HMACs, which
-        // are passwords.
+        // Apply the ACLs even if the node is configured only to log denials, because the response contains
+        // the HMACs, which are the tokens' passwords.
         let is_seen = |token: &Token| {
             let owner = Principal::user(&token.grant.owner).to_string();
             token.grant.concerns(self.identity.principal.name())

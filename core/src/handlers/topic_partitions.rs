@@ -17,8 +17,8 @@ use crate::metadata::names::{check_topic_name, is_internal};
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::security::access::Access;
 
-/// The Metadata version whose rules this API follows. It is recent enough that a missing listener has its own
-/// error code.
+/// The Metadata version whose rules this API follows. In that version, a leader that lacks the listener is
+/// reported with its own error code, LISTENER_NOT_FOUND.
 const AS_METADATA_VERSION: i16 = 13;
 
 /// Handles a DescribeTopicPartitions request.

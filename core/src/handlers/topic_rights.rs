@@ -1,5 +1,5 @@
 //! Topic authorization for Produce and Fetch. Every such request is checked, so each connection caches the
-//! operations that it was allowed.
+//! operations that have been allowed for it.
 //!
 //! The cache belongs to a connection and moves with it. A check costs one branch if ACLs are disabled, and
 //! one cache lookup otherwise.
@@ -68,7 +68,7 @@ impl<'a> From<&'a TopicKey> for Subject<'a> {
     }
 }
 
-/// The operations that a connection was allowed under one version of the ACLs.
+/// The operations that have been allowed for a connection under one version of the ACLs.
 #[derive(Debug, Default)]
 pub struct TopicRights {
     /// The version of the ACLs.
@@ -76,7 +76,7 @@ pub struct TopicRights {
     /// Allowed operations, as a bit field per topic.
     by_id: BTreeMap<Uuid, i32>,
     by_name: BTreeMap<Box<str>, i32>,
-    /// The transactional id that was last written to. A producer uses only one.
+    /// The last transactional id on which Write was allowed. A producer uses only one transactional id.
     transactional_id: Option<Box<str>>,
 }
 
@@ -135,7 +135,8 @@ impl TopicJudge<'_> {
         }
         let Some((resource, name)) = subject.resource(self.snapshot) else { return true };
         let is_allowed = self.connection.access(self.context, self.api).may(self.operation, resource, name);
-        // If ACLs are not enforced yet, "allowed" may be a denial that was only logged.
+        // If ACLs are not enforced, a denied operation is logged and then allowed, so the result must not be
+        // cached.
         if is_allowed && config.enforce {
             self.connection.rights.remember(self.operation, subject);
         }
@@ -194,7 +195,7 @@ mod tests {
         assert!(!rights.knows(Operation::Write, Subject::TopicName("b")));
         assert!(!rights.knows(Operation::Write, Subject::TransactionalId("b")));
         rights.renew(0);
-        assert!(rights.knows(Operation::Write, id), "nothing has changed");
+        assert!(rights.knows(Operation::Write, id), "the cache must be kept while the ACL version is unchanged");
         rights.renew(1);
         assert!([id, name, transaction].iter().all(|subject| !rights.knows(Operation::Write, *subject)));
     }

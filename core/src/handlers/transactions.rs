@@ -1,5 +1,5 @@
-//! Requests to transaction coordinators from producers and, in Kafka's protocol, from brokers:
-//! AddPartitionsToTxn, AddOffsetsToTxn and EndTxn.
+//! AddPartitionsToTxn, AddOffsetsToTxn and EndTxn: requests to transaction coordinators. Producers send them,
+//! and Kafka's protocol also has versions that brokers send.
 //!
 //! Runs on the connection's shard. The hash of a transactional id selects its partition of
 //! `__transaction_state`, and its coordinator runs on the shard that owns that partition.
@@ -30,7 +30,7 @@ use crate::metadata::snapshot::Snapshot;
 use crate::shard::controller::ControllerRequest;
 use crate::shard::message::{Reply, Request as Question};
 
-/// First version of AddPartitionsToTxn with several transactions, for brokers.
+/// First version of AddPartitionsToTxn that carries several transactions. It is meant for brokers.
 pub(super) const MANY_FROM: i16 = 4;
 /// First version of AddPartitionsToTxn whose senders know TRANSACTION_ABORTABLE.
 const ABORTABLE_FROM: i16 = 5;
@@ -73,7 +73,7 @@ pub(super) async fn ask_with_id(
     }
 }
 
-/// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for clients that do not know the former.
+/// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for clients that do not know PRODUCER_FENCED.
 pub(super) fn known_to(knows_fenced: bool, error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced if !knows_fenced => ErrorCode::InvalidProducerEpoch,
@@ -147,8 +147,9 @@ async fn add_to(
     }
 }
 
-/// Returns the error if a partition cannot join a transaction, regardless of ACLs. Clients may not write to
-/// internal topics; only coordinators may, and they use the newer versions.
+/// Returns the error if a partition cannot join a transaction, regardless of ACLs. Internal topics are
+/// rejected in the request versions that clients use. Only coordinators may write to internal topics, and
+/// they use the newer versions.
 pub(super) fn refuse_partition(
     snapshot: &Snapshot,
     version: i16,

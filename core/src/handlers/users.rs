@@ -1,10 +1,10 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials, version 0: user passwords.
 //!
-//! Runs on the connection's shard. Credentials are described from the metadata snapshot, omitting anything
-//! that could help someone authenticate. Changes go to the active controller.
+//! Runs on the connection's shard. The Describe API reads the metadata snapshot, and omits anything that
+//! could help someone authenticate. Changes go to the active controller.
 //!
-//! Invariant: the salted password in a request is as sensitive as the password and is never forwarded. Only
-//! the stored credential derived from it is.
+//! Invariant: the salted password in a request is as sensitive as the password, so it is never forwarded. The
+//! controller receives only the stored credential that is derived from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -262,12 +262,12 @@ mod tests {
         assert_ne!(
             secret(&changes),
             secret(&sort_out(&request).0),
-            "the decoy secret is not derived from the password"
+            "the decoy secret must not be derived from the password"
         );
         assert!(forwarded.contains("stored_key") && !forwarded.contains("BwcHBwcH"), "{forwarded}");
     }
 
-    /// A user, its error, and its mechanisms with their iterations.
+    /// A user name, its error code, and its mechanisms with their iteration counts.
     type Row = (String, i16, Vec<(i8, i32)>);
 
     fn described(users: Option<&[&str]>) -> Vec<Row> {

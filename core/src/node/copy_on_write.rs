@@ -1,10 +1,13 @@
 //! Handling of copy-on-write file systems, on which even an overwrite can fail because the disk is full.
 //!
 //! The WAL overwrites preallocated, zero-filled blocks, so that a full disk is detected when a segment is
-//! created rather than while a record waits for its acknowledgement. btrfs can be told to overwrite in place;
-//! ZFS and bcachefs cannot. They are still supported: a WAL write that fails for lack of space is retried as
-//! soon as space is free, and produce requests are rejected until then (`runtime::pump`). The same applies to
-//! btrfs snapshots, and to XFS files that share blocks with a copy, which cannot be detected in advance.
+//! created rather than while a record waits for its acknowledgement. btrfs can be configured to overwrite in
+//! place; ZFS and bcachefs cannot.
+//!
+//! These file systems are still supported. A WAL write that fails for lack of space is retried as soon as
+//! space is free, and produce requests are rejected until then (`runtime::pump`). Overwrites can also fail in
+//! two cases that cannot be detected in advance: after a btrfs snapshot, and in XFS files that share blocks
+//! with a copy.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -67,14 +70,15 @@ pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the file system of `path` overwrites blocks in place, so that such a write never finds the disk full.
+/// Returns whether the file system of `path` overwrites blocks in place, so that an overwrite cannot fail for
+/// lack of space.
 pub(super) fn writes_in_place(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|system| overwrites(system.f_type) == Overwrites::InPlace)
 }
 
 /// Returns whether large batches can be written directly to partition files (core/docs/large-batches.md).
-/// This requires in-place overwrites of allocated blocks and `O_DIRECT`. `known` is an existing file in the
-/// directory.
+/// This requires in-place overwrites of allocated blocks and `O_DIRECT`. `known` is the path of any existing
+/// file in the data directory.
 pub(super) fn takes_placed_batches(known: &Path) -> bool {
     writes_in_place(known)
         && rustix::fs::open(known, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).is_ok()

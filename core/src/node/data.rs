@@ -1,5 +1,5 @@
-//! Turns the files of the previous run into shards that are ready to open: identity, shard count, recovery of
-//! the WALs and the metadata log, and cleanup.
+//! Prepares the shards from the files of the previous run. It adjusts the shard count, recovers the WALs and
+//! the metadata log, checks the node's identity, and cleans up the data directory.
 //!
 //! Blocking. All I/O goes through [`Disk`], and the clock, randomness and sizes come from [`DataSetup`]
 //! rather than from the machine. This lets the simulator in `tests/` start nodes with the same code.
@@ -50,8 +50,8 @@ pub struct DataSetup {
     pub configs: BTreeMap<String, String>,
     /// Initial users of a new cluster.
     pub first_users: Vec<PasswordChange>,
-    /// Metadata freshness, which limits how long this node may authorize clients with stale ACLs. Shard 0
-    /// maintains it.
+    /// Tracks how recently this node confirmed that its metadata is current, which limits how long it may
+    /// authorize clients with stale ACLs. Shard 0 updates it.
     pub recency: Arc<Recency>,
     /// Cache of open partition files.
     pub files: Arc<FileCache>,
@@ -63,7 +63,7 @@ pub struct DataSetup {
     pub wall_ms: i64,
 }
 
-/// A shard about to start: its seed and what was recovered.
+/// A shard that is about to start: its startup parameters and its recovered state.
 pub struct ShardStart {
     /// The shard's startup parameters.
     pub seed: ShardSeed,
@@ -191,9 +191,10 @@ fn seeds(setup: &DataSetup, identity: &Identity) -> Vec<ShardSeed> {
     (0..identity.shards).map(seed).collect()
 }
 
-/// Completes pending deletions, and moves aside any directory that is not a replica of this node. This is
-/// safe because the local metadata, while possibly behind the cluster's, is never behind the node's own
-/// actions: the node acts on an entry only after its disk records the entry as committed.
+/// Completes pending deletions, and moves aside any partition directory that is not a replica of this node
+/// according to the local metadata. The local metadata may be behind the cluster's, but it covers every
+/// directory that this node has created. That is because the node acts on a metadata entry only after its
+/// disk records the entry as committed.
 fn tidy(disk: &dyn Disk, setup: &DataSetup, snapshot: &Snapshot) -> Result<(), StartError> {
     let mut known = BTreeSet::from([metadata_identity()]);
     for topic in snapshot.topics.values() {

@@ -1,11 +1,11 @@
 //! Divides the process's file descriptor limit among its uses. Pure; computed once at startup.
 //!
 //! ```text
-//! limit = the node's own (rings, mailboxes, WAL, jobs) + peer connections + partition files + client connections
+//! limit = internal use (rings, mailboxes, WAL, jobs) + peer connections + partition files + client connections
 //! ```
-//! Open partition files are a cache ([`chronik_wal::partition::FileCache`]), so a few descriptors are enough
-//! for any number of partitions. Client connections beyond their share are rejected, so that disk I/O never
-//! waits for a descriptor.
+//! Open partition files are kept in a cache ([`chronik_wal::partition::FileCache`]), so a few descriptors are
+//! enough for any number of partitions. Once client connections have used up their descriptors, further
+//! connections are rejected, so that disk I/O never waits for a descriptor.
 
 /// Descriptors that a node needs apart from its shards: standard streams, lock, listeners, signals, and the
 /// admin endpoint with its connections.
@@ -48,8 +48,8 @@ pub struct TooFewDescriptors {
 }
 
 impl Descriptors {
-    /// Divides `limit` among the uses. On a node with peers, up to a quarter goes to peer connections, half
-    /// of that to inbound ones.
+    /// Divides `limit` among the uses. On a node with peers, up to a quarter of the limit goes to peer
+    /// connections. Half of that quarter is for inbound connections.
     ///
     /// # Errors
     /// If the limit is too low.
@@ -67,7 +67,7 @@ impl Descriptors {
         Ok(Self { limit, connections, files, links })
     }
 
-    /// Logs what the limit allows.
+    /// Logs how many connections and open partition files the limit allows.
     pub(super) fn tell(&self) {
         let Self { limit, connections, files, .. } = *self;
         tracing::info!(

@@ -1,26 +1,30 @@
-//! Sizes the disk reserve and the WAL segments for the node's file systems. Runs on the main thread at the start.
+//! Sizes the disk reserve and the WAL segments for the node's file systems. Runs on the main thread at
+//! startup.
 //!
-//! Invariant: by default the reserve, and the usual four WAL segments of all shards, each take at most an eighth of
-//! their file system, unless that is below their minimum.
+//! Invariant: the default reserve takes at most an eighth of its file system. So do the WALs of all shards
+//! together, counted at their usual four segments each, unless the segments are already at their minimum
+//! size.
 
 use std::path::Path;
 
 use chronik_wal::shard_wal::WalConfig;
 
-/// The default reserve per shard, and the minimum number of shards that it is computed for.
+/// The default disk reserve per shard. A node with fewer than `RESERVE_SHARDS_MIN` shards gets the reserve
+/// for that many shards.
 const RESERVE_SHARD_BYTES: u64 = 64 << 20;
 const RESERVE_SHARDS_MIN: u16 = 4;
 
-/// Minimum size of a full-size WAL segment.
+/// Lower limit to which the WAL segment size is reduced on a small disk.
 const SEGMENT_BYTES_MIN: u64 = 16 << 20;
 
 /// Maximum disk space that the WALs of an idle node use for segments prepared in advance.
 const IDLE_BYTES_MAX: u64 = 288 << 20;
 
-/// Size of the first segment of a WAL that prepares a full-size segment at startup.
+/// Size of the first WAL segment in the case where a full-size segment is prepared at startup.
 const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
 
-/// The size of the file system that holds `path`; unlimited if it does not report one.
+/// Returns the size of the file system that holds `path`, or `u64::MAX` if the file system does not report a
+/// size.
 pub(super) fn size_bytes(path: &Path) -> u64 {
     let size = rustix::fs::statvfs(path).map_or(0, |found| found.f_blocks.saturating_mul(found.f_frsize));
     if size == 0 { u64::MAX } else { size }

@@ -2,8 +2,9 @@
 //! by `fdatasync`. Both are equally durable. Blocking; runs on the main thread.
 //!
 //! `RWF_DSYNC` can be faster only on a device that has forced unit access (FUA) or no volatile cache. On
-//! other devices its flush waits for a kernel worker, which takes milliseconds on a busy machine
-//! (`chronik_wal::disk::uring`). Some drives are slow with FUA, so both methods are timed.
+//! other devices such a write needs a cache flush, and the flush waits for a kernel worker, which takes
+//! milliseconds on a busy machine (`chronik_wal::disk::uring`). Some drives are slow with FUA, so both
+//! methods are timed.
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice};
@@ -34,7 +35,7 @@ pub(super) fn is_faster(directory: &Path) -> bool {
     is_faster
 }
 
-/// The directory in sysfs of the block device that holds `path`.
+/// Returns the sysfs directory of the block device that holds `path`.
 fn device_of(path: &Path) -> Option<PathBuf> {
     let device = fs::metadata(path).ok()?.dev();
     Some(format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device)).into())
@@ -55,7 +56,7 @@ fn time_writes(directory: &Path) -> io::Result<[Duration; 2]> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR)?);
     let blocks = AlignedBuffer::new(2 * ROUNDS * BLOCK_BYTES)?;
-    // As in the WAL, the blocks have been written before.
+    // Write the blocks once before timing, because the WAL also overwrites blocks that were written before.
     file.write_all_at(blocks.as_bytes(), 0)?;
     file.sync_all()?;
     let mut times = [Vec::new(), Vec::new()];
@@ -88,7 +89,7 @@ mod tests {
             fs::write(queue.join("write_cache"), format!("{cache}\n")).unwrap();
             assert_eq!([needs_no_flush(disk.path()), needs_no_flush(&partition)], [is_timed; 2]);
         }
-        assert!(!is_faster(Path::new("/proc")), "no block device");
+        assert!(!is_faster(Path::new("/proc")), "a path without a block device must not use RWF_DSYNC");
     }
 
     #[test]

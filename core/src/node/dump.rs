@@ -74,7 +74,8 @@ fn find(disk: &dyn Disk, directory: &Path, files: &mut Vec<PathBuf>) -> Result<(
     Ok(())
 }
 
-/// A writer that records a broken pipe, which the string errors above do not preserve.
+/// A writer that remembers whether the pipe was closed. The functions above return errors as strings, which
+/// lose the error kind.
 struct Output<W> {
     out: W,
     is_closed: bool,

@@ -1,10 +1,10 @@
-//! Divides the node's `memory` among its shards and their uses, and returns freed memory to the system. Runs
-//! on the main thread. `core/docs/resources.md` lists the shares.
+//! Divides the node's memory budget (the `memory` setting) among its shards and their uses, and returns freed
+//! memory to the system. Runs on the main thread. `core/docs/resources.md` lists the individual limits.
 //!
-//! Each shard gets a fixed part, so that no counter is shared on the hot path.
+//! Each shard gets a fixed part of the budget, so that no counter is shared on the hot path.
 //!
-//! Invariant: above their minimums, the shares add up to less than the budget; the rest is for metadata,
-//! partitions, groups and the allocator.
+//! Invariant: unless the budget is so small that the minimum limits apply, the limits add up to less than the
+//! budget. The rest is for metadata, partitions, groups and the allocator.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,8 @@ use crate::shard::ShardLimits;
 const CONNECTION_BYTES: u64 = 6 << 10;
 const PRODUCER_BYTES: u64 = 300;
 
-/// Budget of a shard below which the minimum shares apply.
+/// Minimum memory budget of a shard. If a shard's part of the node's budget is smaller, its limits are
+/// computed from this value.
 const SHARD_BYTES_MIN: u64 = 32 << 20;
 
 /// The memory that a node may use.
@@ -84,7 +85,7 @@ impl MemoryBudget {
     }
 }
 
-/// The lowest memory limit of this process's cgroups, or the machine's memory.
+/// Returns the lowest memory limit of this process's cgroups, or the machine's memory if that is lower.
 fn available_bytes() -> u64 {
     let info = rustix::system::sysinfo();
     let machine = (info.totalram as usize as u64).saturating_mul(info.mem_unit.into());
@@ -117,12 +118,14 @@ fn limit_files(cgroups: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Returns free heap pages to the system after the node's load has shrunk. The allocator would keep most.
+/// Returns free heap pages to the system after the node's load has shrunk. Without this, the allocator would
+/// keep most of them.
 #[derive(Debug)]
 pub(super) struct Trimmer {
     /// Peak numbers of connections and partitions since the last trim.
     peaks: [u64; 2],
-    /// Deletions finish in the background, so a trim is repeated once.
+    /// Whether the next check must trim again. Each trim is repeated once, because deletions finish in the
+    /// background.
     is_repeat_due: bool,
 }
 
@@ -132,7 +135,8 @@ impl Trimmer {
         Self { peaks: [0; 2], is_repeat_due: true }
     }
 
-    /// Trims if either count has fallen by a quarter. A trim locks the allocator, so steady load causes none.
+    /// Trims the heap if either count has fallen by a quarter from its peak. A trim locks the allocator, so
+    /// it is never done under steady load.
     pub(super) fn check(&mut self, connections: u64, partitions: u64) {
         if self.is_due([connections, partitions]) {
             #[cfg(target_env = "gnu")]
@@ -166,7 +170,7 @@ mod tests {
                 + limits.producers_max * PRODUCER_BYTES
                 + (budget.request_bytes() + budget.response_bytes() * 3 / 2) as u64;
             let all = of_shard * u64::from(shards) + budget.connections() as u64 * CONNECTION_BYTES;
-            assert!(all <= (mib << 20) / 100 * 85, "{all} bytes of {mib} MiB with {shards} shards");
+            assert!(all <= (mib << 20) / 100 * 85, "the limits add up to {all} bytes, too much for a budget of {mib} MiB with {shards} shards");
         }
     }
 

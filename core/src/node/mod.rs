@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! start::open  checks, lock, identity, shard count, ports, recovery of the WALs and of the metadata log
-//!      └─▶ run  one executor per shard ─▶ registered ─▶ acceptor ─▶ serving … signal ─▶ connections drained ─▶ exit
+//!      └─▶ run  start shards ─▶ register node ─▶ accept clients ─▶ serve … stop signal ─▶ drain connections ─▶ exit
 //! ```
 //! Every check that can fail startup runs before the first port serves requests. Each failure is reported in
 //! one line that says how to fix it.
@@ -148,7 +148,8 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             Err(_) => return Err(StartError::ShardEnded),
         }
     }
-    // `max.connections` and `max.connections.per.ip` are read for each connection.
+    // `max.connections` and `max.connections.per.ip` are not set here, because the acceptor reads their
+    // current values for each new connection.
     let (by_open_files, by_memory) = (descriptors.connections, memory.connections());
     let limits = ConnectionLimits { by_open_files, by_memory, ..ConnectionLimits::default() };
     let named = |listener: &ReservedPort| (listener.name().to_owned(), listener.address());
@@ -159,7 +160,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         raft_listener.map(|listener| serve_port(listener, peer_sockets, descriptors.links)).transpose();
     let raft_acceptor = raft_acceptor.map_err(StartError::Acceptor)?;
     let reloads = notice_sender.clone();
-    // The receiver lives as long as this process serves.
+    // Send errors are ignored, because the receiver lives as long as this process serves clients.
     let on_stop = move |name| _ = notice_sender.send(Notice::Stop(name));
     let signals = signal::listen(on_stop, move || _ = reloads.send(Notice::Reload));
     let _signals = signals.map_err(StartError::Signals)?;
@@ -198,13 +199,14 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     drop(acceptor);
     mail.iter().for_each(stop_shard);
     running.join();
-    // Everything is in the WALs now. A leftover write cache would be reported as lost after a reboot.
+    // The WALs hold everything at this point, so remove the write caches. A cache that was left behind would
+    // be reported as lost after a reboot.
     for directory in wal_directories {
         if let Err(error) = remove_cache(&*disk, &directory) {
             tracing::warn!(path = %directory.display(), %error, "cannot remove the write cache");
         }
     }
-    debug_assert_eq!(remaining.serving.load(Ordering::Acquire), 0, "every shard drained its connections");
+    debug_assert_eq!(remaining.serving.load(Ordering::Acquire), 0, "every shard must have drained its connections");
     // ORDER: close the peer port last, because other nodes take a refused connection to mean that this
     // process has exited.
     drop(raft_acceptor);

@@ -4,12 +4,12 @@
 //! ports reserved ─▶ shards run ─▶ registered ─▶ ports listen ─▶ leaders known ─▶ connections are served
 //! └─ port conflicts reported ─┘└─ connections are refused ─┘└─ they wait in the backlog ─┘
 //! ```
-//! Clients retry a refused connection and try their other bootstrap addresses. A response with no brokers, no
-//! controller, or only the part of the cluster that this node can see would be worse, because clients trust
-//! it.
+//! Refusing connections is harmless, because clients retry and try their other bootstrap addresses. An early
+//! Metadata response would be worse, because clients trust it. It could have no brokers, no controller, or
+//! only the part of the cluster that this node can see.
 //!
-//! Runs on the main thread, which keeps handling notices, so a waiting node can be stopped and can learn its
-//! cluster id.
+//! Runs on the main thread. That thread keeps handling notices (signals, and the cluster id from shard 0), so
+//! a waiting node can be stopped and can learn its cluster id.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -51,11 +51,13 @@ const TRIM_CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Initial and maximum interval between polls of the metadata.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 
-/// Handles the notices sent to the main thread. Once the cluster id is committed, it is written to
-/// `meta.properties`, so that the data can never be used in another cluster.
+/// Handles the notices sent to the main thread: stop and reload signals, and the cluster id. Once the cluster
+/// id is committed, it is written to `meta.properties`, so that the data can never be used in another
+/// cluster.
 ///
-/// Nothing waits for that write: the node may already vote and acknowledge entries, in Raft groups that exist
-/// only in this cluster. A node that exits before the write recovers the id from its own metadata log.
+/// Nothing waits for that write. The node may already vote and acknowledge entries before it, because those
+/// Raft groups exist only in this cluster. A node that exits before the write recovers the id from its own
+/// metadata log.
 pub(super) struct Notices<'a> {
     pub(super) identity: Identity,
     pub(super) network: Option<&'a PeerNetwork>,

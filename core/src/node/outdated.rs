@@ -1,9 +1,11 @@
-//! The marker of a data directory that other nodes have shown to be an outdated copy (core/docs/safety.md,
-//! rule 8). Blocking; written by the shard that got the evidence, just before the process ends.
+//! The marker file for a data directory that is an outdated copy, such as a restored backup
+//! (core/docs/safety.md, rule 8). A shard detects this condition from the messages of other nodes, and writes
+//! the marker just before the process exits. Blocking.
 //!
 //! The marker is an empty file, so it fits on a full disk and needs no format version.
 //!
-//! Invariant: a node does not start on a marked directory. A later leader could not detect the loss again.
+//! Invariant: a node does not start on a marked directory. The marker is needed because a later leader would
+//! be unable to detect that entries are missing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use chronik_wal::disk::{Disk, OpenMode};
 
 const FILE_NAME: &str = "outdated";
 
-/// A data directory that lacks entries which its node has acknowledged.
+/// The error for a data directory that lacks entries which its node has acknowledged.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the data directory {} is an outdated copy, such as a restored backup, and must not vote again. Move it aside \
@@ -39,7 +41,7 @@ pub(super) fn check(disk: &dyn Disk, data_dir: &Path) -> Result<(), Outdated> {
     }
 }
 
-/// Removes the marker of a directory whose node continues as a cluster of its own.
+/// Removes the marker. Used when the node is recovered as a single-node cluster.
 pub(super) fn clear(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
     match disk.remove_file(&data_dir.join(FILE_NAME)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

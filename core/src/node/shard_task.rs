@@ -1,5 +1,5 @@
-//! The executor of one shard: opens the shard, then runs its pump, its cross-shard messaging and its
-//! connections.
+//! The executor of one shard. It opens the shard, then runs the shard's pump (the loop that feeds it events
+//! and executes its outputs), its cross-shard messaging and its connections.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -178,7 +178,7 @@ impl ShardTask {
             connections.drain(DRAIN_GRACE).await;
             drained.fetch_sub(1, Ordering::AcqRel);
         });
-        // The main thread waits for this and nothing else.
+        // Sending cannot fail, because the main thread is blocked waiting for this message.
         let _ = ready.send(Ok(()));
         let mut pump = Pump::new(shard, router, peers, snapshot, helpers, disk.clone(), remaining);
         pump.on_outdated = Box::new(move |evidence| end_outdated(&*disk, &seed.data_dir, evidence));

@@ -2,8 +2,9 @@
 //! another process takes the machine's last descriptor, or if this process's limit is lowered. Idle partition
 //! files are then closed, the call waits briefly for a descriptor, and the server log explains the fix.
 //!
-//! None of this happens while the descriptor budget (`descriptors.rs`) holds. Like every [`Disk`], it blocks.
-//! Calls that must not fail go through [`chronik_wal::disk::Patient`], which keeps retrying them.
+//! No shortage occurs as long as the descriptors in the node's budget (`descriptors.rs`) are available. Like
+//! the calls of every [`Disk`], these calls block. Calls that must not fail go through
+//! [`chronik_wal::disk::Patient`], which keeps retrying them.
 
 use std::io;
 use std::path::Path;

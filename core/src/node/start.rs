@@ -1,5 +1,5 @@
-//! The startup steps between reading the configuration and starting the first executor: checks, lock,
-//! identity, ports and recovery.
+//! The startup steps between reading the configuration and starting the first executor: run the preflight
+//! checks, lock the data directory, reserve the ports, load the node's identity and recover the data.
 //!
 //! Blocking; runs on the main thread. Nothing is being served yet, so failing here loses no data.
 
@@ -89,7 +89,7 @@ pub enum StartError {
     Security(#[from] SecurityError),
     #[error("{path}: {why}")]
     FirstUsers { path: PathBuf, why: String },
-    #[error("cannot read the data: {0}")]
+    #[error("cannot read the node's data: {0}")]
     Open(#[from] OpenError),
     #[error("cannot clean up the data directory: {0}")]
     Sweep(#[from] FilesError),
@@ -131,7 +131,8 @@ pub struct Opened {
     pub network: Option<(BoundListener, Arc<PeerNetwork>)>,
     /// The admin endpoint, which is already serving requests.
     pub admin: AdminEndpoint,
-    /// Pointers that let the `cluster` commands find the admin endpoint.
+    /// Unix sockets whose names let the `cluster` commands find this node's admin address from its Kafka
+    /// address.
     pub signposts: Signposts,
     /// The I/O runtime of the shards.
     pub runtime: Runtime,
@@ -161,7 +162,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let open_directories = super::privacy::make_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
-    // Two nodes may have been configured with the same `wal_dir`.
+    // Lock `wal_dir` too, because two nodes may have been configured with the same one.
     if let Some(wal_dir) = config.wal_dir.as_ref().filter(|wal_dir| **wal_dir != config.data_dir) {
         locks.push(DirectoryLock::acquire(wal_dir)?);
         preflight::check_data_directory(wal_dir)?;
@@ -248,13 +249,14 @@ fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, Sta
         let shards = config.shards.unwrap_or_else(|| usual_shards(usable_cpu_count()));
         Identity::new(config.node_id, new_directory_id(), shards)
     });
-    // ORDER: the identity must be durable before any data is written under it (core/docs/safety.md, rule 8).
+    // ORDER: the identity must be durable before any data is written to the directory (core/docs/safety.md,
+    // rule 8).
     Ok(wal_place::settle(disk, &config.data_dir, identity, is_new, config.wal_dir.as_deref())?)
 }
 
-/// Returns the default shard count for a new data directory: one per core, but only one on two cores. With
-/// two cores, kernel work and the helper threads already use one core, so a second shard gains nothing, while
-/// cross-shard messages cost up to a third of the CPU.
+/// Returns the default shard count for a new data directory: one shard per core, except that a two-core
+/// machine gets a single shard. With two cores, kernel work and the helper threads already use one core. A
+/// second shard would gain nothing, and cross-shard messages would cost up to a third of the CPU.
 fn usual_shards(cores: usize) -> u16 {
     if cores <= 2 { 1 } else { u16::try_from(cores.min(SHARDS_MAX)).unwrap_or(1) }
 }
@@ -301,7 +303,8 @@ fn wal_config(config: &ServerConfig, identity: &Identity, shards: u16, memory: &
     if !copy_on_write::takes_placed_batches(&identity_path(&config.data_dir)) {
         wal.placed_bytes_min = usize::MAX;
     }
-    // Writing to a memory-mapped file on a full disk would kill the process.
+    // The write cache is a memory-mapped file. On a copy-on-write file system, writing to it while the disk
+    // is full would kill the process, so the cache is disabled there.
     let is_in_place = copy_on_write::writes_in_place(identity.wal_root(&config.data_dir));
     wal.cache_bytes = if is_in_place { wal.cache_bytes.min(memory.write_cache_bytes()) } else { 0 };
     wal
@@ -424,7 +427,7 @@ fn own_registration(
     }
 }
 
-/// The broker configs that the node was started with, by Kafka's names.
+/// Returns the broker configs that the node was started with, keyed by Kafka's config names.
 fn static_configs(config: &ServerConfig) -> BTreeMap<String, String> {
     let mut configs = config.kafka.clone();
     let list = |endpoint: fn(&Listener) -> &Endpoint| {

@@ -1,4 +1,5 @@
-//! The output of `chronik-server version`: the commit of the build and the format levels that it reads.
+//! The output of `chronik-server version`: the commit that the program was built from, and the format levels
+//! (versions of the peer protocol and of each stored format) that it can read.
 //!
 //! The first line is the program's name and version number, as for `--version`.
 

@@ -1,8 +1,8 @@
 //! The location of a node's WAL: in the data directory, or on a separate disk in `wal_dir`.
 //!
-//! `meta.properties` records the location. If the configuration names a different one, the WAL must already
-//! have been moved there, because a node that started a new WAL would forget its votes and the entries that
-//! it has acknowledged (core/docs/safety.md, rule 8).
+//! `meta.properties` records the location. If the configuration names a different location, the WAL must
+//! already have been moved there. A node must never start a new WAL instead, because it would forget its
+//! votes and the entries that it has acknowledged (core/docs/safety.md, rule 8).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ use chronik_wal::identity::{Identity, IdentityError};
 pub enum WalPlaceError {
     /// The WAL is still in its previous location.
     #[error(
-        "the write-ahead log of this node is {0}, and wal_dir is {1}: move it there (mv '{0}' '{1}/'), then start again",
+        "the write-ahead log of this node is in {0}, but wal_dir is set to {1}: move the log there (mv \
+         '{0}' '{1}/'), then start the node again",
         .from.display(), .to.display()
     )]
     NotMoved {
@@ -104,8 +105,8 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> WalPlaceError + '_ {
     |source| WalPlaceError::Io { path: path.to_owned(), source }
 }
 
-/// Returns whether `root` contains a WAL. `wal.new` alone counts: it is a WAL that resharding was about to
-/// rename into place.
+/// Returns whether `root` contains a WAL. A `wal.new` directory also counts, because it is a complete WAL
+/// that resharding was about to rename to `wal`.
 fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, WalPlaceError> {
     let exists = |name| disk.exists(&root.join(name)).map_err(io_error(root));
     Ok(exists("wal")? || exists("wal.new")?)
@@ -169,9 +170,9 @@ mod tests {
     fn finds_the_wal_in_its_recorded_or_new_location() {
         assert_eq!(start(&[], DATA, true, None).unwrap(), DATA);
         assert_eq!(start(&[], DATA, true, Some("/fast")).unwrap(), "/fast");
-        assert_eq!(start(&["/fast"], "/fast", false, None).unwrap(), "/fast", "the setting may be left out");
+        assert_eq!(start(&["/fast"], "/fast", false, None).unwrap(), "/fast", "the recorded location must be used if wal_dir is not set");
         assert_eq!(start(&["/fast"], DATA, false, Some("/fast")).unwrap(), "/fast");
-        assert_eq!(start(&["/data"], "/fast", false, Some(DATA)).unwrap(), DATA, "and back");
+        assert_eq!(start(&["/data"], "/fast", false, Some(DATA)).unwrap(), DATA, "the WAL can be moved back into the data directory");
     }
 
     #[test]
@@ -179,7 +180,8 @@ mod tests {
         let disk = SimDisk::new(1);
         let (data, wal) = (Path::new(DATA), Path::new("/fast"));
         let fresh = || Identity::new(NodeId(1), [7; 16], 1);
-        // Before the identity was stored, and after it.
+        // Simulate a first start that failed before the identity was stored, then starts that find the stored
+        // identity.
         create_dirs_durably(&disk, &wal.join("wal")).unwrap();
         let identity = settle(&disk, data, fresh(), true, Some(wal)).unwrap();
         for wanted in [Some(wal), None] {

@@ -105,9 +105,9 @@ impl Access {
         self.has_on_cluster(operation) || self.may(operation, resource, name)
     }
 
-    /// Like [`Self::may`], but without logging, for cases where another permission would also suffice. It
-    /// follows the ACLs even if they are not enforced, so that the caller goes on to check, and log, the last
-    /// alternative.
+    /// Like [`Self::may`], but without logging. Use it when another permission would also suffice. It returns
+    /// false for a denial even if ACLs are not enforced, so that the caller goes on to check the last
+    /// alternative with [`Self::may`], which logs the denial.
     #[must_use]
     pub fn has(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let Some(rights) = &self.rights else { return true };
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(lenient.operations(topic, "b"), 3576);
     }
 
-    /// An IPv4 client of a `[::]` socket has a mapped address.
+    /// An IPv4 client of a `[::]` socket has an IPv4-mapped IPv6 address.
     #[test]
     fn host_acl_matches_ipv4_mapped_address() {
         for denied in ["10.0.0.1", "::ffff:10.0.0.1"] {

@@ -40,7 +40,7 @@ impl ArrivalRates {
 /// Returns the node-wide connection rate limit, if there is one.
 fn limit(snapshot: &Snapshot) -> Option<f64> {
     let limit = snapshot.config.max_connection_creation_rate;
-    // A limit of zero would keep administrators from connecting to raise it.
+    // Treat zero as one, because a limit of zero would keep administrators from connecting to raise it.
     (limit != i32::MAX).then(|| f64::from(limit.max(1)))
 }
 
@@ -127,7 +127,7 @@ mod tests {
         let mut of_addresses = rates(&none, &[(None, 5.0), (Some("10.0.0.2"), 20.0)]);
         for (from, expected) in [("10.0.0.1", 45..=60), ("10.0.0.3", 45..=60), ("10.0.0.2", 180..=230)] {
             let count = let_in(&mut of_addresses, from);
-            assert!(expected.contains(&count), "{from}: {count}");
+            assert!(expected.contains(&count), "{count} connections from {from} were accepted");
         }
     }
 

@@ -116,8 +116,8 @@ impl Audit {
     }
 }
 
-/// Escapes text for the log. A `%` field is written verbatim, so a line break in a principal or an ACL could
-/// forge a log line.
+/// Escapes text for the audit log. `tracing` writes a `%` field verbatim, so a line break in a principal or
+/// an ACL could forge a log line.
 fn escaped(text: &dyn std::fmt::Display) -> String {
     printable(&text.to_string()).into_owned()
 }

@@ -35,7 +35,7 @@ impl Identity {
         Arc::new(Self { principal, mechanism: None, ends_at_ms, token: None, shown: None })
     }
 
-    /// A user that has authenticated.
+    /// Returns the identity of a user that has authenticated with SASL.
     #[must_use]
     pub fn of_login(login: &Login, mechanism: Mechanism, ends_at_ms: Option<u64>) -> Arc<Self> {
         let (principal, shown) = (Principal::user(&login.user), login.shown.clone());
@@ -63,8 +63,8 @@ impl Identity {
     }
 }
 
-/// Returns the stored credential for a user and mechanism. PLAIN has none of its own and uses a SCRAM
-/// credential.
+/// Returns the stored credential for a user and mechanism. PLAIN has no stored credential of its own, and
+/// uses one of the user's SCRAM credentials.
 fn password<'a>(state: &'a SecurityState, user: &str, mechanism: Mechanism) -> Option<&'a Credential> {
     match mechanism {
         Mechanism::OauthBearer => None,

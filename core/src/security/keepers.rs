@@ -71,7 +71,7 @@ impl Keepers {
         let links = files.map(Keeper::for_links).transpose();
         let links =
             links.map_err(|source| SecurityError::Certificate { place: "[tls] links".into(), source })?;
-        // When fetching keys, trust the node's configured CAs in addition to the system's.
+        // When fetching the OAuth signing keys, trust the node's configured CAs in addition to the system's.
         let trusted = config.trusted.clone();
         let bearer =
             config.bearer.clone().map(|settings| bearer::Keys::start(settings, trusted)).transpose()?;
@@ -83,7 +83,7 @@ impl Keepers {
         Ok((Self { listeners, admin, links }, security))
     }
 
-    /// The identity of the admin endpoint.
+    /// Returns the TLS identity of the admin endpoint.
     #[must_use]
     pub fn admin(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {
         self.admin.as_ref().map(Keeper::current)

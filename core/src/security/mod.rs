@@ -48,7 +48,7 @@ pub struct Gate {
     pub protocol: Protocol,
     /// The enabled SASL mechanisms.
     pub mechanisms: Vec<Mechanism>,
-    /// The listener's certificates; `Some` exactly if the protocol uses TLS.
+    /// The listener's certificates; `Some` if and only if the protocol uses TLS.
     pub identity: Option<Arc<ArcSwap<ServerIdentity>>>,
     /// Rules that map a certificate's name to a user name.
     pub mapping: MappingRules,
@@ -90,7 +90,8 @@ pub struct NodeSecurity {
     pub counters: Counters,
     /// The audit log.
     pub audit: Arc<audit::Audit>,
-    /// Metadata freshness: how long this node may rely on its copy of the users and ACLs.
+    /// Tracks how long this node may still rely on its copy of the users and ACLs without confirming that the
+    /// copy is current.
     pub recency: Arc<Recency>,
     /// Cached authorizer for the most recently used security state.
     authorizer: ArcSwapOption<Judge>,
@@ -132,9 +133,9 @@ impl NodeSecurity {
         self.authorization.as_ref().is_some_and(|config| config.enforce) && !self.recency.holds(now_ms())
     }
 
-    /// Returns whether a client must be rejected regardless of its permissions, and logs the rejection. If
-    /// this node may have missed ACL changes as of `now_ms` (CLOCK_BOOTTIME), it serves only super users
-    /// (core/docs/safety.md, rule 30).
+    /// Returns whether a client must be rejected regardless of its permissions, and logs the rejection. A
+    /// node that may have missed ACL changes serves only super users (core/docs/safety.md, rule 30). `now_ms`
+    /// reads CLOCK_BOOTTIME.
     ///
     /// The caller must close the connection without a response, so that the client retries with other nodes.
     /// A client that received an authorization error would not retry.

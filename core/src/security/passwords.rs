@@ -20,8 +20,8 @@ use chronik_security::sasl::{Login, PasswordCheck, Refusal};
 
 use super::NodeSecurity;
 
-/// Maximum number of queued checks. At about 3 ms each, a client still gets its response before the
-/// authentication timeout.
+/// Maximum number of queued checks. A check takes about 3 ms, so the last client in a full queue still gets
+/// its response before the authentication timeout.
 const WAITING_MAX: usize = 1_024;
 /// Maximum number of queued checks per address, so that someone guessing passwords cannot lock out other
 /// clients.

@@ -14,8 +14,8 @@ use crate::metadata::requests::Mutator;
 use crate::metadata::security::SecurityState;
 use crate::metrics::limits;
 
-/// Maximum size of one fetch, in seconds' worth of quota. As in Kafka, this is the length of the windows over
-/// which the rate is averaged.
+/// Maximum size of one fetch, as a multiple of the client's per-second quota. As in Kafka, this is the total
+/// length in seconds of the windows over which the rate is averaged.
 const FETCH_SECONDS_MAX: f64 = 11.0;
 
 /// A connection's cached quotas.
@@ -68,7 +68,8 @@ pub struct Limits {
     /// The part of the `fetch` quota that a throttled fetch has reserved.
     reserved: Reservation,
     requests: Option<Limit>,
-    /// The client's identity for the active controller, which enforces the quota on creations and deletions.
+    /// The user and client id that are sent to the active controller, which enforces the controller mutation
+    /// quota.
     mutator: Option<Mutator>,
 }
 
@@ -155,7 +156,8 @@ impl Limits {
         self.requests.is_some()
     }
 
-    /// Returns the client's identity for the controller mutation quota, or `None` if it has no such quota.
+    /// Returns the user and client id for the controller mutation quota, or `None` if the client has no such
+    /// quota.
     #[must_use]
     pub fn mutator(&self) -> Option<&Mutator> {
         self.mutator.as_ref()

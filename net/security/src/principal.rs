@@ -25,7 +25,7 @@ impl Principal {
         Self::user("ANONYMOUS")
     }
 
-    /// The name without its type.
+    /// Returns the name without the `User:` prefix.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name

@@ -18,8 +18,8 @@ use crate::shard::message::{Reply, Request as Question};
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-/// Maximum wait, regardless of the request's timeout, because other requests may be moving the same leaders
-/// elsewhere.
+/// Maximum time to wait for the elections, regardless of the request's timeout. An election may never
+/// complete, because other requests may be moving the same leaders elsewhere.
 const WAIT_MS_MAX: u32 = 30_000;
 
 /// The result for one partition. It has no error while its election is in progress.
@@ -61,7 +61,8 @@ pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -
 }
 
 impl Triage {
-    /// Marks the elections in `left` as failed, or all elections if `left` is `None`.
+    /// Marks the unfinished elections, given in `left`, as failed. If `left` is `None`, marks all elections
+    /// as failed.
     fn note(&mut self, left: Option<&[Election]>) {
         for (row, election) in &self.elections {
             if left.is_none_or(|left| left.contains(election)) {

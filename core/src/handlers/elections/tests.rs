@@ -7,7 +7,8 @@ use uuid::Uuid;
 use super::super::tests::World;
 use super::*;
 
-/// `t-0` to `t-3` with the replicas 1, 2, 3 each; the first is led by node 1, the others by node 2.
+/// Creates partitions `t-0` to `t-3`, each with replicas on nodes 1, 2 and 3. Node 1 leads `t-0`, and node 2
+/// leads the others.
 fn world() -> World {
     let mut world = World::new();
     world.topic(7, "t", 4);
@@ -61,7 +62,7 @@ fn row(topic: &str, index: i32, code: i16, message: &str) -> (String, i32, i16, 
 fn reports_why_no_election_is_held() {
     let world = world();
     let index =
-        (0..4).find(|index| preferred(&world, *index) == NodeId(1)).expect("node 1 is preferred somewhere");
+        (0..4).find(|index| preferred(&world, *index) == NodeId(1)).expect("node 1 is the preferred leader of some partition");
     let named = [("t", index), ("nope", 0), ("t", 9)];
     let expected = [
         row("t", index, 84, "Leader election not needed for topic partition."),

@@ -2,9 +2,12 @@
 //! request, splits it by owning shard and merges the results.
 //!
 //! A fetch across several shards takes up to two rounds. In the first round, every shard processes its
-//! acknowledgements, but only one shard returns records. That shard rotates, because otherwise the nearest
-//! shard would always win. If it has no records, all shards wait for records in the second round. A fetch
-//! with a minimum byte count instead waits before both rounds, until some shard has that many bytes.
+//! acknowledgements, but only one shard may return records. This role rotates among the shards, because
+//! otherwise the nearest shard would always supply the records. If the chosen shard has no records, all
+//! shards wait for records in the second round.
+//!
+//! A fetch with a minimum byte count does not wait in the second round. Instead, it waits before the first
+//! round, until some shard has that many bytes.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -79,8 +82,8 @@ pub fn start(
                 if closes {
                     release(&context, &plan.session);
                 }
-                // Closing the connection ends the session, which releases the records that it has just
-                // acquired.
+                // The client must not get these records. Closing the connection ends the session, which
+                // releases the records that the session has just acquired.
                 let is_withheld = |client: &Waiting| {
                     client
                         .changed_access(&context, api.name())
@@ -127,7 +130,7 @@ fn as_fetch(request: ModernRequest) -> ShareFetch {
             topics: asked.topics,
             ..ShareFetch::default()
         },
-        other => unreachable!("{} is for group coordinators", other.api().name()),
+        other => unreachable!("{} must be sent to a group coordinator", other.api().name()),
     }
 }
 
@@ -370,8 +373,8 @@ impl Plan {
     }
 }
 
-/// Returns the per-shard items for a round that is not the last. Clears their acknowledgements in `slices`,
-/// so that they are sent only once.
+/// Returns a copy of the per-shard items, for a round that is not the last. Clears the acknowledgements in
+/// `slices`, so that later rounds do not send them again.
 fn round(slices: &mut Slices) -> Slices {
     let whole = slices.clone();
     for (_, item) in slices.iter_mut().flat_map(|(_, items)| items) {

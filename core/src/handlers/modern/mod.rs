@@ -1,8 +1,8 @@
 //! The APIs of consumer groups (KIP-848), share groups and streams groups. Runs on the connection's shard.
 //!
-//! This file sends requests to the group coordinators, one group at a time. `rights` defines the permissions
-//! that each request needs. `sessions` and `delivery` serve ShareFetch and ShareAcknowledge, which go to
-//! partition leaders.
+//! This file sends requests to the group coordinators, one group at a time. The `rights` module defines the
+//! permissions that each request needs. The `sessions` and `delivery` modules serve ShareFetch and
+//! ShareAcknowledge, which go to partition leaders.
 //!
 //! Invariant: no group of these types is created until the metadata log records that they are in use. From
 //! then on, the cluster rejects any node that would mistake them for classic groups (core/docs/safety.md,
@@ -76,8 +76,8 @@ pub fn start(
 }
 
 /// Handles a heartbeat directly on this thread's shard, if that shard owns the group and has no pending
-/// messages. A shard that wakes up for a heartbeat has cold CPU caches, so spawning a task and running a
-/// shard step would cost more than all the other work.
+/// messages. This is a fast path. A shard that wakes up for a heartbeat has cold CPU caches, so spawning a
+/// task and running a shard step would cost more than the rest of the request.
 fn renew_here(
     context: &HandlerContext,
     partition: RaftGroupId,
@@ -117,8 +117,9 @@ async fn answer(
     response
 }
 
-/// Splits a request for several groups into a request for no groups and one request per distinct group.
-/// Returns `None` for other requests.
+/// Splits a request for several groups. Returns a copy of the request with an empty group list, from which
+/// the response is started, and one request per distinct group. Returns `None` for APIs that take a single
+/// group.
 fn split(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)> {
     let (asked, wrap): (_, fn(DescribeGroups) -> ModernRequest) = match request {
         ModernRequest::ConsumerGroupDescribe(asked) => (asked, ModernRequest::ConsumerGroupDescribe),
@@ -212,7 +213,8 @@ async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> 
     if !makes_group {
         return true;
     }
-    // ORDER: an active controller of an older version would create the topic as an ordinary topic.
+    // ORDER: record the use of these group types before creating the share state topic. An active controller
+    // of an older version would create that topic as an ordinary topic.
     if !context.router.snapshot().has_groups {
         ask(context, ControllerRequest::UseGroups, CHANGE_MS).await;
     }

@@ -1,5 +1,6 @@
 //! Authorization of requests for one consumer, share or streams group, and filtering of their responses.
-//! Pure. As in Kafka, the checks are, in order: the group, its topics, and whether they exist.
+//! Pure. As in Kafka, the permission on the group is checked first, then the permissions on its topics, and
+//! finally whether the group and topics exist.
 
 use chronik_net::codec::modern::{
     AlteredStart, DeletedStarts, ModernRequest, ModernResponse, Name, Start, TopicRows,

@@ -1,10 +1,10 @@
 //! Share sessions. A session holds the partitions that one share group member fetches from this node, and an
-//! epoch that counts its requests.
+//! epoch that counts the member's requests.
 //!
 //! A session ends with the connection that opened it, but a client may send acknowledgements over another
 //! connection on another shard. The node therefore has one shared session table. Each connection caches the
-//! sessions that it uses, so the table is locked only when a session opens or ends. A session's own lock is
-//! only ever taken for its one client.
+//! sessions that it uses, so the table is locked only when a session opens or ends. Each session also has its
+//! own lock, which only the requests of that session's client take.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -52,9 +52,9 @@ pub struct State {
 pub struct UsedSessions(Vec<Arc<Session>>);
 
 impl State {
-    /// Handles a partition that cannot be served. It normally stays in the session, because this node may not
-    /// know about it yet. It is removed if the session is very large, so that a client cannot fill memory
-    /// with such partitions.
+    /// Handles a partition that cannot be served. The partition normally stays in the session, because this
+    /// node may not know about the partition yet. If the session is very large, the partition is removed, so
+    /// that a client cannot fill memory with such partitions.
     pub fn forget_if_crowded(&mut self, place: &(Uuid, i32)) {
         const CROWDED: usize = 10_000;
         if self.partitions.len() > CROWDED {
@@ -75,7 +75,7 @@ impl Session {
         self.state().epoch.is_none()
     }
 
-    /// Returns the session's group, and the holder of the records that it acquires.
+    /// Returns the session's group, and the `Holder` in whose name the session acquires records.
     #[must_use]
     pub fn holder(&self) -> (Name, Holder) {
         (self.key.0.clone(), self.holder.clone())

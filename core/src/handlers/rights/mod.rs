@@ -46,7 +46,8 @@ pub enum Judged {
     /// The allowed part of the request, and the errors for the denied part, to be merged into the handler's
     /// response.
     Partly(Request, Response),
-    /// The whole request is denied, with this response. With `None`, the connection is closed.
+    /// The whole request is denied, and the client gets this response. If there is no response (`None`), the
+    /// connection is closed.
     Refused(Option<Response>),
 }
 
@@ -69,8 +70,8 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
         Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
             Judged::Allowed(request)
         }
-        // These handlers authorize each topic themselves, because its rows, records and auto-creation depend
-        // on the result.
+        // These handlers authorize each topic themselves, because the result determines the topic's response
+        // rows, its records and whether it is auto-created.
         Request::Produce(_)
         | Request::Fetch(_)
         | Request::Metadata(_)
@@ -155,8 +156,9 @@ impl Judge<'_> {
         self.access.may(operation, ResourceType::TransactionalId, id)
     }
 
-    /// Resolves a topic id to its name. An id that is unknown here must be reported as unknown rather than
-    /// passed on: the handler might know it a moment later, and would then act on it without authorization.
+    /// Resolves a topic id to its name. If the id is unknown here, the caller must report it as unknown
+    /// rather than pass it to the handler. The handler might know the id a moment later, and would then act
+    /// on the topic without authorization.
     fn name_of(&self, id: &Uuid) -> Option<&str> {
         self.snapshot.names.get(id).map(|name| &**name)
     }

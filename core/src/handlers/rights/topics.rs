@@ -30,7 +30,7 @@ use crate::security::access::Access;
 
 const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
 
-/// First DeleteTopics version with topics by name or id in one list.
+/// First DeleteTopics version in which each topic can be identified by either name or id.
 const DELETE_BY_ID_FROM: i16 = 6;
 
 impl Judge<'_> {
@@ -164,8 +164,8 @@ impl Judge<'_> {
         Judged::in_parts((left, Request::DeleteTopics(request)), (denied, refused))
     }
 
-    /// Returns the error row for a topic that the client may not delete. A client that may not describe a
-    /// topic learns neither whether the name exists nor which name an id belongs to.
+    /// Returns the error row for a topic that the client may not delete. If the client may not describe the
+    /// topic either, the row reveals neither whether the name exists nor which name an id belongs to.
     fn refuse_deletion(&self, topic: &DeleteTopicState) -> Option<DeletableTopicResult> {
         let row = |name: Option<TopicName>, code: ResponseError| {
             let row = DeletableTopicResult::default().with_name(name).with_topic_id(topic.topic_id);
@@ -195,7 +195,8 @@ impl Judge<'_> {
     }
 }
 
-/// Removes the configs from the rows of new topics whose configs the client may not describe.
+/// Removes the configs of a newly created topic from the response if the client lacks DescribeConfigs on that
+/// topic.
 pub(super) fn hide_configs(access: &Access, response: &mut CreateTopicsResponse) {
     let sees = |name: &str| access.sees(Operation::DescribeConfigs, ResourceType::Topic, name);
     for row in response.topics.iter_mut().filter(|row| row.error_code == 0 && !sees(&row.name)) {

@@ -18,8 +18,8 @@ use crate::security::access::Access;
 const DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
 
 impl Judge<'_> {
-    /// Authorizes InitProducerId. Every idempotent producer sends it, and Java producers are idempotent by
-    /// default, so without a transactional id, Write on any topic is enough.
+    /// Authorizes InitProducerId. A request without a transactional id needs only Write on any one topic,
+    /// because every idempotent producer sends this request, and Java producers are idempotent by default.
     pub(super) fn init_producer(&self, request: InitProducerIdRequest) -> Judged {
         let refused = match &request.transactional_id {
             Some(id) if !self.may_transaction(Operation::Write, id) => DENIED,

@@ -14,7 +14,7 @@ use kafka_protocol::messages::describe_topic_partitions_response::DescribeTopicP
 use super::rig::{Rig, body, header, versions};
 use super::*;
 
-/// A broker with these topics, whose ids are 1, 2, 3…, and a client that may do nothing yet.
+/// Creates a broker with these topics, whose ids are 1, 2, 3 and so on. The client has no permissions yet.
 fn rig(topics: &[&str]) -> Rig {
     Rig::new(world(topics), true)
 }
@@ -251,7 +251,7 @@ fn describe_topic_partitions_pages_skip_hidden_topics() {
     };
     let first = ask(&[], 2);
     assert_eq!(rows(&first), [("a".to_owned(), 0, Describe.bit())]);
-    assert_eq!(&**first.next_cursor.unwrap().topic_name, "c", "b is not named");
+    assert_eq!(&**first.next_cursor.unwrap().topic_name, "c", "the cursor must skip the hidden topic b");
     assert_eq!(ask(&[], 4).next_cursor, None, "the cursor does not reveal d");
     let some = ask(&["b", "no", "c"], 9);
     let hidden = |name: &str| (name.to_owned(), 29, i32::MIN);
@@ -289,7 +289,7 @@ fn transactional_batch_needs_write_on_its_transactional_id() {
     };
     for id in [None, Some("tx")] {
         assert_eq!(ask_produce(&mut rig, 12, request(id, -1)), Some(vec![53, 53]), "{id:?}");
-        assert_eq!(ask_produce(&mut rig, 12, request(id, 0)), None, "{id:?}: closed");
+        assert_eq!(ask_produce(&mut rig, 12, request(id, 0)), None, "transactional id {id:?}: with acks=0, the connection must be closed");
     }
     assert!(rig.asked.is_empty());
     rig.allow(Write, TransactionalId, "tx");

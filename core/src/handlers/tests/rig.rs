@@ -1,5 +1,5 @@
-//! A test rig with one shard and no pump. Whole frames pass through the handlers, and the test replies to
-//! their requests to the shard.
+//! A test rig for the handlers of a one-shard broker. Whole request frames pass through the handlers. No real
+//! shard runs: the rig itself replies to the requests that the handlers send to the shard.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -199,7 +199,7 @@ pub(super) fn header(api: ApiKey, version: i16) -> RequestHeader {
     RequestHeader { api, api_version: version, correlation_id: 7, client_id: None }
 }
 
-/// The versions of an API that are served.
+/// Returns the versions of an API that the broker serves.
 pub(super) fn versions(api: ApiKey) -> impl Iterator<Item = i16> {
     (0..=api.versions().max).filter(move |version| api.serves(*version))
 }

@@ -1,22 +1,24 @@
 //! `chronik-server log repair`: reports corruption in the data of a stopped node. With `--accept-loss`, it
-//! also makes corrupt partitions that have no other replica usable again (core/docs/safety.md, rule 8).
+//! also repairs the corrupt partitions, provided that they have no other replica (core/docs/safety.md, rule
+//! 8).
 //!
-//! A corrupt partition keeps the longest valid prefix of its log: its files up to the first part that fails
-//! verification, followed by consecutive WAL entries. If the WAL itself is corrupt, the files are used as far
-//! as they verify, even beyond their checkpoint, because only committed entries are ever written to them.
+//! A corrupt partition keeps the longest valid prefix of its log. The prefix consists of its files up to the
+//! first part that fails verification, followed by consecutive WAL entries. If the WAL itself is corrupt, the
+//! files are used as far as they pass verification, even beyond the position in the last WAL checkpoint. This
+//! is safe because only committed entries are ever written to the files.
 //!
 //! Everything after the prefix is dropped, and the term is raised so that the next leader epoch is higher
-//! than that of any lost batch. Consumers that had read further then detect the truncation (KIP-320) instead
-//! of receiving different records at offsets that they have already seen.
+//! than that of any lost batch. Consumers that had read beyond the prefix then detect the truncation
+//! (KIP-320), instead of receiving different records at offsets that they have already seen.
 //!
-//! The only change is one atomic switch to newly written WALs (`reshard::mend`). An interrupted repair has
-//! changed nothing and can be run again. The next start truncates excess data in the partition files, as
-//! usual.
+//! A repair writes new WALs and then switches to them atomically (`reshard::mend`). It changes nothing else,
+//! so an interrupted repair has no effect and can be run again. The next start truncates excess data in the
+//! partition files, as usual.
 //!
 //! The metadata log defines which topics exist and is never reconstructed by guessing. If it is corrupt, a
 //! repair needs a prefix that contains at least the cluster id. Topics created after that prefix are
-//! forgotten: the next start renames their directories (`-stray`) but deletes none. Restoring a backup is
-//! preferable.
+//! forgotten: the next start adds the suffix `-stray` to their directories, but deletes none. Restoring a
+//! backup is preferable.
 
 mod prefix;
 pub mod recover;

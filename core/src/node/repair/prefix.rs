@@ -12,8 +12,8 @@ use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::{Repair, RepairError};
 
-/// Amount by which the term is raised when WAL writes are lost. Those writes may have recorded elections, one
-/// per start of the node.
+/// Amount by which the term is raised when WAL writes are lost. The lost writes may have recorded higher
+/// terms, because each start of the node causes one election.
 pub(super) const TERM_LEAP: u64 = 1_000;
 
 /// The valid prefix of one Raft group's log.
@@ -26,7 +26,7 @@ pub(super) struct Prefix {
     pub(super) next_offset: KafkaOffset,
     /// The log start offset recorded in the WAL.
     pub(super) known_start: KafkaOffset,
-    /// The highest offset and term found anywhere.
+    /// The highest offset and term found in the files or the WAL, including beyond the valid prefix.
     pub(super) known_end: KafkaOffset,
     pub(super) known_term: Term,
     pub(super) damage: Option<String>,

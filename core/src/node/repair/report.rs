@@ -1,5 +1,4 @@
-//! The output of `log repair`: the corrupt partitions, with the data that survives and the data that is lost
-//! for each.
+//! The output of `log repair`: for each corrupt partition, the data that survives and the data that is lost.
 
 use std::fmt;
 
@@ -16,7 +15,7 @@ pub struct Damage {
     pub survives: (KafkaOffset, KafkaOffset),
     /// Number of log entries that survive in the WAL beyond the end of the files.
     pub wal_entries: usize,
-    /// Exclusive end of the lost offsets, as far as it is known. If nothing is known to be lost, this is at
+    /// Exclusive end of the offsets that are known to be lost. If no offsets are known to be lost, this is at
     /// most the end of `survives`.
     pub known_end: KafkaOffset,
     /// The previous log start offset. It is below the start of `survives` if the oldest files are lost.
@@ -38,7 +37,7 @@ impl Damage {
             lost.push(format!("offsets {to}..{} and any later ones", self.known_end));
         }
         match lost.is_empty() {
-            true => "none known, possibly later offsets".to_owned(),
+            true => "no known offsets, but possibly some after the surviving range".to_owned(),
             false => lost.join(", "),
         }
     }
@@ -64,7 +63,7 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.damaged.is_empty() {
-            return writeln!(f, "No damage found: nothing to do.");
+            return writeln!(f, "No corruption found: nothing to do.");
         }
         let survives = |damage: &Damage| {
             format!(
@@ -93,14 +92,14 @@ impl fmt::Display for Report {
             true => {
                 writeln!(
                     f,
-                    "Repaired: {count}. Start the node; consumers positioned beyond a new end offset will \
-                     detect the truncation."
+                    "Repaired partitions: {count}. Start the node; consumers positioned beyond a new end \
+                     offset will detect the truncation."
                 )
             }
             false => writeln!(
                 f,
-                "Damaged: {count}. Copy the data directory, then run again with --accept-loss to keep what survives, or \
-                 restore it from a backup."
+                "Corrupt partitions: {count}. Either restore the data directory from a backup, or copy it \
+                 and then run this command again with --accept-loss to keep the data that survives."
             ),
         }
     }

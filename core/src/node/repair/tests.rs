@@ -1,5 +1,6 @@
-//! Repairs of small synthetic data directories on a simulated disk. They check which data survives, and that
-//! an interrupted repair is atomic. The end-to-end tests with a server are in `tests/damage.rs`.
+//! Tests of `log repair` on small synthetic data directories on a simulated disk. They check which data
+//! survives, and that an interrupted repair is atomic. The end-to-end tests with a server are in
+//! `tests/damage.rs`.
 
 use bytes::Bytes;
 use chronik_raft::sole_voter_configuration;
@@ -120,7 +121,7 @@ fn value(group: RaftGroupId, number: u64) -> Vec<u8> {
     format!("value {number} of group {group}").into_bytes()
 }
 
-/// Flips a bit of this value in the WAL.
+/// Corrupts the WAL by flipping a bit in the value of record `number` of the given Raft group.
 fn damage(disk: &SimDisk, group: RaftGroupId, number: u64) {
     let path = slot_path(&shard_directory(Path::new(DATA), ShardId(0)), 0);
     let contents = disk.contents(&path).unwrap();
@@ -143,7 +144,7 @@ fn valid_directory_needs_no_repair() {
     let disk = node_with(5);
     let report = run(&disk, true).unwrap();
     assert_eq!(report, Report::default());
-    assert!(report.to_string().starts_with("No damage found"));
+    assert!(report.to_string().starts_with("No corruption found"));
 }
 
 #[test]
@@ -155,13 +156,13 @@ fn partition_keeps_the_entries_before_the_corruption() {
     let [damage] = &report.damaged[..] else { panic!("{report}") };
     assert_eq!(damage.partition, "orders-0");
     assert_eq!((damage.survives, damage.known_end), ((KafkaOffset(0), KafkaOffset(4)), KafkaOffset(9)));
-    assert!(recovered(&disk).damage.reason(GROUPS[0]).is_some(), "a report changes nothing");
+    assert!(recovered(&disk).damage.reason(GROUPS[0]).is_some(), "without --accept-loss, nothing must be changed");
 
     assert!(run(&disk, true).unwrap().is_sound());
     let after = recovered(&disk);
     assert!(after.damage.is_empty());
     let mended = &after.groups[&GROUPS[0]];
-    assert_eq!(mended.entries.len(), 5, "the opening entry and four batches");
+    assert_eq!(mended.entries.len(), 5, "the term's initial empty entry and four batches must survive");
     let hard = mended.state.as_ref().unwrap().hard;
     assert_eq!((hard.term, hard.commit), (Term(3 + TERM_LEAP), RaftIndex(5)));
     assert_eq!(after.groups[&GROUPS[1]].entries.len(), 10, "the other partition is unchanged");
@@ -185,7 +186,7 @@ fn repair_is_atomic_under_a_crash_at_any_write() {
         assert_eq!(after.groups[&GROUPS[1]].entries.len(), 4, "step {step}");
         assert_eq!(after.groups[&GROUPS[0]].entries.len(), 7, "step {step}");
         if done {
-            assert!(step > 20, "the repair writes more than {step} times");
+            assert!(step > 20, "the repair finished before write {step}, so too few crash points were tested");
             return;
         }
     }

@@ -5,13 +5,13 @@
 //! [ApiVersions] ─▶ SaslHandshake v1 ─▶ SaslAuthenticate … ─▶ any request ─▶ [SaslHandshake ─▶ … to reauthenticate]
 //!                  SaslHandshake v0 ─▶ raw tokens …       ─▶
 //! ```
-//! Pure; belongs to one connection and moves with it. `handlers::login` writes the responses.
+//! Pure. The state belongs to one connection and moves with it. `handlers::login` writes the responses.
 //!
 //! Invariants:
 //! - Until the client is authenticated, only the frames above are decoded.
 //! - Reauthentication must use the same user and mechanism, or the connection is closed.
-//! - The result of a password check on another thread applies from the next frame, and no frame starts before
-//!   the result is known.
+//! - While a password is being checked on another thread, no further frame is processed. The result of the
+//!   check takes effect with the next frame.
 
 use std::sync::{Arc, OnceLock};
 

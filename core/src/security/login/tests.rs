@@ -93,7 +93,7 @@ fn unauthenticated_client_may_only_authenticate() {
     client.told_versions();
     assert!(
         matches!(client.admit(key(ApiKey::ApiVersions), &state, NOW_MS), Admission::Close(_)),
-        "a second ApiVersions"
+        "a second ApiVersions request must close the connection"
     );
 }
 
@@ -134,7 +134,7 @@ fn raw_tokens_are_never_treated_as_requests() {
     let state = users(&[("alice", "secret")]);
     let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::Plain], 0));
     assert_eq!(client.choose("PLAIN", 0, NOW_MS).0, ErrorCode::None);
-    // An empty user name starts the token with two zero bytes, which is the API key of Produce.
+    // With an empty user name, the token starts with two zero bytes, which looks like the API key of Produce.
     assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Token);
     assert!(!client.may_pipeline());
     let refused = client.take_token(b"\0\0secret", &Known(&state), &state, NOW_MS);
@@ -170,13 +170,13 @@ fn session_expires_unless_the_same_user_reauthenticates() {
     assert!(matches!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 60_000), Admission::Close(_)));
 
     let mut renewed = new();
-    assert_eq!(renewed.choose(mechanism.name(), 1, NOW_MS + 500).0, ErrorCode::IllegalSaslState, "too soon");
+    assert_eq!(renewed.choose(mechanism.name(), 1, NOW_MS + 500).0, ErrorCode::IllegalSaslState, "reauthentication within a second must be rejected");
     assert_eq!(log_in(&mut renewed, &state, ("alice", "secret"), mechanism, later_ms), Ok(60_000));
     assert_eq!(renewed.admit(key(ApiKey::Fetch), &state, NOW_MS + 100_000), Admission::Serve);
 
-    assert!(log_in(&mut new(), &state, ("bob", "secret"), mechanism, later_ms).is_err(), "another user");
+    assert!(log_in(&mut new(), &state, ("bob", "secret"), mechanism, later_ms).is_err(), "reauthentication as another user must fail");
     let other = Mechanism::ScramSha512;
-    assert!(log_in(&mut new(), &state, ("alice", "secret"), other, later_ms).is_err(), "another mechanism");
+    assert!(log_in(&mut new(), &state, ("alice", "secret"), other, later_ms).is_err(), "reauthentication with another mechanism must fail");
 
     let mut midway = new();
     assert_eq!(midway.choose(mechanism.name(), 1, later_ms).0, ErrorCode::None);
@@ -196,7 +196,7 @@ fn connection_closes_when_its_user_is_deleted_or_changes_password() {
     let (mut one, mut two) = (new(&state), new(&state));
     let bob = UserKey { user: "bob".to_owned(), mechanism };
     state.set_credential(&bob, None);
-    assert_eq!(one.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Serve, "another user's change");
+    assert_eq!(one.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Serve, "deleting another user must not close the connection");
     let alice = UserKey { user: "alice".to_owned(), mechanism };
     let mut changed = state.clone();
     changed.set_credential(&alice, Some(&Credential::of_password(mechanism, "other", 4_096)));
@@ -223,8 +223,8 @@ fn certificate_authenticates_only_on_listeners_without_sasl() {
     assert!(client.is_stranger());
 }
 
-/// Otherwise a client that had started to authenticate could use a revoked password for as long as it stays
-/// connected.
+/// Authentication must fail if the password changes during the exchange. Otherwise a client that had started
+/// to authenticate could use a revoked password for as long as it stays connected.
 #[test]
 fn password_changed_during_authentication_is_rejected() {
     for mechanism in [Mechanism::Plain, Mechanism::ScramSha256] {

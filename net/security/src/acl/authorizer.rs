@@ -2,8 +2,10 @@
 //!
 //! # Invariants
 //! - A super user may do everything, regardless of DENY bindings.
-//! - Otherwise, any matching DENY denies; failing that, any matching ALLOW allows; the default is to deny.
-//! - The node's settings can open a resource to everyone if no binding, for any principal, matches its name.
+//! - For other users, an operation is denied if any DENY binding matches. Otherwise it is allowed if any
+//!   ALLOW binding matches. The default is to deny.
+//! - With `allow_everyone_if_no_acl_found`, a resource is open to everyone if no binding, for any principal,
+//!   matches its name.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -85,9 +87,9 @@ enum Verdict<'a> {
 }
 
 impl Authorizer {
-    /// Creates an authorizer for the current version of the set. The first one for a version builds the
-    /// index, which takes about 0.2 ms per thousand bindings; later ones share it. Create one per published
-    /// version, not one per change.
+    /// Creates an authorizer for the current version of the set. The first authorizer for a version builds
+    /// the index, which takes about 0.2 ms per thousand bindings; later authorizers share that index. Create
+    /// one authorizer per published metadata snapshot, not one per ACL change.
     #[must_use]
     pub fn new(set: &AclSet, rules: &AuthorizerRules) -> Self {
         let user = |principal: &String| {
@@ -168,7 +170,8 @@ impl Authorizer {
             Some(every) if says(every, true) => return false,
             Some(every) if says(every, false) => return true,
             Some(_) => {}
-            // Without a literal `*` binding, some names have no binding.
+            // Without a literal `*` binding, some possible names have no binding, and those are open to
+            // everyone.
             None if self.open_without_binding => return true,
             None => {}
         }

@@ -46,13 +46,13 @@ impl Index {
     }
 }
 
-/// The patterns of one type.
+/// The patterns of one resource type.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     /// The rules of the literal `*`.
     pub(super) every: Option<Rules>,
     literals: HashMap<Box<str>, Rules>,
-    /// Sorted.
+    /// The prefixed patterns, sorted by prefix.
     prefixes: Vec<Prefix>,
 }
 
@@ -91,13 +91,13 @@ impl Names {
         std::iter::successors(from, |place| self.prefixes[*place].shorter)
     }
 
-    /// Returns the rules of every pattern that fully covers this one, including itself but excluding the
-    /// literal `*`.
+    /// Returns the rules of every pattern that matches all the names that the given pattern matches. This
+    /// includes the given pattern itself, but not the literal `*`.
     pub(super) fn covering(&self, pattern: PatternType, name: &str) -> impl Iterator<Item = &Rules> {
         let literal = if pattern == PatternType::Literal { self.literals.get(name) } else { None };
-        // Every string that sorts between a name and one of its prefixes starts with that prefix. Therefore
-        // the last prefix that is not greater than the name starts with every prefix that the name starts
-        // with.
+        // Find the greatest stored prefix that sorts at or before the name. Every stored prefix that matches
+        // the name is in the chain of this one, because any string that sorts between a name and a prefix of
+        // that name also starts with that prefix.
         let nearest = self.prefixes.partition_point(|prefix| *prefix.text <= *name).checked_sub(1);
         let prefixes = self.chain(nearest).map(|place| &self.prefixes[place]);
         let fitting = prefixes.filter(move |prefix| name.starts_with(&*prefix.text));

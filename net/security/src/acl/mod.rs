@@ -1,4 +1,5 @@
-//! Kafka's access control lists (ACLs), and the decision whether a client may perform an operation.
+//! Kafka's access control lists (ACLs), and the decision whether a client may perform an operation. As in
+//! Kafka, a single ACL is called a binding.
 //!
 //! # Files, in reading order
 //! 1. `words`: resource types, pattern types, operations and permissions, with Kafka's codes and names.
@@ -8,10 +9,10 @@
 //! 5. `authorizer`: the decision.
 //!
 //! # Invariants
-//! - Pure code: no clock, file or lock. An authorizer is unaffected by later changes to the set that it was
-//!   built from.
-//! - Anything that no binding allows is denied, unless the node's settings allow access to resources that
-//!   have no binding.
+//! - The code is pure: it uses no clock, file or lock. An authorizer is unaffected by later changes to the
+//!   set that it was built from.
+//! - An operation is denied unless a binding allows it. The exception is a node setting that allows access to
+//!   resources that have no binding.
 
 mod authorizer;
 mod index;

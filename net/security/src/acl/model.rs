@@ -20,11 +20,12 @@ pub const CLUSTER_NAME: &str = "kafka-cluster";
 const TOPIC_BYTES_MAX: usize = 249;
 
 /// Maximum length of all other names, including principals. Kafka's only limit is the 32,767 bytes of a
-/// protocol string. Every node keeps all bindings in memory, and even long certificate names need only a few
-/// hundred bytes.
+/// protocol string. The limit here is lower because every node keeps all bindings in memory, and even long
+/// certificate names need only a few hundred bytes.
 const NAME_BYTES_MAX: usize = 1_024;
 
-/// One ACL entry: allows or denies a principal, from a host, an operation on the matching resources.
+/// One ACL entry. It allows or denies one operation on the matching resources, for a principal that connects
+/// from a given host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Binding {
     /// The type of the resources.
@@ -67,8 +68,8 @@ impl Binding {
         if self.resource == ResourceType::Cluster && self.name != CLUSTER_NAME {
             return Err(format!("The only name of type CLUSTER is '{CLUSTER_NAME}'"));
         }
-        // Kafka accepts this, but it matches almost nothing, which is dangerous for a DENY intended for every
-        // name.
+        // Kafka accepts this pattern, but it matches only names that start with a literal `*`. That is
+        // dangerous for a DENY that was meant for every name.
         if self.pattern == PatternType::Prefixed && self.name == EVERY_NAME {
             return Err("The prefix '*' does not mean every name: use the literal '*'".into());
         }
@@ -90,7 +91,8 @@ pub struct Filter {
     pub resource: Option<ResourceType>,
     /// How `name` is matched.
     pub pattern: PatternFilter,
-    /// The name of the binding or, with `Match`, of the resource that it applies to.
+    /// The name to compare with the binding's name. With `Match`, it is a resource name, and selects the
+    /// bindings that apply to that resource.
     pub name: Option<String>,
     /// The binding's exact principal: `User:alice` does not match `User:*`.
     pub principal: Option<String>,
@@ -165,7 +167,7 @@ fn check_text(what: &str, text: &str, bytes_max: usize) -> Result<(), String> {
     if text.len() > bytes_max {
         return Err(format!("The {what} has {} bytes, the limit is {bytes_max}", text.len()));
     }
-    // These texts go into log lines.
+    // These texts appear in log lines, where a control character could forge a line.
     if text.chars().any(char::is_control) {
         return Err(format!("The {what} contains control characters"));
     }

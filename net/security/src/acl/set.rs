@@ -1,7 +1,7 @@
 //! The ACLs of a cluster: a set of bindings that is cheap to clone.
 //!
-//! Clones share all data. The first change after a clone copies the pointers to the bindings and later
-//! changes do not, so a request with a thousand bindings costs one such copy.
+//! Clones share all data. The first change after a clone copies the pointers to the bindings, and later
+//! changes copy nothing. A request that adds a thousand bindings therefore costs one such copy.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -74,7 +74,7 @@ impl AclSet {
         named.filter(|binding| filter.matches(binding)).cloned().collect()
     }
 
-    /// The bindings of one pattern.
+    /// Returns the bindings with exactly this resource type, pattern type and name.
     fn named(
         &self,
         resource: ResourceType,

@@ -32,7 +32,7 @@ fn address(text: &str) -> IpAddr {
     text.parse().expect("an address")
 }
 
-/// Whether alice may do this to the topic.
+/// Returns whether the bindings allow `User:alice` to perform `operation` on the topic.
 fn alice_may(bindings: &[Binding], operation: Operation, topic: &str) -> bool {
     let authorizer = Authorizer::new(&bindings.iter().cloned().collect(), &AuthorizerRules::default());
     authorizer.allows(&Principal::user("alice"), address("10.0.0.1"), operation, ResourceType::Topic, topic)
@@ -224,7 +224,8 @@ impl Scan<'_> {
         !says(Permission::Deny, &same) && says(Permission::Allow, &|o| same(o) || implies(o))
     }
 
-    /// Tries every binding name, and names that only prefixes and `*` match (no pattern contains a `z`).
+    /// Tries every name in `NAMES`, and also names that contain a `z`. No pattern contains a `z`, so only
+    /// prefixes and `*` match those names.
     fn allows_any(&self, operation: Operation, resource: ResourceType) -> bool {
         let longer = NAMES.map(|name| format!("{name}z"));
         let names = NAMES.into_iter().chain(longer.iter().map(String::as_str)).chain(["z"]);

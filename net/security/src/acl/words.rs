@@ -30,7 +30,7 @@ macro_rules! words {
                 match code { $($code => Some(Self::$value),)+ _ => None }
             }
 
-            /// Kafka's constant, as its tools print it.
+            /// Returns Kafka's name for the value, as Kafka's tools print it.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$value => $word,)+ }
@@ -160,7 +160,8 @@ impl ResourceType {
     /// Whether a binding for this type may name the operation.
     #[must_use]
     pub fn takes(self, operation: Operation) -> bool {
-        // Kafka does not list DELETE for the cluster, but a principal that has it may delete any topic.
+        // Kafka does not report DELETE among the cluster's operations, but a principal with DELETE on the
+        // cluster may delete any topic.
         let deletes_topics = self == Self::Cluster && operation == Operation::Delete;
         operation == Operation::All || deletes_topics || self.operations().contains(&operation)
     }

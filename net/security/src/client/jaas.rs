@@ -84,7 +84,7 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '-' | '_' | '$' | '.')
 }
 
-/// The text up to the closing quote, and what follows it.
+/// Reads a quoted string. Returns its unescaped value and the text after the closing quote.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
     let mut value = String::new();
     let mut rest = text.chars();
@@ -101,7 +101,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
                 't' => value.push('\t'),
                 'v' => value.push('\x0b'),
                 first @ '0'..='7' => {
-                    // Three digits only when they fit into a byte, as in C.
+                    // As in C, an octal escape has three digits only if its value fits in a byte.
                     let digits_max = if first <= '3' { 2 } else { 1 };
                     let mut code = first.to_digit(8).unwrap_or_default();
                     for _ in 0..digits_max {

@@ -1,8 +1,8 @@
 //! The known security property keys of Kafka's tools and librdkafka.
 //!
 //! Keys unrelated to security are ignored, because the same file also configures producers and consumers. An
-//! unknown key with a security prefix is rejected: it is a typo that would leave the connection less secure
-//! than intended.
+//! unknown key with a security prefix is rejected, because it is probably a typo that would leave the
+//! connection less secure than intended.
 
 use super::PropertiesError;
 use super::properties::Property;
@@ -67,8 +67,8 @@ const WITHOUT_EFFECT: [&str; 23] = [
     "ssl.truststore.password",
 ];
 
-/// Ignored key prefixes for fetching and renewing credentials. An authentication that depended on them fails
-/// with its own error about the missing password or token.
+/// Prefixes of ignored keys that configure how credentials are fetched and renewed. If authentication depends
+/// on such a key, it fails with a separate error about the missing password or token.
 const FAMILIES_WITHOUT_EFFECT: [&str; 3] = ["sasl.kerberos.", "sasl.login.", "sasl.oauthbearer."];
 
 /// Rejects an unknown security key.

@@ -82,13 +82,13 @@ pub struct ClientSecurity {
     pub identity: Option<(PemSource, PemSource)>,
     /// Whether the server's certificate must name the host that the client connected to.
     pub verify_host: bool,
-    /// The SASL credentials; `Some` exactly if the protocol uses SASL.
+    /// The SASL credentials; `Some` if and only if the protocol uses SASL.
     pub login: Option<ClientLogin>,
 }
 
 impl Default for ClientSecurity {
-    /// A plaintext connection. Host verification is enabled, so that it applies if a caller changes only the
-    /// protocol.
+    /// Returns the settings for a plaintext connection. Host verification is enabled, so that it applies if a
+    /// caller changes only the protocol.
     fn default() -> Self {
         Self { protocol: Protocol::Plaintext, trusted: None, identity: None, verify_host: true, login: None }
     }

@@ -1,12 +1,14 @@
 //! Certificates and keys embedded in the properties file.
 //!
-//! Continuation lines usually turn them into one long line with spaces instead of line breaks. Kafka accepts
-//! that but PEM parsers do not, so the line breaks are restored.
+//! In a properties file, PEM text is usually written with continuation lines, which are joined into one long
+//! line with spaces instead of line breaks. Kafka accepts that but PEM parsers do not, so this module
+//! restores the line breaks.
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
 
-/// The only error that has its own suggested fix.
+/// The error for an encrypted key. Callers compare against it, because it is the only error that has its own
+/// suggested fix.
 pub(super) const ENCRYPTED: &str = "the key is encrypted";
 
 /// Line length required by RFC 7468.

@@ -1,7 +1,7 @@
 //! The syntax of Java properties files, as `java.util.Properties` reads them.
 //!
-//! There are two differences: the text is UTF-8 rather than Latin-1, and a leading byte order mark is skipped
-//! rather than made part of the first key. ASCII text is read identically.
+//! This parser differs from Java's in two ways: the text is UTF-8 rather than Latin-1, and a leading byte
+//! order mark is skipped rather than made part of the first key. ASCII text is read identically.
 
 use super::PropertiesError;
 
@@ -19,7 +19,7 @@ pub(super) struct Property {
     pub value: String,
 }
 
-/// All properties in the order of the text, repeated keys included.
+/// Returns all properties in the order of the text, including repeated keys.
 pub(super) fn read(text: &str) -> Result<Vec<Property>, PropertiesError> {
     if text.len() > TEXT_BYTES_MAX {
         let problem = format!("the properties are longer than {TEXT_BYTES_MAX} bytes");

@@ -1,7 +1,7 @@
 //! Converts keys and values to [`ClientSecurity`].
 //!
 //! Only the keys that the protocol needs are examined, so a file that was switched back to `PLAINTEXT` may
-//! keep its old stores. As in Kafka, whitespace around values is ignored.
+//! keep its old key store and trust store settings. As in Kafka, whitespace around values is ignored.
 
 use std::path::{Path, PathBuf};
 
@@ -78,7 +78,8 @@ impl Settings {
                 )
             });
         }
-        // Kafka would use plaintext here, and the server would close the connection without explanation.
+        // Reject security settings without `security.protocol`. Kafka's tools would use plaintext, and the
+        // server would close the connection without explanation.
         let login = self.first(&["sasl.jaas.config", "sasl.username", "sasl.mechanism", "sasl.mechanisms"]);
         let tls = self.first(&[
             "ssl.truststore.location",
@@ -168,8 +169,8 @@ impl Settings {
         }
     }
 
-    /// Returns a store's file if it is PEM. Kafka treats a store without a type as JKS; here the file
-    /// extension decides.
+    /// Returns the file of a key store or trust store if it is in PEM format. If no store type is set, Kafka
+    /// assumes JKS, but this function decides by the file extension.
     fn pem_store(&self, store: &Property, type_key: &str) -> Result<PemSource, PropertiesError> {
         let stated = self.get(type_key);
         let ending =
@@ -279,7 +280,8 @@ impl Settings {
         }
     }
 
-    /// Reads the token from a file, which is Kafka's only way to obtain one without another server.
+    /// Reads the OAuth bearer token from a file. Among the token sources that Kafka supports, a file is the
+    /// only one that needs no other server.
     fn token(&self) -> Result<ClientLogin, PropertiesError> {
         let key = "sasl.oauthbearer.token.endpoint.url";
         let remedy = format!("save a token in a file, and write {key}=file:///PATH");

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use super::Entity;
 
-/// Bucket capacity in seconds' worth of quota, matching Kafka's eleven windows.
+/// Bucket capacity in seconds' worth of quota, matching Kafka's eleven one-second windows.
 const BURST_S: f64 = 11.0;
 
-/// Maximum number of buckets. Full buckets need not be kept, so this limits only partly drained ones.
+/// Maximum number of buckets. A full bucket is the same as a new one and need not be kept, so this limits
+/// only the partly drained buckets.
 const BUCKETS_MAX: usize = 10_000;
 
 /// One entity's token bucket. It starts full and may go negative, because a request is admitted either
@@ -22,7 +23,8 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Takes a topic's tokens unless the balance is negative. For request versions that can be rejected.
+    /// Takes one token per partition of a topic, unless the balance is negative. Used for request versions
+    /// that support THROTTLING_QUOTA_EXCEEDED.
     ///
     /// # Errors
     /// The time until a retry can succeed, to be returned with THROTTLING_QUOTA_EXCEEDED.
@@ -36,7 +38,8 @@ impl Bucket {
         }
     }
 
-    /// Takes tokens unconditionally and returns the throttle time. For older request versions.
+    /// Takes tokens unconditionally and returns the throttle time. Used for older request versions, which
+    /// cannot be rejected.
     pub fn take_anyway(&mut self, partitions: u32, per_second: f64, now_ms: u64) -> u64 {
         self.fill(per_second, now_ms);
         self.missing += f64::from(partitions);
@@ -71,7 +74,8 @@ pub struct Buckets {
 }
 
 impl Buckets {
-    /// The bucket of the entity that [`QuotaSet::limit`](super::QuotaSet::limit) named.
+    /// Returns the bucket of an entity, creating it if needed. The entity comes from
+    /// [`QuotaSet::limit`](super::QuotaSet::limit).
     pub fn bucket(&mut self, entity: Entity, now_ms: u64) -> &mut Bucket {
         if self.by_entity.len() >= BUCKETS_MAX && !self.by_entity.contains_key(&entity) {
             self.by_entity.retain(|_, bucket| bucket.full_at_ms() > now_ms as f64);
@@ -105,7 +109,8 @@ mod tests {
         let taken = |bucket: &mut Bucket, from: u64, until: u64| {
             (from..until).filter(|now| bucket.take(1, 5.0, start + now).is_ok()).count()
         };
-        // Kafka rejects only when the balance is negative, so one more than the burst succeeds.
+        // As in Kafka, a request is rejected only when the balance is already negative, so one more request
+        // than the burst size succeeds.
         assert_eq!(taken(&mut bucket, 0, 100), 56);
         assert_eq!(taken(&mut bucket, 100, 20_100), 100);
         assert_eq!(bucket.take(1, 5.0, start + 60_000), Ok(()));

@@ -9,10 +9,11 @@ use super::{Entity, QuotaKey, Rate};
 /// memory use.
 const RATES_MAX: usize = 100_000;
 
-/// Number of counters below which unused ones are not swept.
+/// Unused counters are not removed while there are fewer than this many counters.
 const RATES_FEW: usize = 1000;
 
-/// Minimum interval between sweeps, so that a flood of new names costs little more than its lookups.
+/// Minimum interval between sweeps for unused counters, so that a flood of new names does not cause a sweep
+/// per lookup.
 const SWEEP_EVERY_MS: u64 = 1000;
 
 /// All usage counters of a node. Look up a counter once per connection and client id, and again when the
@@ -39,12 +40,13 @@ impl Counters {
         self.own_rate(key, entity, now_ms).unwrap_or_else(|shared| shared)
     }
 
-    /// Like [`Self::rate`].
+    /// Like [`Self::rate`], but reports whether the entity got its own counter.
     ///
     /// # Errors
-    /// The shared counter, if the entity cannot have its own.
+    /// The shared counter, if the table is full.
     pub fn own_rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Result<Arc<Rate>, Arc<Rate>> {
-        // A thread that panicked while holding the lock left only complete entries.
+        // A poisoned lock is harmless, because a thread that panicked while holding it left only complete
+        // entries.
         let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = (key, entity);
         if let Some(rate) = rates.by_entity.get(&wanted) {
@@ -109,7 +111,7 @@ mod tests {
         let counters = Counters::default();
         let held: Vec<_> = (0..RATES_MAX + 10).map(|name| counters.rate(KEY, client(name), 0)).collect();
         assert_eq!(count(&counters), RATES_MAX);
-        assert!(Arc::ptr_eq(&held[RATES_MAX], &held[RATES_MAX + 9]), "beyond the limit they share a count");
+        assert!(Arc::ptr_eq(&held[RATES_MAX], &held[RATES_MAX + 9]), "entities beyond the limit must share one counter");
         drop(held);
         let _ = counters.rate(KEY, client(RATES_MAX + 10), 5000);
         assert_eq!(count(&counters), 1);

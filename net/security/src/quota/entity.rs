@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Name {
-    /// The default for everyone without a quota of their own. Each of them gets the full amount.
+    /// The default, which applies to every name without a quota of its own. Each such name gets the full
+    /// quota.
     Default,
     /// A specific name.
     Of(String),
@@ -73,7 +74,7 @@ impl Entity {
         })
     }
 
-    /// The entity of one address.
+    /// Returns the entity for an IP address.
     pub(super) fn address(ip: IpAddr) -> Self {
         Self { ip: Some(Name::Of(ip.to_canonical().to_string())), ..Self::default() }
     }

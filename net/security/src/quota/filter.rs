@@ -36,7 +36,7 @@ pub enum FilterError {
 
 impl Filter {
     /// Builds a filter from the request's components: entity type, match type (0 exact, 1 default, 2 any) and
-    /// name. `strict` excludes entities that have parts which no component mentions.
+    /// name. With `strict`, an entity matches only if the filter has a component for each of its parts.
     ///
     /// # Errors
     /// In the same cases as Kafka.
@@ -90,7 +90,7 @@ mod tests {
     use super::super::QuotaSet;
     use super::*;
 
-    /// How many of five entities a filter finds.
+    /// Returns how many of five sample entities a filter matches.
     fn found(components: &[(&str, i8, Option<&str>)], strict: bool) -> Result<usize, FilterError> {
         let mut quotas = QuotaSet::default();
         for parts in [

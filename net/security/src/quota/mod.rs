@@ -65,7 +65,7 @@ impl QuotaKey {
         }
     }
 
-    /// The key of this name.
+    /// Returns the key with this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|key| key.name() == name)

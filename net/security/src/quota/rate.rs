@@ -3,29 +3,31 @@
 //! This is a leaky bucket. Recorded usage is added to a balance, which drains at the quota's rate. If the
 //! balance exceeds one second's worth of quota, the client is throttled until the excess has drained.
 //!
-//! Kafka instead sums eleven one-second windows and throttles by how far the sum exceeds the limit. That has
-//! two drawbacks. Idle time accumulates ten seconds of quota, which a busy client spends at once, and the
-//! client then almost stalls until that burst leaves the windows. Also, clients that share a quota each get
-//! the same short throttle time and together stay above the limit: by a third, for ten clients that each send
-//! a tenth of a second's quota at a time. With a balance, each client's throttle time includes the usage of
-//! all clients before it.
+//! Kafka instead sums eleven one-second windows, and throttles by how far the sum exceeds the limit. That has
+//! two drawbacks:
+//! - An idle client accumulates ten seconds' worth of quota. When it becomes busy, it spends that quota at
+//!   once, and then almost stalls until the burst has left the windows.
+//! - Clients that share a quota each get the same short throttle time, so together they stay above the limit.
+//!   Ten clients that each send a tenth of a second's quota at a time exceed it by a third. With a balance,
+//!   each client's throttle time includes the usage of all clients before it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::QuotaKey;
 
-/// Balances are stored in thousandths, so that each millisecond drains something even at one byte per second.
+/// Balances are stored in thousandths of a unit, so that each millisecond drains something even at a quota of
+/// one byte per second.
 const PARTS: u64 = 1000;
 
-/// Balance that is allowed without throttling, in milliseconds of quota. It is enough to absorb any client's
-/// burstiness, and small compared with half a minute.
+/// Balance that is allowed without throttling, in milliseconds' worth of quota. It is enough to absorb any
+/// client's burstiness, and has little effect on the average rate over half a minute.
 const FREE_MS: f64 = 1000.0;
 
-/// Maximum throttle time for the request quota, equal to Kafka's window, because the connection may also
-/// carry other users' heartbeats.
+/// Maximum throttle time for the request time quota, equal to the length of one of Kafka's windows. It is
+/// capped because the connection may also carry other users' heartbeats.
 const REQUEST_WAIT_MS_MAX: f64 = 1000.0;
 
-/// `throttle_time_ms` is a 32-bit number.
+/// Maximum throttle time for all quotas, because `throttle_time_ms` is a 32-bit number.
 const WAIT_MS_MAX: f64 = i32::MAX as f64;
 
 /// The usage of one entity for one quota key, shared by its connections on all shards.
@@ -74,13 +76,13 @@ impl Rate {
     /// Returns the throttle time for the client that has just recorded usage, or 0. `limit` is the quota's
     /// value in its own unit.
     ///
-    /// Usage that can be undone (fetches and connections) is admitted in full if the balance was zero before,
-    /// because otherwise a batch larger than one second's quota would never be delivered. Other usage has
-    /// already happened, so throttling starts immediately.
+    /// Fetches and connections are recorded before they happen, and can still be refused. Such usage is
+    /// admitted in full if the balance was zero before, because otherwise a batch larger than one second's
+    /// quota would never be delivered. Other usage has already happened, so throttling starts immediately.
     #[must_use]
     pub fn throttle_ms(&self, limit: f64, now_ms: u64) -> u64 {
-        // One thousandth per millisecond is one unit per second. One percent of a second is ten million
-        // nanoseconds.
+        // A limit in units per second equals the drain rate in thousandths per millisecond. The request time
+        // quota is a percentage, and one percent of a second is ten million nanoseconds.
         let pays = if self.key == QuotaKey::RequestPercentage { limit * 1e7 } else { limit };
         if pays.is_nan() || pays <= 0.0 {
             return 0;
@@ -165,7 +167,8 @@ mod tests {
                     let achieved = achieved(key, clients, batch, from, until) / LIMIT as f64;
                     assert!(
                         (0.9..1.1).contains(&achieved),
-                        "{key:?}, {clients} of {batch}, {from}: {achieved}"
+                        "{key:?}, {clients} clients with batches of {batch} bytes, measured from {from} ms: \
+                         throughput is {achieved} times the limit"
                     );
                 }
             }
@@ -176,7 +179,7 @@ mod tests {
     fn a_batch_larger_than_a_seconds_quota_gets_through() {
         for key in [QuotaKey::ProducerByteRate, QuotaKey::ConsumerByteRate] {
             let achieved = achieved(key, 1, 7 * LIMIT, 10_000, 80_000) / LIMIT as f64;
-            assert!((0.9..1.1).contains(&achieved), "{key:?}: {achieved}");
+            assert!((0.9..1.1).contains(&achieved), "{key:?}: throughput is {achieved} times the limit");
         }
     }
 
@@ -213,7 +216,7 @@ mod tests {
     #[test]
     fn request_throttle_is_capped_at_one_second_and_the_excess_is_dropped() {
         let rate = Rate::new(QuotaKey::RequestPercentage);
-        // A quarter of a thread is allowed, and a minute is used.
+        // The quota is a quarter of a thread, and the client uses a whole minute of thread time.
         rate.record(60_000_000_000, 10);
         assert_eq!(rate.throttle_ms(25.0, 10), 1000);
         assert_eq!(rate.throttle_ms(25.0, 510), 500);
@@ -244,8 +247,9 @@ mod tests {
                 scope.spawn(|| (0..=1000).for_each(|now| rate.record(10_000, now)));
             }
         });
-        // Slightly over 40 MB, minus the second that has passed and the second that is free. A shard that
-        // runs ahead may drain an empty balance, so a few milliseconds of draining can be missing.
+        // The shards recorded slightly over 40 MB, which is 40 seconds of quota. One second has drained, and
+        // one second is allowed without throttling. A shard that runs ahead may drain an empty balance, so a
+        // few milliseconds of draining can be missing.
         let wait = rate.throttle_ms(LIMIT as f64, 1000);
         assert!((38_000..=39_040).contains(&wait), "{wait}");
     }

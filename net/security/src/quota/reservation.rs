@@ -1,9 +1,9 @@
 //! Serves consumers that share a quota in arrival order. Each connection owns one reservation.
 //!
 //! A fetch that exceeds the quota gets an empty response and a throttle time. If its bytes were then
-//! refunded, a consumer with small responses would use every gap, and one with large responses would starve.
-//! Instead the bytes stay charged, and the connection's next fetch after the throttle time is served
-//! regardless of the other consumers' usage.
+//! refunded, a consumer with small responses would use up the quota as soon as any became available, and a
+//! consumer with large responses would starve. Instead the bytes stay charged. The connection's next fetch
+//! after the throttle time is then served regardless of the other consumers' usage.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -55,7 +55,8 @@ mod tests {
     const LIMIT: u64 = 2_000_000;
     const RUN_MS: u64 = 200_000;
 
-    /// Responses received by consumers with these response sizes. Later ones react more slowly.
+    /// Simulates one consumer per response size, and returns the number of responses that each receives.
+    /// Consumers later in the list wait longer between fetches.
     fn responses(sizes: &[u64]) -> Vec<u64> {
         let rate = Rate::new(QuotaKey::ConsumerByteRate);
         let mut consumers: Vec<(Reservation, u64, u64)> = sizes.iter().map(|_| Default::default()).collect();
@@ -75,10 +76,10 @@ mod tests {
     fn every_consumer_is_served_and_together_they_keep_the_quota() {
         for sizes in [&[1_000_000, 4_000_000][..], &[10_000, 8_000_000], &[500_000; 8], &[100_000]] {
             let counts = responses(sizes);
-            assert!(counts.iter().all(|count| *count >= 20), "{sizes:?}: {counts:?}");
+            assert!(counts.iter().all(|count| *count >= 20), "consumers with response sizes {sizes:?} received {counts:?} responses");
             let bytes: u64 = std::iter::zip(sizes, &counts).map(|(size, count)| size * count).sum();
             let share = bytes as f64 / (LIMIT * RUN_MS / 1_000) as f64;
-            assert!((0.95..1.05).contains(&share), "{sizes:?}: {share}");
+            assert!((0.95..1.05).contains(&share), "consumers with response sizes {sizes:?} used {share} times the quota");
         }
     }
 

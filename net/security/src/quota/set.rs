@@ -9,8 +9,8 @@ use super::{Entity, Filter, Name, QuotaKey};
 /// The quotas of all entities. Clones share their data until one is modified.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QuotaSet {
-    /// Values are keyed by name, so that keys from a newer version are preserved. Every entity here has at
-    /// least one quota.
+    /// The quotas of each entity. They are keyed by the quota key's name, so that keys from a newer version
+    /// are preserved. Every entity here has at least one quota.
     quotas: Arc<BTreeMap<Entity, BTreeMap<String, f64>>>,
 }
 

@@ -77,7 +77,8 @@ pub enum TokenError {
     /// The token is not three base64 parts with JSON in the first two.
     #[error("it is not a signed JWT")]
     NotJwt,
-    /// The token is signed with a key that is newer than the current key set, or with a foreign key.
+    /// The token is signed with a key that is newer than the current key set, or with a key from another
+    /// provider.
     #[error("it is signed with an unknown key")]
     UnknownKey,
     /// The algorithm is not allowed for the key. This includes `none` and HMAC.
@@ -89,10 +90,10 @@ pub enum TokenError {
     /// A claim is missing or has the wrong type.
     #[error("its claim {0:?} is missing or malformed")]
     Claim(String),
-    /// Past `exp`.
+    /// The time in the `exp` claim has passed.
     #[error("it has expired")]
     Expired,
-    /// Before `nbf`.
+    /// The time in the `nbf` claim has not been reached.
     #[error("it is not valid yet")]
     NotYet,
     /// `aud` contains none of the configured audiences.
@@ -103,7 +104,7 @@ pub enum TokenError {
     Issuer,
 }
 
-/// Checks tokens.
+/// The token validator: the settings and the identity provider's current keys.
 pub struct Keys {
     settings: Settings,
     shared: Arc<Shared>,
@@ -121,9 +122,9 @@ struct Header {
 impl Keys {
     /// Validates the settings and starts the thread that refreshes the keys.
     ///
-    /// A file is read immediately, so that a wrong path fails at startup. A URL may respond later, and all
-    /// tokens are rejected until it does. `trusted` is a PEM file with CAs for the URL, in addition to the
-    /// system's.
+    /// A key set in a file is read immediately, so that a wrong path fails at startup. A key set at a URL is
+    /// fetched in the background, and all tokens are rejected until it arrives. `trusted` is a PEM file with
+    /// CAs to trust for that URL, in addition to the system's.
     pub fn start(settings: Settings, trusted: Option<PathBuf>) -> Result<Self, SettingsError> {
         if settings.audience.iter().any(String::is_empty) {
             return Err(SettingsError::Audience);
@@ -203,8 +204,8 @@ impl Keys {
         if user.is_empty() || user.chars().any(char::is_control) {
             return Err(TokenError::Claim(subject_claim.clone()));
         }
-        // The expiry includes the clock skew, as the check does, so an accepted token always has some time
-        // left.
+        // The returned expiry time includes the allowed clock skew, like the check above, so an accepted
+        // token always has some time left.
         Ok(Login { user: user.to_owned(), token: None, expires_at_ms: Some(end_ms), shown: None })
     }
 }

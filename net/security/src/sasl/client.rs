@@ -1,7 +1,7 @@
 //! The client side of a SASL exchange, for chronik's own tools.
 //!
-//! With SCRAM, the server must also prove that it knows the password, and the iteration count that it may
-//! demand is bounded.
+//! With SCRAM, the server must also prove that it knows the password. The client rejects an iteration count
+//! that is too low or too high.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -38,10 +38,10 @@ pub enum ClientError {
     #[error("the server's message is malformed: {0}")]
     Malformed(&'static str),
     /// The server's nonce does not begin with ours.
-    #[error("the server's answer belongs to another exchange")]
+    #[error("the server's response belongs to another SASL exchange")]
     OtherExchange,
     /// The iteration count is outside the safe range.
-    #[error("the server asks for {0} iterations")]
+    #[error("the server requests {0} SCRAM iterations, which is outside the accepted range")]
     Iterations(u32),
     /// The server does not know the password.
     #[error("the server failed to prove that it knows the password")]
@@ -91,7 +91,7 @@ impl ClientExchange {
         self.mechanism
     }
 
-    /// The first token to send.
+    /// Returns the first token to send.
     #[must_use]
     pub fn first(&self) -> Vec<u8> {
         match self.mechanism {

@@ -61,15 +61,16 @@ impl Credential {
         Self::with_keys(mechanism, salt, iterations, &salted)
     }
 
-    /// Adds a random secret for [`Self::as_decoy`]. If the fake salts of unknown users were derived from the
-    /// password alone, an unauthenticated client could use them to test password guesses offline.
+    /// Adds a random secret for [`Self::as_decoy`]. An unknown user gets a fake salt that is derived from the
+    /// decoy secret of a real credential. If that secret depended only on the real password, an
+    /// unauthenticated client could use the fake salts to test password guesses offline.
     #[must_use]
     pub fn with_decoy_secret(self) -> Self {
         Self { decoy_key: hash::random::<32>().to_vec(), ..self }
     }
 
-    /// Returns the parameters for faking credentials of unknown users. They are as secret, and as expensive
-    /// to check, as this credential.
+    /// Returns the parameters for creating fake credentials (decoys) for unknown users. A decoy is as hard to
+    /// predict, and takes as long to check, as this credential.
     #[must_use]
     pub fn as_decoy(&self) -> Decoy<'_> {
         let secret = if self.decoy_key.is_empty() { &self.server_key } else { &self.decoy_key };
@@ -184,7 +185,7 @@ mod tests {
     const SHA_256: Mechanism = Mechanism::ScramSha256;
     const SHA_512: Mechanism = Mechanism::ScramSha512;
 
-    /// User and password of RFC 7677, section 3.
+    /// Returns the credential for the example password in RFC 7677, section 3.
     fn example() -> Credential {
         let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
         let salted = hash::salted_password(SHA_256, b"pencil", &salt, 4096);

@@ -46,7 +46,7 @@ pub struct Grant {
 pub struct Token {
     /// The token id, which its holder uses as the SCRAM user name.
     pub id: String,
-    /// See [`fingerprint`].
+    /// A hash of the token's HMAC; see [`fingerprint`].
     pub fingerprint: String,
     /// The token's principals and lifetime.
     pub grant: Grant,

@@ -82,8 +82,8 @@ impl Source {
         matches!(self, Self::File(_))
     }
 
-    /// Returns the refresh interval. Providers publish a key long before they use it, whereas a file is
-    /// polled for changes.
+    /// Returns the refresh interval. A URL is fetched rarely, because providers publish a key long before
+    /// they use it. A file is polled more often, to pick up changes.
     pub fn period_ms(&self) -> u64 {
         match self {
             Self::File(_) => 60_000,

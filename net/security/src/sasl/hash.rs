@@ -6,7 +6,7 @@ use aws_lc_rs::{constant_time, digest, hmac, pbkdf2, rand};
 
 use super::Mechanism;
 
-/// The bytes that [`text`] takes its 130 bits from.
+/// Number of random bytes from which [`text`] takes its 130 bits.
 const RANDOM_BYTES: usize = 17;
 
 /// Returns the length of the mechanism's hash, which is also the length of every key.
@@ -17,7 +17,7 @@ pub fn key_bytes(mechanism: Mechanism) -> usize {
     }
 }
 
-/// The plain hash.
+/// Returns the hash of `bytes`.
 pub fn digest(mechanism: Mechanism, bytes: &[u8]) -> Vec<u8> {
     let algorithm = match mechanism {
         Mechanism::ScramSha256 => &digest::SHA256,
@@ -26,7 +26,7 @@ pub fn digest(mechanism: Mechanism, bytes: &[u8]) -> Vec<u8> {
     digest::digest(algorithm, bytes).as_ref().to_vec()
 }
 
-/// The keyed hash.
+/// Returns the HMAC of `bytes` under `key`.
 pub fn hmac(mechanism: Mechanism, key: &[u8], bytes: &[u8]) -> Vec<u8> {
     let algorithm = match mechanism {
         Mechanism::ScramSha256 => hmac::HMAC_SHA256,
@@ -35,7 +35,7 @@ pub fn hmac(mechanism: Mechanism, key: &[u8], bytes: &[u8]) -> Vec<u8> {
     hmac::sign(&hmac::Key::new(algorithm, key), bytes).as_ref().to_vec()
 }
 
-/// PBKDF2, which the RFC calls `Hi`. This is the slow step and takes milliseconds.
+/// Computes PBKDF2, which the SCRAM RFC calls `Hi`. This is the slow step and takes milliseconds.
 pub fn salted_password(mechanism: Mechanism, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
     let algorithm = match mechanism {
         Mechanism::ScramSha256 => pbkdf2::PBKDF2_HMAC_SHA256,
@@ -62,14 +62,14 @@ pub fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
     one.iter().zip(other).map(|(one, other)| one ^ other).collect()
 }
 
-/// Random bytes for keys.
+/// Returns random bytes that are suitable for keys.
 pub fn random<const BYTES: usize>() -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
     rand::fill(&mut bytes).expect("the system gives random bytes");
     bytes
 }
 
-/// A new nonce or salt.
+/// Returns a new random nonce or salt.
 pub fn random_text() -> String {
     text(random())
 }

@@ -63,7 +63,7 @@ impl Schedule {
 struct Keeper<Read> {
     read: Read,
     schedule: Schedule,
-    /// The last key set as raw bytes. It is usually unchanged.
+    /// The last key set as raw bytes, kept to detect whether a refresh changed anything.
     last: Vec<u8>,
 }
 
@@ -91,8 +91,8 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Keeper<Read> {
             tracing::warn!(%error, "cannot refresh the keys for OAuth bearer tokens; the current keys stay in use");
         }
         self.schedule.has_read(now_ms, result.is_ok());
-        // Tokens that arrived meanwhile were checked against the old set. If a key is still missing, the next
-        // token sets the flag again.
+        // Clear the flag, although tokens that arrived during the refresh may have set it: they were checked
+        // against the old set. If a key is still missing, the next token sets the flag again.
         shared.is_wanted.store(false, Ordering::Relaxed);
         self.schedule.wait_ms(now_ms, false)
     }
@@ -152,7 +152,7 @@ mod tests {
         let shared = Shared::default();
         let mut keeper = Keeper::new(read, HOUR_MS);
         assert_eq!((keeper.turn(&shared, 5), count.get()), (HOUR_MS, 1));
-        assert_eq!((keeper.turn(&shared, 6), count.get()), (HOUR_MS - 1, 1), "spurious wake-up");
+        assert_eq!((keeper.turn(&shared, 6), count.get()), (HOUR_MS - 1, 1), "a spurious wake-up must not cause a refresh");
 
         for number in 0..1000 {
             shared.is_wanted.store(true, Ordering::Relaxed);

@@ -58,7 +58,7 @@ impl Mechanism {
     /// All supported mechanisms.
     pub const ALL: [Self; 4] = [Self::Plain, Self::ScramSha256, Self::ScramSha512, Self::OauthBearer];
 
-    /// The name that is used in messages and in settings.
+    /// Returns the mechanism's name, as used in Kafka requests and in settings.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -13,8 +13,8 @@ use aws_lc_rs::hmac;
 use super::server::{self, Login, Refusal, Verifiers};
 use super::{Credential, Mechanism, hash};
 
-/// Maximum number of entries in each half of a [`PasswordCache`]. At 32 bytes each, this covers more users
-/// than most clusters have.
+/// Maximum number of entries in each of the two generations of a [`PasswordCache`]. An entry takes 32 bytes,
+/// and the limit covers more users than most clusters have.
 const REMEMBERED_MAX: usize = 10_000;
 
 /// A pending password check.
@@ -61,12 +61,14 @@ impl PasswordCheck {
 
     /// Checks the password, which takes milliseconds.
     ///
-    /// An unknown user costs as much as a user with the iteration count of [`server::Decoy`]. If users have
-    /// different counts, hide the remaining difference by measuring the failure delay from the arrival of the
-    /// token, not from the end of the check.
+    /// For an unknown user, the password is hashed with the iteration count of [`server::Decoy`], so the
+    /// check takes as long as for a real user. Iteration counts may differ between users, however. The caller
+    /// must therefore send a failure at a fixed time after the SASL message arrived, not at a fixed time
+    /// after the check ended.
     pub fn run(self, cache: &PasswordCache) -> Result<Login, Refusal> {
         let tag = cache.tag(&self);
-        // If many clients of one user arrive at once, the first check may have finished by now.
+        // Check the cache again. If many clients of one user arrive at once, the check for the first of them
+        // may have finished while this one was queued.
         if cache.contains(&tag) {
             return Ok(self.login());
         }
@@ -92,7 +94,7 @@ pub struct PasswordCache {
     halves: Mutex<Halves>,
 }
 
-/// Two generations of entries. When the young half is full, it replaces the old half, whose entries are
+/// Two generations of entries. When the young generation is full, it replaces the old one, whose entries are
 /// dropped.
 #[derive(Default)]
 struct Halves {

@@ -37,7 +37,7 @@ pub fn headed(message: &[u8]) -> Result<Headed<'_>, Fault> {
 pub struct ClientFirst<'a> {
     pub user: String,
     pub nonce: &'a str,
-    /// The user is the id of a delegation token.
+    /// Whether the user name is the id of a delegation token.
     pub by_token: bool,
 }
 

@@ -42,8 +42,8 @@ pub enum Step {
         /// The authenticated user.
         login: Login,
     },
-    /// Run this check on a dedicated thread, because it takes milliseconds. On success, the response is
-    /// empty.
+    /// Run this check on a dedicated thread, because it takes milliseconds. If it succeeds, send an empty
+    /// token.
     CheckPassword(PasswordCheck),
     /// Log the reason, send the client an error that reveals only the mechanism, and close the connection.
     Refused(Refusal),
@@ -94,7 +94,7 @@ pub trait Verifiers {
     /// Returns the user's stored credential for one of the two SCRAM mechanisms. PLAIN uses it too.
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential>;
 
-    /// The delegation token with this id.
+    /// Returns the credential of the delegation token with this id.
     fn delegation_token(&self, id: &str, mechanism: Mechanism) -> Option<TokenCredential> {
         let _ = (id, mechanism);
         None
@@ -157,7 +157,7 @@ struct ExpectedProof {
     is_known: bool,
     header: String,
     nonce: String,
-    /// The first two messages as the proof covers them, with a comma at the end.
+    /// The first two messages in the form that the proof is computed over, followed by a comma.
     messages: String,
 }
 
@@ -220,9 +220,9 @@ impl Exchange {
             return Err(Refusal::ActAsOther(shown(&name)));
         }
 
-        // Compute the decoy for known users too, so that both cases take the same time. A token gets a
-        // different decoy than a user of the same name, because equal salts would reveal that the user does
-        // not exist.
+        // Compute the decoy (a fake credential) for known users too, so that known and unknown users take the
+        // same time. A delegation token id gets a different decoy than a user of the same name. Otherwise a
+        // client could try the name both ways, and equal salts would reveal that the user does not exist.
         let decoy = decoy(self.mechanism, verifiers, &format!("{}:{name}", first.by_token));
         let found = if first.by_token {
             verifiers

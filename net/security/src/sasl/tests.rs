@@ -89,8 +89,8 @@ fn names_and_codes_are_kafkas() {
     assert_eq!([0, 1, 2, 3].map(Mechanism::from_code), [None, Some(SHA_256), Some(SHA_512), None]);
 }
 
-/// The test vectors of RFC 7677, section 3. No RFC has vectors for SHA-512, so those are for the same
-/// exchange, computed with another library.
+/// Uses the SHA-256 test vectors of RFC 7677, section 3. No RFC has vectors for SHA-512, so the SHA-512
+/// values were computed for the same exchange with another library.
 #[test]
 fn the_example_exchange_gives_the_known_numbers() {
     let proofs = [
@@ -179,7 +179,7 @@ fn unknown_user_gets_a_stable_unique_salt() {
     assert_eq!(of_token(), of_token());
     assert_ne!(once, of_token(), "equal salts would reveal that the user does not exist");
     let known = Credential::of_password(SHA_512, "x", 8192);
-    assert!(known.salt().len().abs_diff(26) < 5, "like those of known users");
+    assert!(known.salt().len().abs_diff(26) < 5, "the salt of a real user must have about the same length as a fake salt");
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn messages_cut_at_every_byte_are_refused() {
     let node = Node::with(&[(SHA_512, "alice", "secret")]);
     let (_, last) = before_the_end(&node);
     for missing in 1..=last.len() {
-        // Nonces differ in length, and so do these messages.
+        // Each exchange has a nonce of a different length, so the message length varies too.
         let (mut server, last) = before_the_end(&node);
         let cut = &last[..last.len().saturating_sub(missing)];
         assert!(matches!(server.step(cut.as_bytes(), &node, NOW_MS), Step::Refused(_)), "{cut}");

@@ -23,7 +23,7 @@ const RSA: &str = "1.2.840.113549.1.1.1";
 const RSA_PSS: &str = "1.2.840.113549.1.1.10";
 const EC: &str = "1.2.840.10045.2.1";
 const RSA_BITS_MIN: usize = 2048;
-/// Larger keys would let an unauthenticated peer take much of a shard's time.
+/// Maximum RSA key size. Larger keys would let an unauthenticated peer take much of a shard's time.
 const RSA_BITS_MAX: usize = 8192;
 /// P-256, P-384, P-521.
 const CURVES: [&str; 3] = ["1.2.840.10045.3.1.7", "1.3.132.0.34", "1.3.132.0.35"];
@@ -103,7 +103,7 @@ fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<String> {
     Some(parameters.hash_algorithm_oid().to_id_string())
 }
 
-/// The schemes that a key of this algorithm may use, if it is RSA-PSS.
+/// Returns the RSA-PSS signature schemes that a key may use. Returns none if the key is not an RSA-PSS key.
 fn pss_schemes(key: &AlgorithmIdentifier<'_>) -> impl Iterator<Item = &'static PssScheme> + use<> {
     let (is_pss, only) = (key.algorithm.to_id_string() == RSA_PSS, pss_hash(key));
     PSS_SCHEMES.iter().filter(move |scheme| is_pss && only.as_ref().is_none_or(|hash| hash == scheme.hash))
@@ -135,7 +135,8 @@ impl HandshakeSignatures {
         }
     }
 
-    /// In TLS 1.2 a scheme does not name the curve, so each algorithm of the scheme that fits the key is tried.
+    /// Verifies a TLS 1.2 handshake signature. In TLS 1.2 a scheme does not name the curve, so this tries
+    /// each of the scheme's algorithms that matches the key.
     pub fn tls12(
         &self,
         message: &[u8],
@@ -161,7 +162,7 @@ fn public_key<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKe
     Ok(parsed.tbs_certificate.subject_pki)
 }
 
-/// The contents of the first element of a DER sequence.
+/// Returns the contents of the first element of a DER sequence.
 fn first_element(sequence: &[u8]) -> Option<&[u8]> {
     Some(Any::from_der(Any::from_der(sequence).ok()?.1.data).ok()?.1.data)
 }

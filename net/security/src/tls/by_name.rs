@@ -1,8 +1,8 @@
 //! Selects the server certificate by the host name that the client requests (SNI). Each resolver belongs to
 //! one configuration.
 //!
-//! The listener's main certificate is used unless it does not cover that host and another one does. The name
-//! affects nothing else: the listener trusts the same CAs for all names.
+//! The listener's main certificate is used, unless it does not cover the requested host and another
+//! certificate does. The host name affects nothing else: the listener trusts the same CAs for all names.
 
 use std::sync::Arc;
 

@@ -10,9 +10,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// The certificate fields that this crate uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Facts {
-    /// Seconds since 1970.
+    /// Start of the validity period, in Unix seconds.
     pub starts_at_s: i64,
-    /// Seconds since 1970.
+    /// End of the validity period, in Unix seconds.
     pub expires_at_s: i64,
     pub names: Vec<Name>,
     /// The most specific common name of the subject.
@@ -54,8 +54,8 @@ impl Name {
 
     fn of_san(name: &GeneralName<'_>) -> Option<Self> {
         match name {
-            // Normalize no further than the form that name constraints are checked on, and never treat a DNS
-            // name as an address.
+            // Normalize the name only as far as the name constraint check does, so that it cannot evade a
+            // constraint. Never treat a DNS name as an IP address.
             GeneralName::DNSName(name) => {
                 let name = name.strip_suffix('.').unwrap_or(name);
                 let is_host = !name.ends_with('.') && matches!(Self::of_host(name), Self::Dns(_));

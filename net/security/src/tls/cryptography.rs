@@ -1,9 +1,9 @@
 //! Selects the crypto library for TLS on listeners, peer connections and clients.
 //!
-//! AWS-LC is used for everything, with one exception. It uses the vector AES instructions (VAES) only
-//! together with AVX-512. On processors that have VAES without AVX-512, such as AMD Zen 3 and Intel desktop
-//! processors, ring encrypts TLS 1.3 records instead: 0.13 s per GB rather than 0.26 (AES-128-GCM, 16 KiB
-//! records, Zen 3).
+//! AWS-LC is used for everything, with one exception. AWS-LC uses the vector AES instructions (VAES) only if
+//! the processor also has AVX-512. On processors that have VAES without AVX-512, such as AMD Zen 3 and Intel
+//! desktop processors, the `ring` crate encrypts TLS 1.3 records instead. It takes 0.13 s per GB rather than
+//! 0.26 (AES-128-GCM, 16 KiB records, Zen 3).
 //!
 //! Invariant: the same cipher suites are offered, in the same order, on every processor.
 

@@ -99,9 +99,11 @@ pub struct TlsSettings {
     pub ciphers: Vec<String>,
     /// Number of sessions cached for resumption. 0 disables resumption.
     pub sessions: usize,
-    /// Kafka's `ssl.allow.dn.changes`: whether a reload may bring a certificate with another subject.
+    /// Kafka's `ssl.allow.dn.changes`: whether a reloaded certificate may have a different subject than the
+    /// old one.
     pub allow_dn_changes: bool,
-    /// Kafka's `ssl.allow.san.changes`: whether a reload may bring a certificate that lacks a name of the old one.
+    /// Kafka's `ssl.allow.san.changes`: whether a reloaded certificate may lack a subject alternative name
+    /// that the old one had.
     pub allow_san_changes: bool,
 }
 

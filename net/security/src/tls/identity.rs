@@ -55,8 +55,8 @@ impl Identity {
         Ok(Self { resolver: Arc::new(SingleCertAndKey::from(certified)), chain, facts: leaf })
     }
 
-    /// Checks that clients can build a chain from the leaf to a CA. Returns a warning if that depends on what
-    /// the clients trust.
+    /// Checks that clients can build a chain from the leaf to a CA. Returns a warning if the chain cannot be
+    /// checked here, because it depends on the clients' trust stores.
     pub fn check_chain(
         &self,
         path: &Path,
@@ -70,8 +70,9 @@ impl Identity {
                 "{place}: is self-signed; each client must be configured to trust this exact file"
             )));
         }
-        // A listener's certificate may come from a CA that must not vouch for clients, and so is not in
-        // `trusted`. The last certificate in the file then serves as the trust anchor.
+        // A listener's certificate may come from a CA that is not in `trusted`, because that CA must not be
+        // trusted for client certificates. The last certificate in the listener's file then serves as the
+        // trust anchor.
         let anchors: Vec<_> =
             trusted.into_iter().flat_map(Trust::certificates).chain(others.last()).cloned().collect();
         if anchors.is_empty() {
@@ -94,12 +95,12 @@ fn fits(
     match chain.iter().position(|one| is_certificate_of(one, signer)) {
         Some(0) => Ok(()),
         Some(_) => {
-            let wrong = format!("the certificate of {} is not the first in it", key.display());
+            let wrong = format!("the certificate for the key {} is not the first one in the file", key.display());
             Err(TlsError::new(certificate.display(), wrong, "put it first, then the intermediates"))
         }
         None => {
             let wrong = format!("is not the key of the certificate in {}", certificate.display());
-            Err(TlsError::new(key.display(), wrong, "name the two files that were issued together"))
+            Err(TlsError::new(key.display(), wrong, "specify a certificate and a key that were issued together"))
         }
     }
 }
@@ -128,10 +129,11 @@ pub(super) fn unfit(path: &Path, leaf: &Facts, rejection: &Rejection) -> TlsErro
         Problem::UnknownIssuer(_) => TlsError::new(
             place,
             format!(
-                "an intermediate certificate is missing: nothing leads from '{}' to an authority",
+                "an intermediate certificate is missing: there is no chain from the issuer '{}' to a \
+                 trusted CA",
                 leaf.issuer
             ),
-            "append the certificate of that name to the file",
+            "append that issuer's certificate to the file",
         ),
         Problem::Revoked(subject) if *subject == rejection.subject => {
             TlsError::new(place, "the certificate is revoked", "have a new one issued")
@@ -205,7 +207,8 @@ mod tests {
         place.write("node.key", &place.authority.key_pem());
         assert_eq!(
             fault(&place),
-            "node.key: is not the key of the certificate in node.pem; name the two files that were issued together"
+            "node.key: is not the key of the certificate in node.pem; specify a certificate and a key that \
+             were issued together"
         );
 
         place.issue(&place.odd(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1)));
@@ -225,7 +228,8 @@ mod tests {
         place.write("node.pem", &format!("{}{}", place.authority.certificate_pem(), node.certificate_pem));
         assert_eq!(
             fault(&place),
-            "node.pem: the certificate of node.key is not the first in it; put it first, then the intermediates"
+            "node.pem: the certificate for the key node.key is not the first one in the file; put it first, \
+             then the intermediates"
         );
         place.write("node.pem", "");
         assert_eq!(fault(&place), "node.pem: is empty; write a certificate into it, as PEM");
@@ -268,8 +272,8 @@ mod tests {
 
         let leaf = node.certificate_pem.split_inclusive("-----END CERTIFICATE-----").next().unwrap();
         place.write("node.pem", leaf);
-        let missing = "node.pem: an intermediate certificate is missing: nothing leads from 'CN=Middle CA' to an authority; \
-                       append the certificate of that name to the file";
+        let missing = "node.pem: an intermediate certificate is missing: there is no chain from the issuer 'CN=Middle \
+             CA' to a trusted CA; append that issuer's certificate to the file";
         assert_eq!(fault(&place), missing);
         assert!(links(&place.files()).unwrap_err().to_string().ends_with(missing));
     }

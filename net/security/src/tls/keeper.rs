@@ -1,10 +1,11 @@
-//! Reloads certificates without a restart. The owner calls [`Keeper::look`] once a minute, and
+//! Reloads certificates without a restart. The node calls [`Keeper::look`] once a minute, and
 //! [`Keeper::reload`] when an operator requests it. Each new connection uses the identity that is current
-//! when it starts.
+//! when the connection starts.
 //!
-//! Changes are detected by file contents rather than timestamps or inodes, because Kubernetes swaps a
-//! symbolic link above the files. The key and the certificate are written one after the other, so a
-//! mismatched pair is simply checked again later.
+//! Changes are detected by file contents rather than timestamps or inodes, because Kubernetes updates secrets
+//! by swapping a symbolic link to their directory. The key and the certificate are written one after the
+//! other, so they may briefly not match. The old identity then stays in use, and the files are checked again
+//! later.
 
 use std::sync::Arc;
 
@@ -125,8 +126,8 @@ impl<T> Keeper<T> {
     }
 }
 
-/// Checks that the new certificate may replace the old one. A changed name is more often a wrong file than an
-/// intended change.
+/// Checks that the new certificate may replace the old one. A changed subject or a missing host name is
+/// rejected by default, because it is more often caused by a wrong file than by an intended change.
 fn succeeds(settings: &TlsSettings, old: &ServerIdentity, new: &ServerIdentity) -> Result<(), TlsError> {
     let place = settings.files.certificate.display();
     if !settings.allow_dn_changes && old.subject != new.subject {
@@ -160,7 +161,7 @@ mod tests {
         place.authority.node(&hosts, 3).unwrap()
     }
 
-    /// The certificate that a new client sees.
+    /// Returns the certificate that the server presents to a new client.
     fn seen(place: &Place, current: &ArcSwap<ServerIdentity>) -> Vec<u8> {
         let (client, _) = connect(&place.client(None), &current.load().config).unwrap();
         client.peer_certificates().unwrap()[0].to_vec()

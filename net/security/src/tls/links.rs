@@ -1,9 +1,9 @@
 //! TLS configuration for peer connections between nodes. Both sides present a certificate, and each node uses
 //! the same one for both directions.
 //!
-//! A certificate from a trusted CA is not sufficient, because clients may have one too. Each side must also
-//! call [`is_for_host`] to check that the peer's certificate covers the host of the node that the peer claims
-//! to be.
+//! A certificate from a trusted CA is not sufficient, because clients may have one too. The peer claims to be
+//! a particular node, so each side must also call [`is_for_host`] to check that the peer's certificate covers
+//! that node's host.
 
 use std::sync::Arc;
 

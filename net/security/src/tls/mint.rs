@@ -66,7 +66,7 @@ impl Authority {
     /// Loads an existing CA. `certificate_pem` has the CA's certificate first, followed by its issuers, if
     /// any.
     pub fn load(certificate_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
-        let unusable = |wrong: &str| TlsError::new("CA certificate", wrong, "name its PEM file");
+        let unusable = |wrong: &str| TlsError::new("CA certificate", wrong, "specify the PEM file of the CA certificate");
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(|_| unusable("holds no PEM certificate"))?;
         let facts = Facts::of(&certificate).ok_or_else(|| unusable("cannot be parsed"))?;
@@ -75,9 +75,9 @@ impl Authority {
         }
         // Omit the reason, because it could reveal something about the key.
         let key = KeyPair::from_pem(key_pem)
-            .map_err(|_| TlsError::new("CA key", "is not a PKCS#8 key in PEM format", "name its file"))?;
+            .map_err(|_| TlsError::new("CA key", "is not a PKCS#8 key in PEM format", "specify the PEM file of the CA's key"))?;
         if facts.public_key != key.subject_public_key_info() {
-            return Err(TlsError::new("CA key", "does not match the CA certificate", "name its file"));
+            return Err(TlsError::new("CA key", "does not match the CA certificate", "specify the PEM file of the CA's key"));
         }
         let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(|error| failed(&error))?;
         Ok(Self {
@@ -114,7 +114,7 @@ impl Authority {
         let (mut params, _) = params(&common_name, days, self.expires_at_s)?;
         let names: Vec<String> = hosts.iter().map(|host| Name::of_host(host).to_string()).collect();
         if let Some(host) = names.iter().find(|name| !is_host(name)) {
-            let wrong = format!("'{host}' is neither a host's name nor an address");
+            let wrong = format!("'{host}' is neither a host name nor an IP address");
             return Err(TlsError::new("hosts", wrong, "write it as in DNS, without a port"));
         }
         params.subject_alt_names =
@@ -146,8 +146,8 @@ impl Authority {
     }
 }
 
-/// Builds the subject and the validity period: `days` days from now, but not beyond `latest_s`, when the CA
-/// expires.
+/// Builds the subject and the validity period. The certificate expires `days` days from now, but no later
+/// than `latest_s`, the CA's expiry time.
 fn params(common_name: &str, days: u32, latest_s: u64) -> Result<(CertificateParams, u64), TlsError> {
     let chars = common_name.chars().count();
     if common_name.trim().is_empty() || chars > COMMON_NAME_CHARS_MAX {
@@ -194,7 +194,7 @@ fn new_key() -> Result<KeyPair, TlsError> {
 }
 
 fn failed(error: &rcgen::Error) -> TlsError {
-    TlsError::new("new certificate", error, "check the names it is for")
+    TlsError::new("new certificate", error, "check the names that it is issued for")
 }
 
 #[cfg(test)]

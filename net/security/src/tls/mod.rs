@@ -13,8 +13,9 @@
 //! 7. [`mint`]: issues certificates.
 //!
 //! # Invariants
-//! - Each configuration has its own session store. A resumed session keeps the client's certificate without
-//!   verifying it again, so a session from another listener, or from before a reload, must not be found.
+//! - Each configuration has its own session store. When a TLS session is resumed, the client's certificate is
+//!   not verified again. A client must therefore be unable to resume a session from another listener, or from
+//!   before a reload.
 //! - A private key never appears in an error, `Debug` output or a log line.
 //! - No configuration uses the process-wide default crypto provider, so a provider installed by another crate
 //!   has no effect.

@@ -103,7 +103,7 @@ fn escaped(text: &str) -> String {
     escaped
 }
 
-/// The whole value as DER, its tag and length included.
+/// Returns the whole value as hex-encoded DER, including its tag and length.
 fn hex(value: &Any<'_>) -> String {
     let mut bytes = vec![tag_byte(value)];
     let length = value.data.len();

@@ -19,8 +19,9 @@ const DEPTH_MAX: c_int = 8;
 #[derive(Debug)]
 pub(super) struct Parsed(NonNull<sys::X509>);
 
-// SAFETY: the certificate is only read, and its reference count is atomic. The cache of its extensions, the only
-// state that AWS-LC fills later, is filled in `new`, and is behind a lock besides.
+// SAFETY: the certificate is only read, and its reference count is atomic. The only state that AWS-LC fills
+// in lazily is the cache of the certificate's extensions. `new` fills that cache, and it is also protected by
+// a lock.
 unsafe impl Send for Parsed {}
 // SAFETY: as for `Send`.
 unsafe impl Sync for Parsed {}
@@ -44,7 +45,7 @@ impl PathError {
         self.0 == sys::X509_V_ERR_CERT_SIGNATURE_FAILURE
     }
 
-    /// AWS-LC's description.
+    /// Returns AWS-LC's description of the error.
     pub(super) fn text(self) -> String {
         // SAFETY: for any code the function returns a static string that ends with NUL.
         unsafe { CStr::from_ptr(sys::X509_verify_cert_error_string(self.0.into())) }
@@ -57,7 +58,8 @@ impl Parsed {
     /// Parses `der`. Returns `None` unless it is exactly one certificate.
     pub(super) fn new(der: &[u8]) -> Option<Self> {
         let (mut next, length) = (der.as_ptr(), c_long::try_from(der.len()).ok()?);
-        // SAFETY: `next` points to `length` readable bytes. The result is null, or ours to free; it copies them.
+        // SAFETY: `next` points to `length` readable bytes, which the function copies. The result is either
+        // null or a certificate that we own and must free.
         let parsed = NonNull::new(cleared(unsafe { sys::d2i_X509(ptr::null_mut(), &raw mut next, length) }))
             .map(Self)?;
         parsed.flags();
@@ -125,8 +127,8 @@ impl Parsed {
             sys::X509_STORE_CTX_set0_trusted_stack(raw, trusted.0.cast());
             sys::X509_STORE_CTX_set_flags(raw, c_ulong::from(flags.cast_unsigned()));
             sys::X509_STORE_CTX_set_depth(raw, DEPTH_MAX);
-            // Never check the common name: a client's is not a host name, and a server's is ignored under
-            // name constraints.
+            // Never check the common name against name constraints. A client's common name is not a host
+            // name, and a server's common name is not used as a host name if there are name constraints.
             let never = sys::X509_CHECK_FLAG_NEVER_CHECK_SUBJECT.cast_unsigned();
             sys::X509_VERIFY_PARAM_set_hostflags(sys::X509_STORE_CTX_get0_param(raw), never);
             if sys::X509_verify_cert(raw) == 1 {
@@ -156,7 +158,8 @@ impl Stack {
     fn of(certificates: &[&Parsed]) -> Option<Self> {
         // SAFETY: takes no arguments.
         let stack = Self(unsafe { sys::OPENSSL_sk_new_null() });
-        // SAFETY: called only when the stack is not null. It stores the pointer and does not follow it.
+        // SAFETY: called only when the stack is not null. The function stores the pointer and does not
+        // dereference it.
         let push = |one: &&Parsed| unsafe { sys::OPENSSL_sk_push(stack.0, one.0.as_ptr().cast()) } != 0;
         cleared(!stack.0.is_null() && certificates.iter().all(push)).then_some(stack)
     }

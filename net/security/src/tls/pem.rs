@@ -81,9 +81,9 @@ fn exposure(path: &Path) -> Option<String> {
 
 fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
     let place =
-        if path.as_os_str().is_empty() { "(no file named)".to_owned() } else { path.display().to_string() };
+        if path.as_os_str().is_empty() { "(no file specified)".to_owned() } else { path.display().to_string() };
     let remedy = match error.kind() {
-        std::io::ErrorKind::InvalidData | std::io::ErrorKind::FileTooLarge => "name a PEM file",
+        std::io::ErrorKind::InvalidData | std::io::ErrorKind::FileTooLarge => "specify a PEM file",
         _ => "check the path and who owns the file",
     };
     TlsError::new(place, format!("cannot be read: {error}"), remedy)
@@ -103,7 +103,7 @@ fn own_user() -> Option<u32> {
     std::fs::metadata("/proc/self").ok().map(|about| about.uid())
 }
 
-/// All certificates in a file, in its order; at least one.
+/// Returns all certificates in a file, in file order. It is an error if there is none.
 pub(super) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Vec<CertificateDer<'static>> = all(path, bytes, "a certificate")?;
     for (index, certificate) in found.iter().enumerate() {
@@ -115,7 +115,7 @@ pub(super) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateD
     Ok(found)
 }
 
-/// All lists of revoked certificates in a file; at least one.
+/// Returns all certificate revocation lists in a file. It is an error if there is none.
 pub(super) fn revocations(
     path: &Path,
     bytes: &[u8],
@@ -123,7 +123,7 @@ pub(super) fn revocations(
     all(path, bytes, "a list of revoked certificates (X509 CRL)")
 }
 
-/// The first private key in a file.
+/// Returns the first private key in a file.
 pub(super) fn key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = String::from_utf8_lossy(bytes);
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
@@ -154,14 +154,14 @@ fn no_use(path: &Path, bytes: &[u8], wanted: &str, error: &pem::Error) -> TlsErr
         return TlsError::new(place, "is corrupt or truncated PEM", "copy the file again");
     }
     if let Some(label) = first_label(bytes) {
-        return TlsError::new(place, format!("holds {label}, not {wanted}"), "name the right file");
+        return TlsError::new(place, format!("holds {label}, not {wanted}"), "specify the right file");
     }
     let (what, remedy) =
-        binary_kind(bytes).unwrap_or(("not PEM", "name a file that has a line with -----BEGIN"));
+        binary_kind(bytes).unwrap_or(("not PEM", "specify a file that has a line with -----BEGIN"));
     TlsError::new(place, format!("is {what}"), remedy)
 }
 
-/// The binary format that a file has, and how to convert it.
+/// Detects a binary format. Returns the format's name and instructions for converting it to PEM.
 fn binary_kind(bytes: &[u8]) -> Option<(&'static str, &'static str)> {
     match bytes {
         [0xFE, 0xED, 0xFE, 0xED, ..] => Some((
@@ -198,7 +198,7 @@ mod tests {
         assert!(wrong(b"\x30\x82\x01\x01").starts_with("node.pem: is binary (DER or PKCS12); convert"));
         assert!(wrong(b"hello").starts_with("node.pem: is not PEM; "));
         let key = b"-----BEGIN PRIVATE KEY-----\nMDEy\n-----END PRIVATE KEY-----\n";
-        assert_eq!(wrong(key), "node.pem: holds PRIVATE KEY, not a certificate; name the right file");
+        assert_eq!(wrong(key), "node.pem: holds PRIVATE KEY, not a certificate; specify the right file");
         assert!(wrong(b"-----BEGIN CERTIFICATE-----\nMDEy\n").contains("is corrupt or truncated"));
         let nonsense = b"-----BEGIN CERTIFICATE-----\nMDEy\n-----END CERTIFICATE-----\n";
         assert!(wrong(nonsense).contains("certificate 1 in it cannot be parsed"));

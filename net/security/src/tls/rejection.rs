@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rustls::{CertificateError, OtherError};
 
-/// Issues a certificate that listeners and other nodes accept.
+/// An example command that issues a certificate which listeners and other nodes accept.
 pub(super) const ISSUE_COMMAND: &str = "openssl req -x509 -newkey rsa:2048 -nodes -sha256 -days 365 -CA ca.pem -CAkey ca.key \
     -subj /CN=NAME -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST -keyout new.key -out new.pem";
 

@@ -12,8 +12,9 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate, 
 
 use super::error::TlsError;
 
-/// The revoked serial numbers, by issuer. A list's key identifier does not narrow its scope: after a key rollover
-/// the new key signs the list for the old key's certificates too (RFC 5280, section 6.3.3).
+/// The revoked serial numbers, by issuer name. A list applies to all certificates of its issuer, whatever its
+/// key identifier. That is because, after a key rollover, the new key also signs the list for the
+/// certificates of the old key (RFC 5280, section 6.3.3).
 #[derive(Debug, Default)]
 pub(super) struct Revocations(BTreeMap<String, BTreeSet<Vec<u8>>>);
 
@@ -32,7 +33,8 @@ impl Revocations {
             };
             let (_, list) = CertificateRevocationList::from_der(list)
                 .map_err(|_| wrong("cannot be parsed", "have it issued again"))?;
-            // The only critical extension of an entry names another issuer.
+            // The only critical extension that a CRL entry can have is one that names another issuer, which
+            // makes the list an indirect CRL.
             if list
                 .iter_revoked_certificates()
                 .flat_map(|entry| entry.extensions())
@@ -52,19 +54,20 @@ impl Revocations {
         Ok(all)
     }
 
-    /// Whether there is a list of this issuer.
+    /// Returns whether there is a revocation list from this issuer.
     pub fn has_list_of(&self, issuer: &X509Name<'_>) -> bool {
         self.0.contains_key(&name_key(issuer))
     }
 
-    /// Whether any list of its issuer names the certificate.
+    /// Returns whether the certificate is on any revocation list of its issuer.
     pub fn is_revoked(&self, certificate: &X509Certificate<'_>) -> bool {
         let serials = self.0.get(&name_key(certificate.issuer()));
         serials.is_some_and(|serials| serials.contains(&certificate.serial.to_bytes_be()))
     }
 }
 
-/// Names are equal whatever their case, repeated spaces and string types (RFC 5280, section 7.1).
+/// Normalizes a name for comparison. Case, repeated spaces and string types are ignored (RFC 5280, section
+/// 7.1).
 fn name_key(name: &X509Name<'_>) -> String {
     let name = super::names::java_name(name).to_lowercase().replace("\\ ", " ");
     name.split_whitespace().collect::<Vec<_>>().join(" ")

@@ -1,13 +1,14 @@
 //! Kafka's `ssl.principal.mapping.rules`, which map a certificate's subject to a shorter name.
 //!
 //! A rule is either `RULE:pattern/replacement/`, optionally followed by `L` or `U` for lower or upper case,
-//! or `DEFAULT` for the unchanged subject. Rules are separated by commas, and the first one whose pattern
-//! matches the whole subject applies. As in Kafka, the pattern is then searched for again from left to right,
-//! and every match is replaced.
+//! or `DEFAULT` for the unchanged subject. Rules are separated by commas, and the first rule whose pattern
+//! matches the whole subject applies. As in Kafka, the subject is then searched for the pattern from left to
+//! right, and every match is replaced.
 
 use regex::{Captures, Regex, RegexBuilder};
 
-/// Maximum size of a compiled pattern. Rules come from an operator, but may still be mistakes.
+/// Maximum size of a compiled pattern. Rules come from a trusted operator, so this only guards against
+/// mistakes.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Rules in the order in which they are tried.
@@ -187,8 +188,9 @@ fn ascii_classes(pattern: &str) -> String {
     java
 }
 
-/// Splits a replacement at group references such as `$1`. As in Kafka, a number above the pattern's group
-/// count is shortened from the right until it fits, and is literal text if it never does.
+/// Splits a replacement at group references such as `$1`. As in Kafka, if the number is above the pattern's
+/// group count, digits are dropped from its end until it names a group. If it never does, the reference is
+/// literal text.
 fn pieces(replacement: &str, groups: usize) -> Result<Vec<Piece>, String> {
     let mut pieces = Vec::new();
     let mut text = String::new();
@@ -245,7 +247,7 @@ mod tests {
         MappingRules::parse(rules).unwrap().apply(name)
     }
 
-    /// The names on the right are those that Kafka 4.3.1 gives.
+    /// The expected names are those that Kafka 4.3.1 produces.
     #[test]
     fn names_come_out_as_in_kafka() {
         let duke = "CN=Duke,OU=ServiceUsers,O=Org,C=US";

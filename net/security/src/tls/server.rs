@@ -151,8 +151,8 @@ fn verifier(
     Ok(Verifier::of_clients(trust, provider, Role::Client, client_auth == ClientAuth::Required))
 }
 
-/// Performs a test handshake in each TLS version. A key that matches no cipher suite is an error, or only a
-/// warning if another version works.
+/// Performs a test handshake in each TLS version. Returns a warning for each version in which the key matches
+/// no cipher suite, or an error if no version works.
 fn try_out(
     identity: &Identity,
     provider: &Arc<CryptoProvider>,
@@ -229,7 +229,8 @@ fn provider(ciphers: &[String]) -> Result<CryptoProvider, TlsError> {
     Ok(provider)
 }
 
-/// Returns the IANA name of a suite. Only rustls includes the version in the names of TLS 1.3 suites.
+/// Returns the IANA name of a suite. For TLS 1.3 suites, rustls uses the prefix `TLS13_` where IANA uses
+/// `TLS_`.
 fn iana_name(suite: &SupportedCipherSuite) -> String {
     format!("{:?}", suite.suite()).replacen("TLS13_", "TLS_", 1)
 }

@@ -1,5 +1,5 @@
-//! Complete in-memory handshakes, testing who is accepted and who is rejected. Valid certificates come from
-//! `mint`, and deliberately invalid ones from rcgen.
+//! Tests of which clients and nodes are accepted, using complete in-memory handshakes. Valid certificates
+//! come from `mint`, and deliberately invalid ones from rcgen.
 
 use std::fs::Permissions;
 use std::io::{Read, Write};
@@ -42,7 +42,7 @@ impl Place {
         path
     }
 
-    /// Makes this the node's own certificate.
+    /// Writes `issued` as the node's own certificate and key.
     pub fn issue(&self, issued: &Issued) {
         self.write("node.pem", &issued.certificate_pem);
         self.write("node.key", &issued.key_pem);
@@ -110,7 +110,7 @@ fn der(pem: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()
 }
 
-/// Sends some bytes through and returns what arrives.
+/// Sends `text` from one end of a TLS connection, and returns what the other end receives.
 pub(super) fn talk(from: &mut Connection, to: &mut Connection, text: &[u8]) -> Vec<u8> {
     from.writer().write_all(text).unwrap();
     pass(from, to).unwrap();
@@ -298,7 +298,7 @@ fn nodes_verify_each_other_and_reject_client_certificates() {
     );
     place.issue(&place.authority.node(&["*.example".to_owned()], 1).unwrap());
     let (listening, dialling, _) = links(&place.files()).unwrap();
-    assert!(connect(&dialling, &listening).is_ok(), "one certificate for all nodes");
+    assert!(connect(&dialling, &listening).is_ok(), "a wildcard certificate must work for all nodes");
     assert!(
         !super::by_name::cover(&["*.0.0.1".to_owned()], "10.0.0.1"),
         "a wildcard never matches an address"

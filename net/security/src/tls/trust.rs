@@ -2,13 +2,14 @@
 //! and shared by the shards.
 //!
 //! As in Kafka, a certificate is trusted if it is itself in the trust store, or if it has a valid path to a
-//! CA in the trust store.
+//! CA in the trust store (the trust anchor).
 //!
 //! Invariants:
-//! - A trusted certificate that is not a CA vouches only for itself.
-//! - A self-signed version 1 certificate has no CA flag. A node treats it as a CA only if it issued the
-//!   node's own certificate, because otherwise it could just as well be a client's certificate.
-//! - As in Kafka, purposes are not checked on a certificate that is itself trusted.
+//! - A trusted certificate that is not a CA is trusted only for itself, not as an issuer.
+//! - A self-signed version 1 certificate has no CA flag. A node treats such a certificate as a CA only if it
+//!   issued the node's own certificate, because otherwise it could just as well be a client's certificate.
+//! - As in Kafka, the key usage and extended key usage are not checked on a certificate that is itself in the
+//!   trust store.
 //! - Every certificate below the trust anchor is currently valid, has a strong signature, and allows the
 //!   intended use. As in Kafka, the anchor's own dates and signature are not checked (RFC 5280, section
 //!   6.1.1).
@@ -42,18 +43,18 @@ pub(super) enum Role {
     Server,
 }
 
-/// The certificates of `trusted`, with the lists of `revoked`.
+/// The trusted certificates from the `trusted` file, with the revocation lists from the `revoked` file.
 #[derive(Debug, Default)]
 pub(super) struct Trust {
     anchors: Vec<(CertificateDer<'static>, Parsed)>,
-    /// Version 1 anchors that vouch only for themselves.
+    /// Version 1 anchors that are trusted only for themselves, not as issuers.
     not_issuers: Vec<CertificateDer<'static>>,
     revoked: Revocations,
     /// Warnings about settings that may not behave as expected.
     pub warnings: Vec<String>,
 }
 
-/// A certificate as parsed by both libraries.
+/// A certificate as parsed by both `x509_parser` and AWS-LC.
 struct Presented<'a> {
     fields: X509Certificate<'a>,
     parsed: Parsed,
@@ -108,7 +109,7 @@ impl Trust {
         Ok(Some(Self { warnings, ..trust }))
     }
 
-    /// Trusts these certificates; `path` is where they come from.
+    /// Creates a trust store from these certificates. `path` is their source, for error messages.
     pub fn of(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
         let anchor = |(index, der): (usize, CertificateDer<'static>)| {
             let wrong = || format!("certificate {} in it cannot be parsed", index + 1);
@@ -131,8 +132,9 @@ impl Trust {
         self.certificates().any(|der| has(der)) || others.iter().any(|der| has(der))
     }
 
-    /// Returns the encoded names from which a client selects its certificate. Java looks for its
-    /// certificate's issuer among them, even if that certificate is itself trusted.
+    /// Returns the encoded CA names that are sent to a client so that it can select its certificate. The
+    /// issuers of the trusted certificates are included, because a Java client looks for its certificate's
+    /// issuer in this list even if its certificate is itself trusted.
     pub fn issuer_names(&self) -> Vec<Vec<u8>> {
         let names = |certificate: X509Certificate<'_>| {
             [certificate.subject(), certificate.issuer()].map(|name| name.as_raw().to_vec())
@@ -144,7 +146,8 @@ impl Trust {
         names
     }
 
-    /// Checks a peer's certificate, with the others that it has sent. Host names are not checked here.
+    /// Verifies a peer's certificate. `others` are the intermediate certificates that the peer has sent. Host
+    /// names are not checked here.
     pub fn verify(
         &self,
         leaf: &CertificateDer<'_>,
@@ -198,8 +201,8 @@ impl Trust {
                 Err(_) => {}
             }
         }
-        // AWS-LC tries only one issuer per name. Each anchor is therefore validated separately, and
-        // cross-signed intermediates are rotated so that each one comes first once.
+        // AWS-LC tries only one issuer per name. The path to each anchor is therefore validated separately,
+        // and cross-signed intermediates are rotated so that each of them is tried first in one attempt.
         let subjects: BTreeSet<_> = usable.iter().map(|one| one.fields.subject().as_raw()).collect();
         let orders = if subjects.len() < usable.len() { usable.len() } else { 1 };
         for (der, anchor) in &self.anchors {
@@ -237,10 +240,10 @@ impl Trust {
         self.check_key(&ca)?;
         let parsed: Vec<&Parsed> = intermediates.iter().map(|one| &one.parsed).collect();
         let path = leaf.parsed.path_to(anchor, &parsed).or_else(|error| {
-            // AWS-LC finds no issuer in two cases where the path is valid. One is a leaf with the same
-            // subject as its CA and no key identifier, which results from running `openssl req` twice with
-            // the same answers. The other is a leaf that names the serial number of a CA certificate that has
-            // since been renewed.
+            // AWS-LC finds no issuer in two cases where the path is valid. In the first, the leaf has the
+            // same subject as its CA and no key identifier. This results from running `openssl req` twice
+            // with the same answers. In the second, the leaf names its CA certificate by serial number, and
+            // that certificate has since been renewed.
             let is_direct = error.is_unknown_issuer() && leaf.parsed.names_issuer(anchor);
             let is_plain = ca.name_constraints() == Ok(None)
                 && anchor.has_valid_extensions()
@@ -252,7 +255,7 @@ impl Trust {
             }
         });
         let path = path.map_err(|error| path_problem(error, leaf, anchor))?;
-        // AWS-LC ignores the path length of a self-issued CA.
+        // Check path length constraints here, because AWS-LC ignores the constraint of a self-issued CA.
         let mut below = 0;
         for issuer in path.iter().map(|place| &intermediates[*place].fields).chain([&ca]) {
             let allowed =
@@ -307,7 +310,7 @@ fn seconds(time: UnixTime) -> i64 {
     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// An extended key usage must name the role, or any purpose.
+/// Checks the extended key usage. If the certificate has one, it must allow either this role or any purpose.
 fn check_purpose(certificate: &X509Certificate<'_>, role: Role) -> Result<(), Problem> {
     let allows = certificate.extended_key_usage().is_ok_and(|usage| {
         usage.is_none_or(|usage| {
@@ -319,7 +322,8 @@ fn check_purpose(certificate: &X509Certificate<'_>, role: Role) -> Result<(), Pr
 }
 
 fn path_problem(error: PathError, leaf: &Presented<'_>, anchor: &Parsed) -> Problem {
-    // A key identifier that differs from the anchor's ends the search before any signature is checked.
+    // If the leaf's authority key identifier differs from the anchor's key, AWS-LC reports an unknown issuer
+    // without checking any signature. If the names match, report a bad signature instead.
     let is_of_namesake = || leaf.parsed.names_issuer(anchor) && !leaf.parsed.is_signed_by(anchor);
     match error.is_unknown_issuer() {
         true if is_of_namesake() => Problem::BadSignature,

@@ -1,5 +1,6 @@
-//! Connects [`Trust`] to rustls: checks the certificate of a client or a server during the handshake, and logs why
-//! one is rejected. One verifier belongs to one configuration; the shards share it.
+//! Connects [`Trust`] to rustls. It checks the certificate of a client or a server during the handshake, and
+//! logs the reason for each rejection. Each verifier belongs to one configuration and is shared by the
+//! shards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +42,7 @@ pub(super) struct Verifier {
     host_check: HostCheck,
     is_required: bool,
     issuers: Vec<DistinguishedName>,
-    /// The second of the last rejection, and the number of rejections in that second.
+    /// The Unix time of the last rejection in seconds, and the number of rejections during that second.
     logged: (AtomicU64, AtomicU64),
 }
 
@@ -127,7 +128,7 @@ impl Verifier {
     }
 }
 
-/// The methods that both of rustls's traits have.
+/// The methods that rustls's client and server certificate verifier traits have in common.
 macro_rules! handshake_signatures {
     () => {
         fn verify_tls12_signature(

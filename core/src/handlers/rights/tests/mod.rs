@@ -120,8 +120,8 @@ fn required_permissions_are_sufficient() {
     });
 }
 
-/// A permission that is missing, or granted on another resource, gives its specific error, and the response
-/// does not depend on which resources exist.
+/// Tests each required permission when it is missing, and when it is granted on another resource. The
+/// response must have the error for that permission, and must not depend on which resources exist.
 #[test]
 fn each_missing_permission_gives_its_error() {
     let (world, empty) = (world(), World::new());
@@ -164,8 +164,8 @@ fn each_missing_permission_gives_its_error() {
     });
 }
 
-/// If a request names two resources and the client may use only one, the handler gets that one and the
-/// response covers both.
+/// If a request names two resources and the client may use only one, the handler receives only the allowed
+/// resource, and the response has rows for both.
 #[test]
 fn partly_authorized_request_continues_with_its_allowed_part() {
     let world = world();

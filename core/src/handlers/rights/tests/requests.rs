@@ -12,7 +12,7 @@ use chronik_net::codec::messages::{
 };
 use chronik_net::codec::{Request, StrBytes, TxnMarker, Uuid, WriteTxnMarkersRequest};
 
-/// The group id and transactional id of requests whose `parts` are other resources.
+/// The fixed group id and transactional id in requests where `parts` names other resources, such as topics.
 pub(super) const OWNER: &str = "owner";
 
 /// Names of topics, groups, transactional ids or other things.
@@ -22,7 +22,7 @@ pub(super) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// The id of a topic of the tests.
+/// Returns the id of a test topic.
 pub(super) fn id(name: &str) -> Uuid {
     Uuid::from_u128(if name == "mine" { 7 } else { 8 })
 }
@@ -43,7 +43,8 @@ fn each<T>(parts: Parts<'_>, make: impl Fn(&str) -> T) -> Vec<T> {
     parts.iter().map(|name| make(name)).collect()
 }
 
-/// The name of a topic, or its id from version 10 on.
+/// Returns the name and id fields that identify a topic: the name before version 10, and the id from version
+/// 10 on.
 fn named(version: i16, name: &str) -> (TopicName, Uuid) {
     if version >= 10 { (TopicName::default(), id(name)) } else { (topic(name), Uuid::nil()) }
 }

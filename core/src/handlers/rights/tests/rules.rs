@@ -78,7 +78,7 @@ fn about_topics() -> Vec<Rule> {
 fn about_groups() -> Vec<Rule> {
     vec![
         rule(Api::FindCoordinator, &[(Describe, Group, PARTS, 30)], ask::find_coordinator::<0>),
-        // Version 0 has no type: every key is a group.
+        // Version 0 has no key type, so every key is a group id.
         rule(Api::FindCoordinator, &[(Describe, Transaction, PARTS, 53)], ask::find_coordinator::<1>)
             .in_versions(1, 6),
         rule(Api::FindCoordinator, IS_BROKER, ask::find_coordinator::<2>).in_versions(1, 6),

@@ -1,16 +1,17 @@
-//! `chronik-server cluster recover --unsafe`: after a majority of the nodes is lost, turns one stopped node
-//! into a single-node cluster with the data that it has (core/docs/safety.md, rule 27).
+//! `chronik-server cluster recover --unsafe`: turns one stopped node into a single-node cluster, using the
+//! data on that node. It is used after a majority of the nodes is lost (core/docs/safety.md, rule 27).
 //!
-//! Each replica on this node becomes the only voter of its Raft group. It keeps all its entries, including
-//! uncommitted ones, because they may have been acknowledged. Entries that only the other nodes had are lost.
-//! The other brokers and their replicas are removed from the metadata. Partitions with no replica on this
-//! node stay leaderless until they are deleted.
+//! Each replica on this node becomes the only voter of its Raft group. The replica keeps all its entries,
+//! even those that it does not know to be committed, because they may have been acknowledged. Entries that
+//! only the other nodes had are lost. The other brokers and their replicas are removed from the metadata.
+//! Partitions with no replica on this node stay leaderless until they are deleted.
 //!
 //! Each replica becomes a new incarnation, with a new peer id and a much higher term. If another node returns
-//! with its old data, its messages match no replica here, and it can lead only in an older term. Its data
-//! must still be deleted, because the old nodes could form a majority among themselves.
+//! with its old data, its messages match no replica here, and it can lead only in an older term. The data of
+//! the other nodes must still be deleted, because they could form a majority among themselves.
 //!
-//! The only change is one atomic switch to newly written WALs. An interrupted recovery can be run again.
+//! A recovery writes new WALs and then switches to them atomically. It changes nothing else, so an
+//! interrupted recovery can be run again.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -220,8 +221,8 @@ fn apply(state: &mut MetadataState, command: &Command) {
     assert!(applied.is_ok(), "recovery produced an invalid metadata command: {applied:?}");
 }
 
-/// Makes `replica` the partition's only replica. Its configuration is newer than all membership changes in
-/// its log, and replicas that join later start from it.
+/// Makes `replica` the partition's only replica. The new Raft configuration supersedes all membership changes
+/// in the partition's Raft log, and replicas that join later start from that configuration.
 fn place_alone(state: &mut MetadataState, id: Uuid, partition: i32, (replica, index): (Replica, RaftIndex)) {
     let replicas = vec![replica];
     apply(state, &Command::PlaceReplicas { id, partition, replicas: replicas.clone() });

@@ -1,6 +1,6 @@
-//! Recoveries of one synthetic node of a three-node cluster on a simulated disk. They check which replicas
-//! continue and with which peer ids, and that an interrupted recovery is atomic. The end-to-end tests with a
-//! server are in `tests/cluster_cli.rs`.
+//! Tests of `cluster recover` on a simulated disk, with the synthetic data of one node of a three-node
+//! cluster. They check which replicas are kept and which peer ids they get, and that an interrupted recovery
+//! is atomic. The end-to-end tests with a server are in `tests/cluster_cli.rs`.
 
 use std::collections::BTreeMap;
 
@@ -137,10 +137,10 @@ fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
     for (at, id) in GROUPS.iter().enumerate().take(2) {
         let found = &after.groups[id];
         let (state, was) = (found.state.as_ref().unwrap(), before.groups[id].state.as_ref().unwrap());
-        assert_eq!(found.entries.len(), 7, "also those that were not known to be committed");
+        assert_eq!(found.entries.len(), 7, "all entries must be kept, including those that were not known to be committed");
         assert_eq!(state.hard.commit, RaftIndex(7));
         assert!(state.hard.term.0 >= 3 + TERM_LEAP && state.hard.vote == PeerId(0));
-        assert!(state.peer > was.peer, "a new incarnation");
+        assert!(state.peer > was.peer, "the replica must get a new peer id");
         assert_eq!(chronik_raft::voters(&state.configuration), Some(vec![state.peer]));
         assert_eq!(
             state.configuration_index,
@@ -179,7 +179,7 @@ fn recovery_is_atomic_under_a_crash_at_any_write() {
         assert!(after.damage.is_empty(), "step {step}");
         assert_eq!(after.groups[&GROUPS[1]].entries.len(), 7, "step {step}");
         if done {
-            assert!(step > 10, "the recovery writes more than {step} times");
+            assert!(step > 10, "the recovery finished before write {step}, so too few crash points were tested");
             return;
         }
     }

@@ -17,7 +17,7 @@ use super::*;
 
 const NOW_S: u64 = 1_800_000_000;
 
-/// Signs as an identity provider does.
+/// A simulated identity provider that signs tokens.
 struct Provider {
     algorithm: Algorithm,
     private: EncodingKey,
@@ -55,7 +55,8 @@ impl Provider {
     }
 }
 
-/// Checks a token against a key set of one key, in a file as Windows saves it.
+/// Checks a token against a key set with one key. The key set file has a byte order mark and CRLF, as if
+/// saved on Windows.
 fn check_with(jwk: &Value, token: &str, change: impl FnOnce(&mut Settings)) -> Result<String, TokenError> {
     let mut file = NamedTempFile::new().unwrap();
     write!(file, "\u{feff}{}\r\n", json!({ "keys": [jwk] })).unwrap();

@@ -1,4 +1,4 @@
-//! A provider on loopback, with a certificate of its own.
+//! Tests of key set fetching, against an identity provider on loopback with a self-signed certificate.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
