@@ -295,14 +295,14 @@ fn samples(metrics: &str) -> BTreeMap<String, f64> {
             assert_eq!(declared == "counter", name.ends_with("_total"), "{line}");
             assert!(series.len() == name.len() || series.ends_with("\"}"), "{line}");
             let value: f64 = value.parse().unwrap_or_else(|_| panic!("{line}"));
-            assert!(samples.insert(series.to_owned(), value).is_none(), "{series} comes twice");
+            assert!(samples.insert(series.to_owned(), value).is_none(), "{series} appears twice");
         }
     }
     samples
 }
 
-/// Returns a scrape and its samples once all partitions have leaders. The offsets topic was only just
-/// created.
+/// Waits until all partitions have leaders, then returns a scrape and its samples. The wait is needed because
+/// the offsets topic has only just been created.
 fn scrape_at_rest(node: &Node) -> (String, BTreeMap<String, f64>) {
     let begun = Instant::now();
     loop {
@@ -435,7 +435,7 @@ fn status_agrees(node: &Node) {
     for told in
         ["version=\"0.1.0\"", "PLAINTEXT://127.0.0.1:", "admin=", node.directory.path().to_str().unwrap()]
     {
-        assert!(first.contains(told), "the first line of the log names {told}: {first}");
+        assert!(first.contains(told), "the first line of the server log must contain {told}: {first}");
     }
     let json = |path: &str| {
         let (status, body) = node.get(path);
@@ -495,9 +495,10 @@ fn bad_http_is_refused_and_slow_clients_block_no_other() {
     assert_eq!(node.get("/health/live").0, 200);
     assert!(begun.elapsed() < Duration::from_secs(4), "slow clients must not delay other requests");
     let mut more: Vec<TcpStream> = (0..8).map(half).collect();
-    // An earlier request may have released its slot only after these arrived.
+    // An earlier request may have released its connection slot only after these connections arrived, so a
+    // slot may still be free.
     while node.get("/health/live").0 != 503 {
-        assert!(more.len() < 14, "there is a bound");
+        assert!(more.len() < 14, "the number of concurrent connections must be limited");
         more.push(half(0));
     }
     drop((slow, more));
@@ -540,7 +541,7 @@ fn requests_are_logged_only_at_debug_and_without_colours() {
     assert_eq!(quiet.get("/metrics").0, 200);
     let log = quiet.log();
     assert!(!log.contains(CLIENT_ID) && !log.contains("connection accepted"), "{log}");
-    assert!(!log.contains('\x1b'), "standard error is a file here");
+    assert!(!log.contains('\x1b'), "the server log must have no colours when standard error is a file");
     drop(quiet);
 
     let debug = ["--log", "info,chronik_core::handlers=debug", "--log-format", "json"];

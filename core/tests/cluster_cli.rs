@@ -30,13 +30,13 @@ struct Nodes {
     children: Vec<Option<Child>>,
 }
 
-/// Below Linux's ephemeral port range, so that no client takes a port before a node binds it, and below the
-/// ports that the test crate gives to its brokers.
+/// The ports that nodes may use. They are below Linux's ephemeral port range, so that no client takes a port
+/// before a node binds it. They are also below the ports that the `tests` crate gives to its brokers.
 const PORTS: std::ops::Range<u16> = 12_000..15_000;
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 
-/// A port of 127.0.0.1 that no process listens on and that no other test of this process was given.
+/// Returns a port of 127.0.0.1 that is not in use and has not been given to another test of this process.
 fn free_port() -> u16 {
     let count = PORTS.end - PORTS.start;
     // Each process starts at a different port; threads of one process share a counter.
@@ -144,7 +144,7 @@ impl Nodes {
             if text.contains(said) {
                 return output.status.code();
             }
-            assert!(begun.elapsed() < PATIENCE, "not '{said}' but {output:?}\n{}", self.logs());
+            assert!(begun.elapsed() < PATIENCE, "expected '{said}' in the output, but got {output:?}\n{}", self.logs());
             sleep(Duration::from_millis(50));
         }
     }
@@ -230,11 +230,11 @@ fn commands_on_a_single_node() {
     let status = nodes.status(1);
     assert_eq!(status["metadata_leader"], 1);
     assert_eq!(status["partitions"]["all"], 3);
-    assert!(nodes.done(1, &["status"]).contains("METADATA GROUP"));
+    assert!(nodes.done(1, &["status"]).contains("METADATA QUORUM"));
     assert_eq!(nodes.done(1, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
     assert!(nodes.done(1, &["move-leader", "orders", "0", "1"]).contains("is led by node 1"));
     for (refused, why) in [
-        (&["drain", "1"][..], "no other node to move to"),
+        (&["drain", "1"][..], "no other node can take"),
         (&["remove", "1"], "holds replicas of 3 partition(s)"),
         (&["move-leader", "orders", "9", "1"], "there is no partition orders-9"),
         (&["drain", "7"], "there is no node 7; the nodes are [1]"),
@@ -251,7 +251,7 @@ fn commands_on_a_single_node() {
     let unreachable = nodes.cluster(1, &["health"]);
     assert_eq!(unreachable.status.code(), Some(3), "{unreachable:?}");
     let unconfirmed = nodes.cluster(1, &recover[..4]);
-    assert_eq!(unconfirmed.status.code(), Some(1), "nobody typed the phrase: {unconfirmed:?}");
+    assert_eq!(unconfirmed.status.code(), Some(1), "recover must fail without the confirmation phrase: {unconfirmed:?}");
     assert!(nodes.done(1, &recover).contains("is now the only node, with 3 partition(s)"));
     nodes.start_node(1);
     nodes.wait_until_healthy(1);
@@ -309,7 +309,7 @@ fn one_of_three_nodes_is_drained_removed_and_added_again() {
     nodes.wait_until_healthy(2);
     let all = nodes.status(3);
     assert_eq!((1..=3).map(|node| holds(&all, node)).sum::<u64>(), 12);
-    assert_eq!(nodes.cluster(1, &["remove", "3"]).status.code(), Some(1), "it holds replicas");
+    assert_eq!(nodes.cluster(1, &["remove", "3"]).status.code(), Some(1), "a node that has replicas must not be removed");
 
     nodes.done(1, &["drain", "3"]);
     assert_eq!(holds(&nodes.status(1), 3), 0);
@@ -317,8 +317,8 @@ fn one_of_three_nodes_is_drained_removed_and_added_again() {
     nodes.done(2, &["remove", "3"]);
     nodes.wait_for_status(1, |status| status["nodes"].as_array().unwrap().len() == 2);
 
-    // Restarted with its old data, the node is rejected although it is in the peer lists. It logs this once,
-    // not once per peer.
+    // When the removed node restarts with its old data, it is rejected although it is still in the peer
+    // lists. It logs the rejection once, not once per peer.
     nodes.kill(3);
     nodes.start_node(3);
     let says =

@@ -1,6 +1,6 @@
-//! End-to-end corruption tests: the real binary on a real directory, accessed over TCP. Corrupt data is never
-//! served or guessed at (core/docs/safety.md, rules 3, 8 and 25), valid data is served, and `log repair`
-//! brings the affected partitions back online.
+//! End-to-end corruption tests: the real binary on a real directory, accessed over TCP. They check that
+//! corrupt data is never served or reconstructed by guessing (core/docs/safety.md, rules 3, 8 and 25), that
+//! valid data is served, and that `log repair` brings the affected partitions back online.
 
 mod damage_rig;
 
@@ -37,7 +37,7 @@ fn holds(dir: &Path, extension: &str, needle: &str) -> bool {
 
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    // A directory appears with the first write-behind.
+    // The directory may not exist yet: it is created by the first write-behind.
     for entry in std::fs::read_dir(dir).into_iter().flatten() {
         let path = entry.unwrap().path();
         if path.is_dir() {
@@ -54,7 +54,8 @@ fn value(partition: i32, number: i64) -> String {
     format!("record-{number:05}-of-partition-{partition}")
 }
 
-/// The target directory is on a real disk, which the WAL needs for O_DIRECT.
+/// Creates a temporary directory under the target directory. That is on a real disk, which the WAL needs for
+/// O_DIRECT.
 fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
@@ -133,7 +134,7 @@ fn a_flipped_bit_in_the_wal_takes_one_partition_offline_until_it_is_repaired() {
     );
     assert_eq!(client.produce("orders", 0, &value(0, 12)), (NONE, 12));
     let fetched = client.fetch("orders", 0, 13, epoch);
-    assert_eq!(fetched.diverging, Some((epoch, 12)), "offset 12 is another record now");
+    assert_eq!(fetched.diverging, Some((epoch, 12)), "the fetch must report divergence, because offset 12 holds a different record after the repair");
     server.stop();
     let server = Server::start(&dir);
     assert_serves(&mut server.client(), 0, 13);
@@ -188,7 +189,8 @@ fn torn_tail_after_a_kill_is_not_corruption() {
     assert_eq!(repair(&dir, &[]).0, 0);
 }
 
-/// A partition of several segments, all but the newest sealed and below a checkpoint.
+/// Creates a partition with several segments. All but the newest are sealed and covered by a checkpoint.
+/// Returns the number of records.
 fn with_sealed_segments(dir: &Path) -> i64 {
     let server = Server::start(dir);
     let mut client = server.client();

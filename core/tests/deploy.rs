@@ -38,7 +38,7 @@ fn the_three_node_files_are_three_nodes_of_one_cluster() {
         let raft = config.raft.as_ref().unwrap();
         assert_eq!(raft.bind, endpoint("127.0.0.1", 5000 + node));
         assert_eq!(config.admin, endpoint("127.0.0.1", 9643 + node));
-        assert_eq!(config.peers, configs[0].peers, "all lists are the same");
+        assert_eq!(config.peers, configs[0].peers, "all node files must have the same peer list");
         let own = &config.peers[&config.node_id];
         assert_eq!(
             (&own.kafka, &own.raft),

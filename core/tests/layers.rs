@@ -22,10 +22,10 @@ fn layer(module: &str) -> usize {
     LAYERS
         .iter()
         .position(|layer| layer.contains(&module))
-        .unwrap_or_else(|| panic!("`{module}` has no place among the layers of tests/layers.rs"))
+        .unwrap_or_else(|| panic!("`{module}` is missing from LAYERS in tests/layers.rs"))
 }
 
-/// Names after `crate::` in code, comments left out.
+/// Returns the names that follow `crate::` in the code, ignoring comments.
 fn imports(source: &str) -> impl Iterator<Item = &str> {
     let code = source.lines().map(|line| line.split("//").next().unwrap_or_default());
     code.flat_map(|line| line.split("crate::").skip(1))
@@ -58,7 +58,7 @@ fn imports_go_down_only() {
     let mut wrong = Vec::new();
     let count = check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), None, &mut wrong);
     assert!(count > 100, "only {count} imports were found");
-    assert_eq!(wrong, [""; 0], "imports that go up, or sideways");
+    assert_eq!(wrong, [""; 0], "these imports are from a higher layer or from the same layer");
 }
 
 /// Checks the request paths in the header of `lib.rs`: every file exists, and none is listed more than twice.
@@ -67,15 +67,15 @@ fn request_paths_in_the_header_name_existing_files() {
     let crate_root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let header = std::fs::read_to_string(crate_root.join("src/lib.rs")).unwrap();
     let walks: Vec<&str> = header.split("```").skip(1).step_by(2).collect();
-    assert_eq!(walks.len(), 2, "a produce request and a fetch");
+    assert_eq!(walks.len(), 2, "the header must have two request paths: produce and fetch");
     for walk in walks {
         let words = walk.lines().filter_map(|line| line.strip_prefix("//! ")?.split_whitespace().next());
         let files: Vec<&str> = words.collect();
         assert!(files.len() >= 4, "{files:?}");
         for file in &files {
-            assert!(crate_root.parent().unwrap().join(file).is_file(), "{file} is not there");
+            assert!(crate_root.parent().unwrap().join(file).is_file(), "{file} does not exist");
             let count = files.iter().filter(|other| *other == file).count();
-            assert!(count <= 2, "{file} is entered {count} times");
+            assert!(count <= 2, "{file} is listed {count} times");
         }
     }
 }

@@ -8,13 +8,14 @@ use super::protection::Protection;
 
 const DAY_S: i64 = 24 * 60 * 60;
 
-/// Remaining validity below which a warning is given. Long enough for an operator who is away for a week.
+/// A certificate that expires within this many seconds causes a warning. The period is long enough for an
+/// operator who is away for a week.
 const SOON_S: i64 = 14 * DAY_S;
 
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Certificate {
-    /// Where the certificate is used: `listener NAME`, `links` or `admin`.
+    /// Where the certificate is used: `listener NAME`, `links` (peer connections) or `admin`.
     pub(super) place: String,
     /// Expiry time, in seconds since 1970.
     pub(super) expires_at_s: i64,

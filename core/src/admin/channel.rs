@@ -12,8 +12,9 @@ use rustls::{ServerConfig, ServerConnection, Stream};
 /// The type of the first record of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// Limits on how long and how much client input is drained after a response, so that the client's kernel does
-/// not discard the response (RFC 9112, section 9.6).
+/// After a response, remaining client input is read and discarded, up to these limits of time and size.
+/// Closing with unread input would reset the connection, and the client's kernel could then discard the
+/// response (RFC 9112, section 9.6).
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_BYTES_MAX: usize = 64 << 10;
 
@@ -59,7 +60,7 @@ impl Write for Timed {
 /// The reason why a TLS handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unsecured {
-    /// The client sent plaintext. It can still be sent a plaintext error.
+    /// The client sent plaintext. The server can still send it an error in plaintext.
     #[error("the client sent plaintext")]
     Plain,
     /// Negotiation failed, or the client certificate is invalid.

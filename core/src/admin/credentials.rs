@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(
             Credentials::of(b"Authorization: Basic YTpi\r\n\r\n"),
             None,
-            "the first line is no header"
+            "the request line must not be parsed as a header"
         );
     }
 

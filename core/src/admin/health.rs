@@ -1,12 +1,13 @@
 //! Liveness and readiness.
 //!
-//! *Live*: every shard replies within a second. A node that is not live should be restarted. *Ready*: the
-//! metadata quorum has a leader, the listeners accept connections, no partition is corrupt, ACLs are current,
-//! and the node's replicas have caught up since startup. A ready node can serve clients, and a rolling
-//! restart may continue.
+//! A node is *live* if every shard replies within a second. A node that is not live should be restarted.
 //!
-//! These paths need no authentication. If the rest of the endpoint does, their responses contain no topic
-//! names.
+//! A node is *ready* if the metadata quorum has a leader, the listeners accept connections, no partition is
+//! corrupt, ACLs are current, and the node's replicas have caught up since startup. A ready node can serve
+//! clients, and a rolling restart may continue.
+//!
+//! The health paths need no authentication. If the other paths require authentication, health responses omit
+//! topic names.
 
 use std::sync::atomic::Ordering;
 
@@ -23,7 +24,7 @@ use crate::shard::report::{MetadataReport, ReportScope, Totals};
 /// Maximum number of corrupt partitions named in a response. The reported count always includes all of them.
 const DEGRADED_NAMED_MAX: usize = 100;
 
-/// The reasons why a node is not live or not ready, and other faults.
+/// The result of a health check: the reasons why the node is not live or not ready, and its other faults.
 #[derive(Clone, Debug, Default)]
 struct Verdict {
     reasons: Vec<String>,
@@ -105,8 +106,9 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
         );
         return verdict;
     };
-    // ORDER: read before the snapshot. Once the node is open, its snapshot contains its registration, and
-    // therefore the replicas assigned to a new disk.
+    // ORDER: read `is_open` before loading the snapshot. Once the node accepts clients, the snapshot contains
+    // the node's registration. If the node has a new disk, the snapshot then also contains the replicas
+    // assigned to that disk.
     let is_open = state.is_open();
     let snapshot = snapshot.load();
     let Some(answers) = answers else {
@@ -148,7 +150,7 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     verdict
 }
 
-/// The reason why the next node must not be restarted yet, if any.
+/// Returns a reason if this node is still catching up, in which case a rolling restart must not continue.
 fn catching_up(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
     if super::cluster::metadata(answers).is_some_and(|metadata| metadata.is_joining) {
         return Some("catching up: this node is not yet a voter in the metadata quorum".to_owned());
@@ -157,7 +159,8 @@ fn catching_up(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
     let here = partitions.filter(|partition| partition.replica_on(snapshot.node).is_some());
     let (possible, without_quorum): (Vec<_>, Vec<_>) =
         here.partition(|partition| has_quorum(snapshot, partition));
-    // Until a partition's leader has contacted this node, the known ISR is the one from before the restart.
+    // Until a partition's leader has contacted this node, the node knows only the ISR from before its
+    // restart. Replicas without a known leader therefore also count as not in sync.
     let leaderless: usize = answers.reports.iter().map(|report| report.totals.offline).sum();
     let behind = possible.into_iter().filter(|partition| is_behind(snapshot.node, partition)).count();
     let count = behind.max(leaderless.saturating_sub(without_quorum.len()));
@@ -183,8 +186,8 @@ fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
     }
 }
 
-/// Returns a reason if the metadata quorum has no leader, so that metadata cannot be changed. Clients that
-/// only produce and consume may not notice.
+/// Returns a reason if the metadata quorum has no leader. Metadata cannot be changed in that state, although
+/// clients that only produce and consume may not notice.
 fn leaderless(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
     let Some(metadata) = super::cluster::metadata(answers) else {
         return snapshot.controller.is_none().then(|| "the metadata quorum has no leader".to_owned());
@@ -199,8 +202,9 @@ fn leaderless(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
             Some(match away.len() * 2 >= members.max(1) && members > 1 {
                 true => format!(
                     "the metadata quorum has lost its majority: of {members} nodes, these are unreachable \
-                     from this node: {}; no changes are possible and no writes are acknowledged until one \
-                     of them is back (if their disks are lost, run chronik-server cluster recover --unsafe)",
+                     from this node: {}; no metadata can be changed and no writes are acknowledged until \
+                     one of them is back (if their disks are lost, run chronik-server cluster recover \
+                     --unsafe)",
                     away.join(", ")
                 ),
                 false => {

@@ -24,7 +24,7 @@ use super::request::{Get, Response, head_end, parse, wants_body};
 /// Maximum number of connections served concurrently. Enough for a few scrapers, probes and people.
 const CONNECTIONS_MAX: usize = 32;
 
-/// Maximum number of additional connections, which get an immediate 503.
+/// Number of overflow slots: connections beyond `CONNECTIONS_MAX` that are accepted only to send them a 503.
 const REFUSALS_MAX: usize = 8;
 
 /// Time within which a request must arrive. After that the client gets 408.
@@ -91,7 +91,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.stop.asked.store(true, Ordering::Release);
-        // The counter of an eventfd is never near its limit here.
+        // The write fails only if the eventfd's counter would overflow, which cannot happen here.
         let _ = rustix::io::write(&self.stop.bell, &1u64.to_ne_bytes());
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -231,7 +231,7 @@ fn read_head(channel: &mut Channel, bytes_max: usize) -> io::Result<Option<Vec<u
             head.truncate(end);
             return Ok(Some(head));
         }
-        // Stops reading as soon as the bytes cannot become a request.
+        // Stop reading early if the first byte cannot begin an HTTP method.
         if !head[0].is_ascii_uppercase() {
             return Ok(Some(head));
         }

@@ -1,8 +1,8 @@
 //! Consumer group lag: the distance between committed offsets and the partitions' high watermarks.
 //!
-//! Called on the endpoint's threads. The high watermark comes from the partition's leader, on any node. If
-//! the leader does not respond, the local replica's is used. If neither is available, the lag is unknown and
-//! is never reported as 0.
+//! Called on the endpoint's threads. The high watermark is requested from the partition's leader, which may
+//! be on another node. If the leader does not respond, the high watermark of the local replica is used. If
+//! neither is available, the lag is reported as unknown, never as 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,8 +22,8 @@ pub(super) struct Watermarks {
 }
 
 impl Watermarks {
-    /// Finds the high watermarks for the partitions of `offsets`. Waits for other nodes that lead any of
-    /// them.
+    /// Finds the high watermarks for the partitions of `offsets`. If other nodes lead some of these
+    /// partitions, waits for their responses.
     pub(super) fn find<'a>(
         view: &NodeView,
         answers: &Answers,

@@ -8,12 +8,13 @@
 //! GET /v1/partitions?after=&limit= partitions of this node, paginated
 //! GET /v1/groups?after=&limit=     consumer groups of this node, paginated
 //! ```
-//! The endpoint is either open over plain HTTP, or served over HTTPS to principals that may describe the
-//! cluster (protection.rs). `/health` never requires authentication.
+//! By default the endpoint uses plain HTTP and is open to everyone. With HTTPS, clients must authenticate.
+//! With ACLs, they need DESCRIBE permission on the cluster (protection.rs). `/health` never requires
+//! authentication.
 //!
-//! Runs on ordinary threads, never on a shard. Frequently changing values are atomics. Shard-internal values
-//! are requested through the shard's mailbox (inspect.rs) with a deadline, so a hung shard cannot hang this
-//! endpoint.
+//! The endpoint runs on ordinary threads, never on a shard. It reads frequently changing values from atomics.
+//! It requests a shard's internal values through the shard's mailbox (inspect.rs) with a deadline, so a hung
+//! shard cannot hang the endpoint.
 //!
 //! Reading order: `http.rs` (the server; its connections are in `channel.rs`), this file (routing),
 //! `protection.rs`, `inspect.rs`, `lag.rs`, then one file per response. The `cluster` commands discover the
@@ -62,11 +63,11 @@ use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::runtime::pump::Mail;
 
-/// Maximum size of a request head, in bytes.
+/// Maximum size of a request head (the request line and the headers), in bytes.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 
-/// Maximum size of a request head when authentication is on, in bytes. A bearer token that lists many groups
-/// is long.
+/// Maximum size of a request head when authentication is on, in bytes. The limit is higher because a bearer
+/// token that lists many groups is long.
 const HEAD_WITH_TOKEN_BYTES_MAX: usize = 128 << 10;
 
 /// The parts of a running node that the endpoint reads.
@@ -99,7 +100,7 @@ struct State {
     view: OnceLock<NodeView>,
     /// Whether client connections are accepted.
     open: AtomicBool,
-    /// Whether all replicas have been in sync at some point since startup.
+    /// Whether all replicas on this node have been in sync at some point since startup.
     caught_up: AtomicBool,
     stopping: AtomicBool,
 }
@@ -157,8 +158,8 @@ pub struct AdminEndpoint {
 }
 
 impl AdminEndpoint {
-    /// Starts serving on a bound port. Until [`AdminEndpoint::runs`] is called, every request except liveness
-    /// gets 503.
+    /// Starts serving on a bound port. Until [`AdminEndpoint::runs`] is called, every request except the
+    /// liveness check gets 503.
     ///
     /// # Errors
     /// If the thread or its eventfd cannot be created.
@@ -189,7 +190,7 @@ impl AdminEndpoint {
         self.state.open.store(true, Ordering::Release);
     }
 
-    /// Records that the node is shutting down, which makes it not ready.
+    /// Records that the node is shutting down. The readiness check fails from then on.
     pub fn stops(&self) {
         self.state.stopping.store(true, Ordering::Release);
     }

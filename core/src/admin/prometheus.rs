@@ -33,7 +33,7 @@ const GROUPS_MAX: usize = 2_000;
 /// Maximum number of committed offsets with their own series.
 const OFFSETS_MAX: usize = 10_000;
 
-/// The consumer group states. A series is always exported for each.
+/// The consumer group states. Each state has a series, even if no group is in that state.
 const GROUP_STATES: [&str; 8] = [
     "Empty",
     "PreparingRebalance",
@@ -201,17 +201,18 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
     by_answer(families, answers, |totals| totals.log_bytes);
     families.counter(
         "chronik_shard_mail_total",
-        "Message batches sent to other shards of this node. A request that arrives on the owning shard \
-         needs none.",
+        "Message batches sent to other shards of this node. A request that arrives on the shard that owns \
+         its partitions sends no such message.",
     );
     by_shard(families, view, |metrics| &metrics.mail_out);
     families.counter(
         "chronik_shard_safety_wakes_total",
-        "Shard wake-ups caused only by the safety timer. These should be rare.",
+        "Shard wake-ups caused only by the periodic timer that guards against lost wake-ups. These should \
+         be rare.",
     );
     by_shard(families, view, |metrics| &metrics.safety_wakes);
     families
-        .gauge("chronik_shard_timer_late_seconds_max", "Longest delay of the shard's timer since startup.");
+        .gauge("chronik_shard_timer_late_seconds_max", "Longest time by which the shard's periodic timer has fired late since startup.");
     seconds_by_shard(families, view, |metrics| &metrics.safety_late_us);
     families.counter(
         "chronik_shard_pauses_total",
@@ -244,7 +245,7 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
     by_answer(families, answers, |totals| totals.stalled as u64);
     families.gauge("chronik_fetch_waiting", "Fetch requests waiting for records or for a file read.");
     by_answer(families, answers, |totals| totals.fetches as u64);
-    families.gauge("chronik_file_jobs", "File jobs queued for or running on helper threads.");
+    families.gauge("chronik_file_jobs", "File operations that are queued for helper threads or are running on them.");
     by_answer(families, answers, |totals| totals.jobs as u64);
 }
 
@@ -344,7 +345,8 @@ fn traffic(families: &mut Families, view: &NodeView) {
     by_shard(families, view, |metrics| &metrics.early_acks);
     families.counter(
         "chronik_write_cache_lost_replicas_total",
-        "Replicas on this node that lost their write cache in a machine failure before this start.",
+        "Replicas on this node that lost their write cache because the machine failed before the node last \
+         started.",
     );
     by_shard(families, view, |metrics| &metrics.cache_losses);
     families.counter(

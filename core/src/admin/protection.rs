@@ -32,8 +32,8 @@ use crate::security::verifiers::Known;
 /// The endpoint's name in the audit log.
 const NAME: &str = "admin endpoint";
 
-/// Minimum time from a request to an authentication failure response. It slows down guessing, and keeps the
-/// response time from revealing the cause.
+/// Minimum delay before the response to a failed authentication, measured from the request. The delay slows
+/// down password guessing, and keeps the response time from revealing why authentication failed.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 
 /// The security settings of the endpoint. The default is plain HTTP without authentication.
@@ -45,7 +45,8 @@ pub struct Protection {
     pub(super) identity: Option<Arc<ArcSwap<ServerIdentity>>>,
     /// The TLS identity that the node presents on peer connections.
     pub(super) links: Option<Arc<ArcSwap<LinkIdentity>>>,
-    /// Held while a password is verified. Verification takes milliseconds of CPU time, which the shards need.
+    /// Lock that allows only one password verification at a time. A verification takes milliseconds of CPU
+    /// time away from the shards.
     check: Mutex<()>,
 }
 
@@ -105,7 +106,7 @@ impl Protection {
                 Err(Response::error(401, "authenticate as a user with DESCRIBE permission on the cluster"))
             }
             false => {
-                let why = format!("{} may not DESCRIBE the cluster", identity.principal);
+                let why = format!("{} does not have DESCRIBE permission on the cluster", identity.principal);
                 Err(Response::error(403, &why))
             }
         }
@@ -114,9 +115,11 @@ impl Protection {
     /// Returns the identity of the client certificate, if it is unexpired and maps to a principal.
     fn certified(visitor: &Visitor) -> Option<Arc<Identity>> {
         let chain = visitor.certificates.as_deref()?;
-        // A resumed TLS session carries a certificate that was validated only when the session began.
+        // Check the expiry again, because the certificate of a resumed TLS session was validated only when
+        // the session began.
         let is_over = expires_at_s(chain.first()?).is_none_or(|end_s| end_s <= clock::wall_ms() / 1_000);
-        // Use the full subject: the listeners' mapping rules are written for the listeners' CAs.
+        // The principal is the certificate's full subject. The mapping rules of the Kafka listeners are not
+        // applied, because they are written for certificates from the listeners' CAs.
         let principal = principal(Some(chain), &MappingRules::default()).filter(|_| !is_over)?;
         Some(Identity::of_certificate(principal, None))
     }

@@ -19,7 +19,7 @@ pub(super) fn raft(families: &mut Families, view: &NodeView, answers: &Answers) 
     let counters: [Figure<CountOf>; 6] = [
         (
             "chronik_raft_elections_total",
-            "Elections started on this node because the leader's node was lost.",
+            "Elections started on this node because the leader's node became unreachable.",
             |c| c.elections_begun,
         ),
         ("chronik_raft_messages_in_total", "Raft messages from other nodes that were processed.", |c| {

@@ -22,7 +22,7 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
         .set(label("outcome", "refused"), counts.refused.get())
         .set(label("outcome", "let_through"), counts.let_through.get());
     families
-        .counter("chronik_limit_hits_total", "Requests rejected and entries evicted at a limit, by limit.");
+        .counter("chronik_limit_hits_total", "Requests rejected and entries evicted because an internal limit was reached, by limit.");
     for limit in Limit::ALL.iter().copied() {
         let of_shards: u64 = view.metrics.iter().map(|metrics| metrics.limits.get(limit)).sum();
         families.set(label("limit", limit.label()), of_shards + counts.limits.get(limit));
@@ -44,7 +44,8 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
 fn certificates(families: &mut Families, protection: &Protection) {
     families.gauge(
         "chronik_certificate_remaining_seconds",
-        "Time until the certificate expires, by where it is used. Below 0 the certificate is rejected.",
+        "Time until the certificate expires, by where it is used. A negative value means that it has \
+         expired and is rejected.",
     );
     for certificate in certificates::in_use(protection) {
         let left_s = certificate.expires_at_s.saturating_sub(clock::wall_ms() / 1_000);
@@ -74,8 +75,8 @@ fn arrivals(families: &mut Families, protection: &Protection) {
     }
     families.counter(
         "chronik_logins_total",
-        "Authentication attempts, by mechanism and outcome. HTTP is the admin endpoint; none counts clients \
-         that sent something other than a supported mechanism.",
+        "Authentication attempts, by mechanism and outcome. The mechanism HTTP counts attempts on the admin \
+         endpoint. The mechanism 'none' counts clients that did not request a supported mechanism.",
     );
     for (mechanism, logins) in counts.logins() {
         outcomes(families, &label("mechanism", mechanism), logins);

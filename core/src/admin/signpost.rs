@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn signpost_is_found_by_kafka_address_until_dropped() {
-        // A port that is held for the test, so that no other test's signpost names it.
+        // Keep the port bound during the test, so that no other test creates a signpost for the same address.
         let held = UdpSocket::bind("127.0.0.1:0").unwrap();
         let (kafka, admin) = (held.local_addr().unwrap(), address("127.0.0.1:9644"));
         let posts = Signposts::put_up([kafka].into_iter(), admin);

@@ -21,8 +21,8 @@ const PAGE_ROWS_USUAL: usize = 100;
 /// Maximum number of rows per page.
 const PAGE_ROWS_MAX: usize = 1_000;
 
-/// Maximum number of committed offsets examined to compute the lags of one page. Groups beyond the limit have
-/// no total lag.
+/// Maximum number of committed offsets examined to compute the lags of one page. If some of a group's offsets
+/// are beyond the limit, its total lag is not reported.
 const PAGE_OFFSETS_MAX: usize = 50_000;
 
 /// `/`: the list of available paths.

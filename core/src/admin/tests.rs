@@ -133,7 +133,8 @@ fn raft(role: &'static str, members: Vec<MemberReport>) -> RaftReport {
     RaftReport { role, leader, term: Term(1), commit, applied, last, is_resting: false, members }
 }
 
-/// Shard 0 of one of three nodes, with this role in the metadata quorum and connections to `nodes_up`.
+/// Scripts shard 0 of a node in a three-node cluster. The node has `role` in the metadata quorum, and is
+/// connected to `nodes_up`.
 fn of_three(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
     Some(Box::new(move |_| {
         let member = MemberReport { node: Some(NodeId(2)), peer: PeerId(5), is_voter: true, lag: 3 };
@@ -160,7 +161,7 @@ fn of_three(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
     }))
 }
 
-/// Nodes 1 to 3 are registered.
+/// Creates a node whose metadata has nodes 1 to 3 registered.
 fn world_of_three(role: &'static str, nodes_up: &'static [i32]) -> World {
     let world = World::new(vec![of_three(role, nodes_up)], true);
     let (mut state, mut builder) =
@@ -324,7 +325,7 @@ fn transactions_are_listed_page_by_page_and_counted() {
         "chronik_transactions_total{outcome=\"committed\"} 10",
         "chronik_partition_transactions_open 4",
     ] {
-        assert!(metrics.contains(&format!("\n{line}\n")), "{line} in\n{metrics}");
+        assert!(metrics.contains(&format!("\n{line}\n")), "{line} is missing in\n{metrics}");
     }
 }
 
@@ -375,7 +376,7 @@ fn unresponsive_shard_fails_liveness_after_a_second() {
     assert!(took >= Duration::from_millis(900) && took < Duration::from_secs(4), "{took:?}");
     assert_eq!(status, 503);
     assert_eq!(body["reasons"], serde_json::json!(["shard 1 did not respond within a second"]));
-    assert!(world.silent[0].try_recv().is_some(), "the shard was asked");
+    assert!(world.silent[0].try_recv().is_some(), "the unresponsive shard must have received the request");
 
     let (status, metrics) = world.get("/metrics");
     assert_eq!(status, 200, "the available metrics are still served");

@@ -40,7 +40,7 @@ const ANSWER_MS: i32 = 30_000;
 /// Maximum number of moves listed individually.
 const SHOWN_MAX: usize = 100;
 
-/// A change of the cluster.
+/// Executes one command that changes the cluster.
 pub(crate) struct Change {
     client: Client,
     deadline: Deadline,
@@ -58,8 +58,8 @@ impl Change {
         let up = view.eligible().len();
         if replicas > up {
             return Err(Failure::Refused(format!(
-                "{replicas} replicas need as many nodes, but only {up} are up and not drained: add nodes \
-                 first (cluster add)"
+                "a replication factor of {replicas} needs as many nodes, but only {up} are up and not \
+                 drained: add nodes first (cluster add)"
             )));
         }
         let moves = plan::replicate(&view, topic, replicas);
@@ -70,7 +70,8 @@ impl Change {
     /// `cluster drain`.
     pub(super) fn drain(&mut self, node: i32, shrink: bool) -> Result<Outcome, Failure> {
         let mut count = 0;
-        // Topics that are created meanwhile may still get replicas on the node.
+        // Repeat until the plan is empty, because topics that are created during the drain may still get
+        // replicas on the node.
         loop {
             let moves = self.drain_plan(node, shrink)?;
             self.mark_draining(node, true)?;
@@ -93,15 +94,16 @@ impl Change {
         if !drain.stuck.is_empty() {
             let (count, some) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));
             return Err(Failure::Refused(format!(
-                "{count} partition(s) have no other node to move to ({some}): add a node first (cluster \
-                 add), or reduce their replica count (--shrink; not possible for a partition with a single \
-                 replica)"
+                "no other node can take this node's replicas of {count} partition(s) ({some}): add a node \
+                 first (cluster add), or lower their replication factor (--shrink; not possible for a \
+                 partition with a single replica)"
             )));
         }
         Ok(drain.moves)
     }
 
-    /// Sets or clears the draining mark, which keeps new partitions off an empty node.
+    /// Marks a node as draining, or clears the mark. Once a marked node has no replicas left, no new
+    /// partitions are assigned to it.
     fn mark_draining(&mut self, node: i32, draining: bool) -> Result<(), Failure> {
         let mark = tags::encode_drain_mark(NodeId(node), draining);
         let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(ANSWER_MS);
@@ -133,7 +135,8 @@ impl Change {
         };
         let Some(preferred) = plan::preferred_first(partition, node) else {
             return Err(Failure::Refused(format!(
-                "node {node} has no replica of {topic}-{index}, only {:?}: move one there first",
+                "node {node} has no replica of {topic}-{index} (the replicas are on nodes {:?}): reassign a \
+                 replica to that node first",
                 partition.target()
             )));
         };
@@ -162,7 +165,7 @@ impl Change {
         progress(&format!("node {node} is a voter in the metadata quorum"));
         if view.nodes.get(&node).is_some_and(|node| node.is_draining) {
             self.mark_draining(node, false)?;
-            let what = format!("node {node} is still drained: the controller runs an older version");
+            let what = format!("node {node} is still marked as drained: the active controller runs an older version");
             self.wait_until(&what, |view| !view.is_drained(node))?;
         }
         let view = self.view()?;
@@ -226,8 +229,8 @@ impl Change {
         }
     }
 
-    /// Waits until the node is a voter. A newly registered node joins the metadata quorum on its own; a node
-    /// that was removed from it is added again.
+    /// Waits until the node is a voter in the metadata quorum. A newly registered node joins the quorum on
+    /// its own. If the node was removed from the quorum, this function adds it again.
     fn make_voter(&mut self, node: i32) -> Result<(), Failure> {
         let view = self.view()?;
         if view.quorum_error.is_none() && view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {
@@ -475,7 +478,7 @@ fn how_to_start(view: &View, node: i32, is_secured: bool) -> String {
         return format!(
             "node {node} is not running yet: generate its files in the directory that contains the \
              cluster's ca.key, then start it:\n  chronik-server security init --dir DIR --node \
-             {node}=KAFKA-ADDRESS,RAFT-ADDRESS\nwaiting for it"
+             {node}=KAFKA-ADDRESS,RAFT-ADDRESS\nwaiting for the node to start"
         );
     }
     let mut text = format!(
@@ -488,7 +491,7 @@ fn how_to_start(view: &View, node: i32, is_secured: bool) -> String {
         let raft = raft.unwrap_or_else(|| "RAFT-ADDRESS".to_owned());
         text.push_str(&format!("    --peer {id}={},{raft} \\\n", other.address));
     }
-    text.push_str(&format!("    --peer {node}=KAFKA-ADDRESS,RAFT-ADDRESS\nwaiting for it"));
+    text.push_str(&format!("    --peer {node}=KAFKA-ADDRESS,RAFT-ADDRESS\nwaiting for the node to start"));
     text
 }
 

@@ -49,7 +49,7 @@ impl Client {
         client
     }
 
-    /// How the client connects and authenticates.
+    /// Returns the client's connection settings.
     pub(super) fn access(&self) -> &Access {
         &self.access
     }

@@ -1,4 +1,4 @@
-//! One connection to one node, with one request in flight. TLS and SASL follow [`Access`].
+//! One connection to one node, with one request in flight. The TLS and SASL settings come from [`Access`].
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -19,8 +19,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a response. Longer than the timeouts that the requests themselves carry.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// Highest version used for APIs whose later versions identify topics by id, because the commands know topics
-/// by name. Fetch is the exception: it uses the first version with topic ids.
+/// Highest version to use for each API whose later versions identify topics by id, because the commands know
+/// topics by name. Fetch is the exception: its entry is the first version with topic ids.
 const BY_NAME: [(ApiKey, i16); 4] =
     [(ApiKey::Produce, 12), (ApiKey::Fetch, 13), (ApiKey::OffsetCommit, 9), (ApiKey::OffsetFetch, 9)];
 /// Maximum response size: the maximum request size plus a margin for the surrounding fields.
@@ -36,7 +36,7 @@ pub(crate) struct Connection {
     access: Access,
     /// Time of the next re-authentication, or `None` if the session does not expire or SASL is not used.
     renew_at: Option<Instant>,
-    /// Whether a request other than the connection setup has received a response.
+    /// Whether the node has responded to any request after the connection setup.
     is_let_in: bool,
 }
 
@@ -91,7 +91,8 @@ impl Connection {
             self.log_in()?;
         }
         match self.call(api, version, request) {
-            // A listener that requires SASL closes the connection on any other request.
+            // A listener that requires SASL closes the connection if an unauthenticated client sends an
+            // ordinary request.
             Err(error) if is_closed(&error) && !self.is_let_in => {
                 Err(probe::why_refused(&self.address, &self.access, error))
             }

@@ -20,7 +20,8 @@ use super::transport::{Stranger, denied};
 const HANDSHAKE_VERSION: i16 = 1;
 /// The highest SaslAuthenticate version that this client supports.
 const AUTHENTICATE_VERSION: i16 = 2;
-/// Minimum time before re-authentication. Nodes reject a re-authentication within a second.
+/// Minimum time before re-authentication. Nodes reject a re-authentication that follows the previous one
+/// within a second.
 const RENEW_AFTER_MIN: Duration = Duration::from_millis(1_100);
 
 /// Returns the time after which to renew a session with this lifetime: shortly before it expires, as in
@@ -40,7 +41,7 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
             (format!("delegation token '{id}'"), "the token has expired, or its HMAC is wrong")
         }
         ClientLogin::Bearer { .. } => {
-            ("the token".to_owned(), "it may have expired, or be issued for another audience")
+            ("the token".to_owned(), "it may have expired, or may have been issued for another audience")
         }
     };
     let mechanism = exchange.mechanism().name();

@@ -52,9 +52,9 @@ use crate::config::cli::{ClusterArgs, ClusterCommand};
 pub enum Failure {
     /// No node responds.
     #[error(
-        "no node of the cluster can be reached (last: {0}); pass the Kafka address of a running node with \
-         --bootstrap HOST:PORT (a node opens its Kafka port once the cluster has formed; until then its \
-         server log says what it is waiting for)"
+        "no node of the cluster can be reached (last error: {0}); pass the Kafka address of a running node \
+         with --bootstrap HOST:PORT (a node opens its Kafka port once the cluster has formed; until then \
+         its server log says what it is waiting for)"
     )]
     Unreachable(String),
     /// The cluster rejected the operation, or its state does not allow it.
@@ -163,7 +163,8 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
             let warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
             Ok(status::health(&view, &answers, certificates, warnings))
         }
-        // A plan from a partial view would be wrong, and an empty one would be reported as success.
+        // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
+        // wrong, and an empty plan would be reported as success.
         _ if view.is_denied => Err(Failure::Refused(view::DENIED.to_owned())),
         ClusterCommand::Drain { node, shrink } => change.drain(*node, *shrink),
         ClusterCommand::Add { node, rebalance } => change.add(*node, *rebalance),

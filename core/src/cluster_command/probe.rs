@@ -65,6 +65,7 @@ fn speaks_tls(address: &str) -> bool {
     let Ok(config) = config else { return false };
     let shaken = connect(address)
         .and_then(|stream| Transport::open(stream, host_of(address), Some(&Arc::new(config))));
-    // The server sent a certificate, which was rejected as untrusted.
+    // A certificate error shows that the server uses TLS: it sent a certificate, which the probe rejected as
+    // untrusted.
     shaken.is_err_and(|error| is_denied(&error))
 }

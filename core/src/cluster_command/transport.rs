@@ -77,8 +77,8 @@ pub(super) fn denied(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why.into())
 }
 
-/// An authentication failure that every node would repeat. Further attempts would look like password
-/// guessing.
+/// An authentication failure that would occur on every node. Other nodes are not tried, because further
+/// attempts would look like password guessing.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Stranger(pub(super) String);

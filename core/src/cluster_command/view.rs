@@ -43,8 +43,8 @@ pub struct Node {
 /// A member of the metadata quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Whether the member votes and no other incarnation of its node is a member. Otherwise it is still
-    /// catching up.
+    /// Whether the member is a voter and is the only incarnation of its node in the quorum. If false, the
+    /// node is still catching up.
     pub is_voter: bool,
     /// Whether the active controller is in contact with the member. False for a member whose disk was lost,
     /// even if its node is up.
@@ -237,7 +237,8 @@ impl View {
             let member = Member { is_voter, is_heard, lag, raft: raft_of(id) };
             let known = &mut self.nodes.entry(id).or_default().member;
             *known = Some(match known.take() {
-                // Two incarnations of one node: the node is a full member only when the lost one is gone.
+                // The quorum contains two incarnations of this node. The node counts as a voter only after
+                // the incarnation whose disk was lost has been removed.
                 Some(other) => Member { is_voter: false, lag: lag.min(other.lag), ..member },
                 None => member,
             });
@@ -263,12 +264,12 @@ impl View {
         self.up().into_iter().filter(|node| !self.is_drained(*node)).collect()
     }
 
-    /// Partitions without a leader that can be reached.
+    /// Returns the partitions that have no reachable leader.
     pub fn offline(&self) -> impl Iterator<Item = &Partition> {
         self.partitions.iter().filter(|partition| partition.leader.is_none())
     }
 
-    /// Partitions with a leader whose replicas are not all in sync.
+    /// Returns the partitions that have a leader and at least one out-of-sync replica.
     pub fn under_replicated(&self) -> impl Iterator<Item = &Partition> {
         self.partitions
             .iter()
@@ -337,6 +338,6 @@ mod tests {
         assert!(is_voter(&alone) && !alone.nodes[&3].member.as_ref().unwrap().is_heard);
         assert!(!is_voter(&view(lost, vec![state(3, 5)])), "the new incarnation is still catching up");
         let both = vec![state(1, 5), state(2, 5), state(3, -1), state(3, 5)];
-        assert!(!is_voter(&view(both, Vec::new())), "both vote");
+        assert!(!is_voter(&view(both, Vec::new())), "the node must not count as a voter while both of its incarnations are voters");
     }
 }

@@ -39,9 +39,10 @@ pub(super) fn reasons(access: &Access) -> Vec<String> {
     reasons
 }
 
-/// Queries the admin endpoint. Tries HTTPS if the command uses TLS, and otherwise or on failure HTTP, because
-/// the command line does not say which one the endpoint uses. The endpoint presents the node's certificate,
-/// which is valid for the host of the Kafka address.
+/// Queries the admin endpoint. The command line does not say whether the endpoint uses HTTP or HTTPS. A
+/// command that uses TLS therefore tries HTTPS first and falls back to HTTP; other commands try only HTTP.
+/// With HTTPS, the endpoint presents the node's certificate, which is valid for the host of the Kafka
+/// address.
 fn ask(admin: SocketAddr, host: &str, access: &Access) -> io::Result<Vec<String>> {
     let secured = access.tls.as_ref().map(|tls| {
         let transport = Transport::open(connect(admin)?, host, Some(tls))?;

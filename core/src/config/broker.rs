@@ -14,7 +14,8 @@ pub const PARTITIONS_MAX: i32 = 10_000;
 /// The class name of Kafka's standard authorizer, which chronik has built in.
 pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
-/// Minimum `sasl.server.max.receive.size`. Only bearer tokens that list many groups are longer than this.
+/// Minimum value of `sasl.server.max.receive.size`. The only SASL messages that are longer are bearer tokens
+/// that list many groups.
 const LOGIN_BYTES_MIN: i64 = 8 << 10;
 
 /// The default of a rate config, which means unlimited.

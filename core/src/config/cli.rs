@@ -1,8 +1,8 @@
 //! The flags of `start`, `cluster` and `log`.
 //!
 //! Every key of the node file is also a flag here and a `CHRONIK_*` variable; `server::resolve` merges the
-//! three sources. Values remain strings until then, so that all sources are validated by the same code, with
-//! the same error messages.
+//! three sources. Values remain strings until they are merged, so that all sources are validated by the same
+//! code, with the same error messages.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -49,15 +49,18 @@ pub enum ClusterCommand {
     Status,
     /// Check the cluster's health and list any problems. Exits with 0 if healthy, otherwise 1.
     Health,
-    /// Move all replicas off a node and wait for completion. The node is then assigned no new partitions.
+    /// Move all replicas off a node and wait for completion. After that, no new partitions are assigned to
+    /// the node.
     Drain {
         /// The node's id.
         node: i32,
-        /// Reduce the replica count of partitions that have no other node to move to.
+        /// If no other node can take a replica, remove the replica, which lowers the partition's replication
+        /// factor.
         #[arg(long)]
         shrink: bool,
     },
-    /// Wait until a new node is a full member, or make a drained node eligible for partitions again.
+    /// Wait until a newly started node has joined the cluster as a voter, or allow a drained node to be
+    /// assigned partitions again.
     Add {
         /// The node's id.
         node: i32,
@@ -85,8 +88,8 @@ pub enum ClusterCommand {
         /// The node's id.
         node: i32,
     },
-    /// After a majority of nodes is lost, turn one stopped node into a single-node cluster with the data it
-    /// has.
+    /// Turn one stopped node into a single-node cluster, using only that node's data. Use this after a
+    /// majority of the nodes is lost.
     Recover(RecoverArgs),
 }
 
@@ -153,7 +156,7 @@ pub struct StartArgs {
     /// Directory for all data.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// Directory for the write-ahead log (WAL), such as on a dedicated disk. Default: the data directory.
+    /// Directory for the write-ahead log (WAL), for example on a dedicated disk. Default: the data directory.
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<String>,
     /// Address to listen on for Kafka clients.
@@ -171,15 +174,17 @@ pub struct StartArgs {
     /// Address of the admin endpoint (metrics, health).
     #[arg(long, value_name = "ADDR")]
     pub admin: Option<String>,
-    /// Number of shards. Default: one per core within the cgroup's CPU quota (1 on two cores); an existing
-    /// data directory keeps its count.
+    /// Number of shards (threads that serve partitions). Default: one per core within the cgroup's CPU quota,
+    /// but only 1 on two cores. With an existing data directory, the default is the number that the directory
+    /// already has.
     #[arg(long, value_name = "N")]
     pub shards: Option<String>,
     /// Memory budget of the node, such as 4GiB. Default: the cgroup's memory limit, otherwise the machine's
     /// memory.
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,
-    /// Free disk space, such as 1GiB, at which produce requests are rejected so that deletions still succeed.
+    /// Disk space to keep free, such as 1GiB. When free space falls to this level, produce requests are
+    /// rejected, so that deletions still succeed.
     #[arg(long, value_name = "SIZE")]
     pub disk_reserve: Option<String>,
     /// Maximum disk space, such as 16GiB, for deleted segment files that are kept for reuse. 0 deletes them
@@ -222,11 +227,12 @@ pub struct StartArgs {
     /// Certificate revocation lists (PEM).
     #[arg(long, value_name = "FILE")]
     pub tls_revoked: Option<String>,
-    /// Comma-separated files with additional certificates, each with its key, selected by the host name that
-    /// the client requests (SNI).
+    /// Comma-separated files that each contain an additional certificate and its key. The node selects a
+    /// certificate by the host name that the client requests (SNI).
     #[arg(long, value_name = "FILES")]
     pub tls_by_name: Option<String>,
-    /// TLS mode of connections between nodes: plain, accept, dial or require.
+    /// TLS mode of connections between nodes: plain (no TLS), accept (connect without TLS, accept both TLS
+    /// and plaintext), dial (connect with TLS, accept both) or require (TLS only).
     #[arg(long, value_name = "MODE")]
     pub tls_links: Option<String>,
     /// Hosts from which new nodes may join over TLS. A leading `*` matches any prefix.
@@ -235,16 +241,17 @@ pub struct StartArgs {
     /// Serve the admin endpoint over HTTPS.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub tls_admin: Option<String>,
-    /// Enable ACLs and allow these users (separated by semicolons) every operation.
+    /// Enable ACLs, and make these users (separated by semicolons) super users, who may perform every
+    /// operation.
     #[arg(long, value_name = "USERS")]
     pub super_users: Option<String>,
     /// Allow everyone to access topics, groups and other resources that have no ACL.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub allow_everyone_if_no_acl_found: Option<String>,
-    /// Enable ACLs. With false, denied operations are logged but still allowed.
+    /// Enable ACLs. If set to false, operations that the ACLs deny are logged but still allowed.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub enforce_acls: Option<String>,
-    /// JWKS with the keys that verify OAuth bearer tokens: an https URL or a file.
+    /// JSON Web Key Set (JWKS) with the keys that verify OAuth bearer tokens: an https URL or a file.
     #[arg(long, value_name = "URL")]
     pub oauth_jwks: Option<String>,
     /// Required issuer of OAuth bearer tokens.

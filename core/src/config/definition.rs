@@ -227,7 +227,7 @@ pub struct ConfigDefinition {
     pub server_default: Option<&'static str>,
     /// A one-sentence description; empty if the config is unsupported or set by a node file key.
     pub documentation: &'static str,
-    /// For an unsupported config, the alternative to use; empty if that is obvious.
+    /// For an unsupported config, the alternative to use; empty if the alternative is obvious.
     pub remedy: &'static str,
 }
 

@@ -1,8 +1,9 @@
 //! Per-group configs (`group_configs.tsv`): validation and effective values. Pure.
 //!
-//! Most have a default among the broker configs, `group.KIND.WHAT`, and bounds, `group.KIND.min.WHAT` and
-//! `group.KIND.max.WHAT`. A value outside the bounds is rejected when it is set. It is also clamped when it
-//! is used, because the bounds may have changed since.
+//! Most group configs are named `KIND.WHAT`, such as `consumer.session.timeout.ms`. Their default is the
+//! broker config `group.KIND.WHAT`, and their bounds are the broker configs `group.KIND.min.WHAT` and
+//! `group.KIND.max.WHAT`. A value outside the bounds is rejected when it is set. A value is also clamped when
+//! it is used, because the bounds may have changed since it was set.
 
 use super::definition::{ConfigDefinition, ConfigError};
 use super::layers::{BrokerLayers, ConfigMap, topic_value};

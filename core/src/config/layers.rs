@@ -1,9 +1,11 @@
 //! The sources of config values and their precedence.
 //!
-//! For a broker, from highest to lowest: the dynamic per-broker value, the dynamic cluster-wide value (both
-//! in the metadata log), the node's static configuration, Kafka's default. A topic's own value overrides all
-//! of them (KIP-226). Two defaults differ from Kafka's: in a single-node cluster a new group does not wait
-//! for further consumers, and the default replication factor is the number of nodes, up to three.
+//! The sources of a broker config are, from highest to lowest precedence: the dynamic per-broker value, the
+//! dynamic cluster-wide value (both in the metadata log), the node's static configuration, and Kafka's
+//! default. A topic's own value overrides all of them (KIP-226).
+//!
+//! Two defaults differ from Kafka's. In a single-node cluster, a new consumer group does not wait for further
+//! consumers before its first rebalance. The default replication factor is the number of nodes, up to three.
 //!
 //! Pure, and immutable once published as part of this node's metadata snapshot. Every value has been
 //! validated.
@@ -20,7 +22,7 @@ const DEFAULTS_ALONE: [(&str, &str); 1] = [("group.initial.rebalance.delay.ms", 
 /// Configs by name, as they were set.
 pub type ConfigMap = BTreeMap<String, String>;
 
-/// The source of a value. The numbers are those of DescribeConfigs.
+/// The source of a value. The discriminants are the config source codes of DescribeConfigs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub enum Source {

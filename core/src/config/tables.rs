@@ -1,4 +1,4 @@
-//! The configs of Kafka 4.3.1 and `write.caching`, parsed once from the tables in this directory.
+//! The configs of Kafka 4.3.1, plus chronik's `write.caching`, parsed once from the tables in this directory.
 //!
 //! The broker, topic and group tables contain the data from Kafka's documentation (name, type, default, valid
 //! values, importance, and update mode or server default) and two chronik columns: the level of support, and
@@ -160,7 +160,8 @@ mod tests {
             if matches!(definition.support, Support::Node(_)) {
                 continue;
             }
-            // Kafka's own table gives "" to two lists that may not be set empty.
+            // In Kafka's own table, two list configs have the default "" although they must not be set to an
+            // empty value.
             if definition.validator == Validator::NonEmpty && default.is_empty() {
                 continue;
             }

@@ -4,7 +4,8 @@
 /// The timing of Raft. It should be the same on all nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTiming {
-    /// A follower starts an election after one to two times this without a message from its leader.
+    /// Election timeout. A follower starts an election if it receives no message from its leader for between
+    /// one and two times this duration.
     pub election_timeout_ms: u64,
     /// Time between two heartbeats of a leader whose partition is active.
     pub heartbeat_interval_ms: u64,
@@ -17,8 +18,8 @@ impl Default for RaftTiming {
 }
 
 impl RaftTiming {
-    /// Maximum election timeout. With a longer one, a failover would outlast the ten seconds for which a node
-    /// trusts its ACLs.
+    /// Maximum election timeout. With a longer timeout, a failover could exceed the ten seconds for which a
+    /// node uses its ACLs without confirming that they are current.
     pub const ELECTION_TIMEOUT_MS_MAX: u64 = 3_000;
 
     /// Scales a duration that was chosen for the default election timeout to the configured one.

@@ -15,7 +15,8 @@ use super::throttled::ThrottledReplicas;
 /// 24).
 pub const MESSAGE_BYTES_MAX: i32 = 100 * 1024 * 1024;
 
-/// The batch size limit while any node of the cluster runs a chronik version that accepts no larger batches.
+/// The batch size limit that applies while any node of the cluster runs an older chronik version, which
+/// rejects larger batches.
 pub const MESSAGE_BYTES_MAX_FIRST: i32 = 32 * 1024 * 1024;
 
 /// With `write.caching`, the longest window of acknowledged writes that a power failure can lose.
@@ -61,10 +62,10 @@ pub struct TopicConfig {
     pub min_insync_replicas: u32,
     /// Batches may be acknowledged before they are synced; see [`TopicConfig::write_caching_ms`].
     pub write_caching: bool,
-    /// With write caching, the age of an acknowledged but uncommitted batch at which further acknowledgements
-    /// wait for the sync.
+    /// With write caching, acknowledgements wait for the sync once an acknowledged but uncommitted batch is
+    /// this old.
     pub flush_ms: u64,
-    /// With write caching, the number of uncommitted records at which acknowledgements wait for the sync.
+    /// With write caching, acknowledgements wait for the sync once this many records are uncommitted.
     pub flush_messages: i64,
     /// The timestamp type of records.
     pub timestamp_type: TimestampType,
@@ -78,7 +79,7 @@ pub struct TopicConfig {
     pub file_delete_delay_ms: u64,
     /// Bytes of log between two index entries.
     pub index_interval_bytes: u32,
-    /// How long a tombstone outlives compaction.
+    /// How long compaction retains a tombstone.
     pub delete_retention_ms: u64,
     /// Fraction of the partition log that must be uncompacted before the next compaction.
     pub min_cleanable_ratio: f64,
@@ -161,7 +162,8 @@ impl TopicConfig {
             max_message_bytes: small("max.message.bytes"),
             min_insync_replicas: small("min.insync.replicas"),
             write_caching: text("write.caching") == "true",
-            // Kafka's broker config has no lower limit.
+            // The value may be negative, because Kafka's broker-level default for this config has no lower
+            // limit.
             flush_ms: u64::try_from(number("flush.ms")).unwrap_or(0),
             flush_messages: number("flush.messages"),
             timestamp_type: match text("message.timestamp.type").as_str() {

@@ -165,7 +165,8 @@ pub struct ProduceArgs {
     #[arg(long, value_name = "FILE")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub file: Option<PathBuf>,
-    /// The bytes that end a record. Default: LF, CRLF or CR. '' makes the whole input one record.
+    /// The bytes that end a record. Default: LF, CRLF or CR. An empty string ('') makes the whole input one
+    /// record.
     #[arg(long, value_name = "TEXT", value_parser = unescape)]
     pub delimiter: Option<Bytes>,
     /// The separator between key and value. Default: records have no key.
@@ -234,8 +235,9 @@ pub struct ConsumeArgs {
     /// Exit after reading all records that existed when the command started.
     #[arg(long)]
     pub until_end: bool,
-    /// Consume as a member of this consumer group: share its partitions and resume from its committed
-    /// offsets. --from then applies only to partitions without a committed offset.
+    /// Consume as a member of this consumer group. The command reads only the partitions assigned to it, and
+    /// resumes from the group's committed offsets. --from then applies only to partitions without a committed
+    /// offset.
     #[arg(long, value_name = "NAME", conflicts_with = "partition")]
     pub group: Option<String>,
     /// Read only this partition. May be repeated.

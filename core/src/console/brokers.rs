@@ -22,7 +22,8 @@ use crate::cluster_command::view::all_topics;
 use crate::config::cli::ClientArgs;
 use crate::config::suggest::nearest;
 
-/// Maximum number of Metadata requests for an unknown topic. A new topic reaches every node within this time.
+/// Maximum number of Metadata requests before a topic is reported as unknown. The retries give a new topic
+/// enough time to reach every node.
 const LOOKS_MAX: usize = 4;
 /// Pause between retries.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);

@@ -37,8 +37,8 @@ impl Coordinator {
         Self { group: group_id(group), node: None }
     }
 
-    /// Sends a request to the coordinator. `code` extracts the response's error code, which shows whether the
-    /// node is not the coordinator or is still loading.
+    /// Sends a request to the coordinator. `code` extracts the response's error code. The request is retried
+    /// if the code shows that the node is not the coordinator or is still loading.
     pub(super) fn ask<A: Encodable + Message, B: Decodable>(
         &mut self,
         brokers: &mut Brokers,

@@ -80,7 +80,8 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
         }
         let mut ends = BTreeMap::new();
         for (topic, partitions) in by_topic(&committed) {
-            // A topic may have been deleted meanwhile, or have no leader: then its end is unknown.
+            // The end offsets are unknown if the topic has been deleted in the meantime, or if its partitions
+            // have no leader.
             let extents = match extents_within(brokers, &topic, &partitions, Duration::ZERO) {
                 Err(Failure::Refused(_)) => continue,
                 other => other?,
@@ -98,7 +99,7 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
 }
 
 fn unknown(group: &str) -> Failure {
-    Failure::Refused(format!("there is no group '{group}'; chronik-server group list shows them"))
+    Failure::Refused(format!("there is no group '{group}'; list the groups with: chronik-server group list"))
 }
 
 /// Returns the description and offsets of a group of any type.

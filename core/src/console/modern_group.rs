@@ -1,5 +1,5 @@
-//! Consumer, share and streams groups for `group`: queried through their own APIs and converted to the form
-//! of a classic group.
+//! Support for consumer, share and streams groups in the `group` command. These groups are queried through
+//! their own APIs, and the results are converted to the form of a classic group.
 
 use bytes::{BufMut, BytesMut};
 use chronik_net::codec::modern::{
@@ -22,8 +22,8 @@ use crate::cluster_command::change::{said, topic_name};
 /// The protocol type of a share group.
 pub(super) const SHARE: &str = "share";
 
-/// Adapts one version of a chronik message type to the traits of the general-purpose codec, which connections
-/// use.
+/// Adapts one version of a chronik message type to the traits of the general-purpose codec
+/// (`kafka_protocol`), because the commands' connections require those traits.
 struct Versioned<T, const VERSION: i16>(T);
 
 impl<T, const VERSION: i16> Message for Versioned<T, VERSION> {
@@ -171,7 +171,7 @@ impl Coordinator {
     }
 }
 
-/// The members of a streams group, with the partitions that their active tasks read.
+/// Returns the members of a streams group, each with the partitions that its active tasks read.
 fn threads(group: DescribedStreamsGroup) -> Vec<DescribedGroupMember> {
     let parts = group.topology.and_then(|topology| topology.subtopologies).unwrap_or_default();
     let rows = group.members.into_iter().map(|one| {

@@ -26,8 +26,8 @@ use crate::console::args::{TopicArgs, TopicCommand};
 
 /// Timeout of a single change request, in milliseconds.
 const ANSWER_MS: i32 = 30_000;
-/// Maximum number of polls for the leaders of new partitions. The partitions exist even if the limit is
-/// reached.
+/// Maximum number of polls for the leaders of new partitions. Reaching the limit is not an error, because the
+/// partitions already exist.
 const LOOKS_MAX: usize = 50;
 /// IncrementalAlterConfigs operation: set a value.
 const SET: i8 = 0;

@@ -139,7 +139,7 @@ fn described(
             "end_offset": extent.map(|extent| extent.end)
         }));
     }
-    text.push_str(&table(&["PARTITION", "LEADER", "REPLICAS", "IN SYNC", "FIRST", "END"], &rows));
+    text.push_str(&table(&["PARTITION", "LEADER", "REPLICAS", "ISR", "FIRST", "END"], &rows));
     (text, json!({ "topic": topic, "configs": configs, "partitions": json }))
 }
 
@@ -179,11 +179,8 @@ mod tests {
         let configs = BTreeMap::from([("retention.ms".to_owned(), "5".to_owned())]);
         let extents = BTreeMap::from([(0, Extent { start: 3, end: 9 })]);
         let (text, json) = described("a", &[&led, &lost], &configs, &extents);
-        let told = "topic a: 2 partition(s)\n\
-                    config retention.ms=5\n\
-                    PARTITION  LEADER  REPLICAS  IN SYNC  FIRST  END\n\
-                    0          1       1,2       1,2      3      9\n\
-                    1          none    1,2                -      -\n";
+        let told = "topic a: 2 partition(s)\nconfig retention.ms=5\nPARTITION  LEADER  REPLICAS  ISR  FIRST  \
+             END\n0          1       1,2       1,2  3      9\n1          none    1,2            -      -\n";
         assert_eq!(text, told);
         assert_eq!(json["partitions"][0]["end_offset"], 9);
         assert_eq!(json["partitions"][1]["end_offset"], Value::Null);

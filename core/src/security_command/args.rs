@@ -44,22 +44,24 @@ certificate, so do not store it on the nodes.")]
 /// `security init`.
 #[derive(Clone, Debug, Args)]
 pub struct InitArgs {
-    /// Output directory. If an earlier run created it, the nodes are added to that cluster.
+    /// Output directory. If it contains the files of a cluster from an earlier run, the nodes are added to
+    /// that cluster.
     #[arg(long, value_name = "DIR")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub dir: PathBuf,
-    /// A node, given by id only or with its addresses for clients and for other nodes. May be repeated.
-    /// Default: node 1.
+    /// A node to generate files for: either its id alone, or its id with its Kafka address (for clients) and
+    /// Raft address (for other nodes). May be repeated. Default: node 1.
     #[arg(long, value_name = "ID[=KAFKA,RAFT]", value_parser = NodeName::parse)]
     pub node: Vec<NodeName>,
-    /// Host name or address of a node that is given by id only. Default: localhost. Every --host is also
-    /// added to the certificates of all nodes. May be repeated.
+    /// Host name or address of a node whose --node flag has no addresses. Default: localhost. Every --host is
+    /// also added to the certificates of all nodes. May be repeated.
     #[arg(long, value_name = "NAME")]
     pub host: Vec<String>,
-    /// Address on which a node given by id only listens for clients.
+    /// Address to listen on for clients. Applies to a node whose --node flag has no addresses.
     #[arg(long, value_name = "ADDR", value_parser = address, default_value = "localhost:9093")]
     pub kafka: Endpoint,
-    /// Address on which a node given by id only listens for other nodes. Default port: 5000 plus the node id.
+    /// Address to listen on for other nodes. Applies to a node whose --node flag has no addresses. Default
+    /// port: 5000 plus the node id.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub raft: Option<Endpoint>,
     /// Data directory of the nodes. Default: next to each node file.
@@ -138,8 +140,8 @@ pub struct PasswordArgs {
     /// Generate a password. It is printed, unless --write-config is given.
     #[arg(long)]
     pub generate: bool,
-    /// Write a new client properties file for this user, for --command-config and for Kafka's tools and
-    /// clients.
+    /// Write a new client properties file for this user. The file works with --command-config, and with
+    /// Kafka's tools and clients.
     #[arg(long, value_name = "FILE")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub write_config: Option<PathBuf>,
@@ -184,7 +186,8 @@ Examples:
         #[command(flatten)]
         resources: ResourceArgs,
     },
-    /// Delete ACLs. The flags of an `acl add` delete the ACLs that it added; fewer flags match more ACLs.
+    /// Delete ACLs. To undo an `acl add`, pass the same flags. Each flag is a filter, so omitting a flag
+    /// matches more ACLs.
     #[command(after_help = "\
 Examples:
   chronik-server acl delete --allow-principal User:alice --producer --topic orders
@@ -214,8 +217,8 @@ pub struct RuleArgs {
     /// Deny only from this client address. May be repeated.
     #[arg(long, value_name = "IP", requires = "deny_principal")]
     pub deny_host: Vec<String>,
-    /// Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs, ClusterAction, IdempotentWrite,
-    /// CreateTokens, DescribeTokens, TwoPhaseCommit or All. May be repeated.
+    /// An operation: Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs,
+    /// ClusterAction, IdempotentWrite, CreateTokens, DescribeTokens, TwoPhaseCommit or All. May be repeated.
     #[arg(long, value_name = "NAME", value_parser = operation)]
     pub operation: Vec<Operation>,
     /// The operations that a producer needs: Write, Describe and Create on the topic, Write and Describe on

@@ -69,7 +69,7 @@ impl Terminal {
         let _quiet = Quiet::begin(&self.0).map_err(failed)?;
         (&self.0).write_all(question.as_bytes()).map_err(failed)?;
         let line = first_line(BufReader::new(&self.0), "the terminal");
-        // The typed newline was not echoed either.
+        // Echo is off, so the newline that the user typed was not shown.
         (&self.0).write_all(b"\n").map_err(failed)?;
         line.map_err(|_| "the password must not be empty: nothing was changed".to_owned())
     }

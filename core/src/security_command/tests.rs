@@ -228,7 +228,7 @@ fn acls_are_added_listed_and_deleted() {
     let list = place.run("acl list --principal User:alice").unwrap();
     assert_eq!(list.json["acls"][0]["name"], "orders");
     assert!(
-        list.text.contains("User:alice  ALLOW  READ       TOPIC     LITERAL  orders  *"),
+        list.text.contains("User:alice  ALLOW       READ       TOPIC     LITERAL  orders  *"),
         "{}",
         list.text
     );

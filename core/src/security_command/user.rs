@@ -86,7 +86,7 @@ fn check_name(name: &str) -> Result<(), Failure> {
 }
 
 fn unknown(name: &str) -> Failure {
-    Failure::Refused(format!("there is no user '{name}'; chronik-server user list shows them"))
+    Failure::Refused(format!("there is no user '{name}'; list the users with: chronik-server user list"))
 }
 
 fn ways(client: &mut Client, name: &str) -> Result<Ways, Failure> {
@@ -147,7 +147,8 @@ fn store(
         write_config(path, access, name, mechanisms, &password).map_err(Failure::Refused)?;
     }
     if let Err(failure) = alter(client, name, &request) {
-        // The file's credentials are not valid, and it would block the next attempt.
+        // Remove the file: its credentials were not stored, and an existing file would make the next attempt
+        // fail.
         let _ = source.write_config.as_ref().map(std::fs::remove_file);
         return Err(failure);
     }
@@ -253,7 +254,7 @@ fn listed(users: &BTreeMap<String, Ways>) -> Outcome {
         .iter()
         .map(|(user, ways)| json!({ "user": user, "mechanisms": ways.iter().map(way).collect::<Vec<_>>() }))
         .collect();
-    Outcome::done(table(&["USER", "LOGS IN BY"], &rows), json!({ "users": json }))
+    Outcome::done(table(&["USER", "MECHANISMS"], &rows), json!({ "users": json }))
 }
 
 fn text(text: &str) -> StrBytes {

@@ -125,7 +125,7 @@ impl Server {
         Client { socket, correlation: 0 }
     }
 
-    /// Stops it as a service manager does.
+    /// Stops the server with SIGTERM, as a service manager does.
     pub fn stop(mut self) {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
@@ -133,7 +133,7 @@ impl Server {
         assert!(status.success(), "{status} {}", self.log());
     }
 
-    /// Kills it, as `kill -9` does.
+    /// Kills the server with SIGKILL.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -157,7 +157,8 @@ pub struct Client {
 #[derive(Debug)]
 pub struct Fetched {
     pub error: i16,
-    /// Epoch and end offset of the log's last common part.
+    /// The diverging epoch of the response: the last epoch that the client and the broker have in common, and
+    /// its end offset.
     pub diverging: Option<(i32, i64)>,
     /// Record values from the requested offset onwards.
     pub values: Vec<String>,
@@ -223,7 +224,7 @@ impl Client {
         }
     }
 
-    /// Error code and base offset of a batch of one record.
+    /// Produces a batch with one record. Returns the error code and the base offset.
     pub fn produce(&mut self, topic: &str, partition: i32, value: &str) -> (i16, i64) {
         let mut builder = BatchBuilder::new();
         builder.push(1, None, Some(value.as_bytes()));
@@ -260,7 +261,7 @@ impl Client {
         });
         let (mut values, mut next) = (Vec::new(), offset);
         let data = outcome.records.clone().unwrap_or_default();
-        for (info, batch) in batches(&data).map(|batch| batch.expect("whole batches, checksums right")) {
+        for (info, batch) in batches(&data).map(|batch| batch.expect("the response must contain complete batches with valid checksums")) {
             let records = Records::open(batch, &DecompressCaps::default()).unwrap();
             for record in &records {
                 let record = record.unwrap();

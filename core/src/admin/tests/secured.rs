@@ -86,7 +86,7 @@ fn authorization(enforce: bool) -> Option<AuthorizationConfig> {
     Some(AuthorizationConfig { rules, enforce })
 }
 
-/// A serving node with the users alice, who may DESCRIBE the cluster, and bob.
+/// A serving node with two users: alice has DESCRIBE permission on the cluster, and bob does not.
 struct Site {
     world: World,
     address: SocketAddr,
@@ -205,7 +205,7 @@ fn https_authenticates_clients_by_certificate() {
     let place = Place::new();
     let site = Site::new(https(place.identity(50), None));
     let stranger = place.client(None);
-    assert_eq!(site.secured(&stranger, "/health/live", "").unwrap().0, 200, "probes have no certificate");
+    assert_eq!(site.secured(&stranger, "/health/live", "").unwrap().0, 200, "health probes must not need a certificate");
     assert_eq!(site.secured(&stranger, "/nothing", "").unwrap().0, 404);
     for path in
         ["/", "/metrics", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups", "/v1/transactions"]
@@ -260,23 +260,23 @@ fn users_are_authenticated_and_authorized() {
     let ask = |header: &str| site.secured(&stranger, "/v1/cluster", header).unwrap();
     assert_eq!(ask(&basic("alice", PASSWORD)).0, 200);
     let (status, answer) = ask(&basic("bob", PASSWORD));
-    assert!(status == 403 && answer.contains("User:bob may not DESCRIBE the cluster"), "{answer}");
+    assert!(status == 403 && answer.contains("User:bob does not have DESCRIBE permission on the cluster"), "{answer}");
     let refused =
         [basic("alice", "wrong"), basic("nobody", PASSWORD), "Authorization: Basic ~\r\n".to_owned()];
     let answers = refused.map(|header| {
         let begun = Instant::now();
         let answer = ask(&header);
-        assert!(begun.elapsed() >= Duration::from_millis(100), "guessing takes time");
+        assert!(begun.elapsed() >= Duration::from_millis(100), "a failed authentication must be delayed");
         answer
     });
     assert_eq!(answers[0].0, 401);
     assert!(answers.iter().all(|answer| *answer == answers[0]), "the response does not reveal the cause");
     let long = "x".repeat(100_000);
-    assert_eq!(ask(&format!("Authorization: Bearer {long}\r\n")).0, 401, "a long token is read");
-    assert_eq!(ask(&format!("X: {long}{long}\r\n")).0, 431, "up to a limit");
+    assert_eq!(ask(&format!("Authorization: Bearer {long}\r\n")).0, 401, "a long token must fit in the request head");
+    assert_eq!(ask(&format!("X: {long}{long}\r\n")).0, 431, "a request head above the limit must be rejected");
 
     let client = |name: &str| place.client(Some(&place.authority.client(name, 5).unwrap()));
-    assert_eq!(site.secured(&client("root"), "/metrics", "").unwrap().0, 200, "a super user");
+    assert_eq!(site.secured(&client("root"), "/metrics", "").unwrap().0, 200, "a super user must be allowed");
     assert_eq!(site.secured(&client("anybody"), "/metrics", "").unwrap().0, 403);
     let (_, metrics) = site.secured(&stranger, "/metrics", &basic("alice", PASSWORD)).unwrap();
     for line in [
@@ -287,7 +287,7 @@ fn users_are_authenticated_and_authorized() {
         "acls 1",
         "quotas 0",
     ] {
-        assert!(metrics.contains(&format!("\nchronik_{line}\n")), "{line} in\n{metrics}");
+        assert!(metrics.contains(&format!("\nchronik_{line}\n")), "{line} is missing in\n{metrics}");
     }
 }
 
@@ -358,7 +358,7 @@ fn metrics_cover_listeners_and_quotas() {
         "throttled_seconds_total{quota=\"producer_byte_rate\"} 1.5",
         "throttled_seconds_total{quota=\"request_percentage\"} 0.0",
     ] {
-        assert!(metrics.contains(&format!("\nchronik_{line}\n")), "{line} in\n{metrics}");
+        assert!(metrics.contains(&format!("\nchronik_{line}\n")), "{line} is missing in\n{metrics}");
     }
     assert!(!metrics.contains("place=\"listener PLAINTEXT\""), "a plaintext listener has no TLS series");
     let left =

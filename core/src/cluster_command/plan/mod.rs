@@ -80,8 +80,8 @@ impl Load {
         !replicas.contains(&to) && !replicas.iter().filter(|node| **node != from).any(same_rack)
     }
 
-    /// Returns the best node for a replica in addition to `others`: a different rack first, then the fewest
-    /// replicas.
+    /// Returns the best node for a new replica of a partition whose other replicas are on `others`. Prefers a
+    /// node in a different rack, and then the node with the fewest replicas.
     fn least_loaded(&self, others: &[i32]) -> Option<i32> {
         let taken: BTreeSet<Option<&str>> = others.iter().map(|node| self.rack(*node)).collect();
         let candidates = self.replicas.iter().filter(|(node, _)| !others.contains(node));
@@ -125,8 +125,8 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
         }
         load.count(&before, -1);
         if before.first() == Some(&node) {
-            // Prefer a replica that already has the records as the next leader. The new replica leads only if
-            // it is the only one.
+            // Prefer a replica that already has the records as the next leader. The new replica becomes the
+            // preferred leader only if the partition has no other replica.
             let may_lead = if stays.is_empty() { after.clone() } else { stays };
             after = load.led_evenly(after, &may_lead);
         }
@@ -136,8 +136,9 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
     drain
 }
 
-/// Balances replicas, then preferred leaders, over the nodes that are up. The plan is empty if they are
-/// balanced: no two nodes differ by more than one, as far as the racks allow.
+/// Balances replicas, then preferred leaders, over the nodes that are up. The plan is empty if the cluster is
+/// already balanced, which means that the counts of any two nodes differ by at most one, as far as the racks
+/// allow.
 #[must_use]
 pub fn rebalance(view: &View) -> Vec<Move> {
     rebalance_shards(view, &Layout::default())
@@ -149,8 +150,8 @@ pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
     let nodes = view.eligible();
     let mut load = Load::of(view, &nodes);
     let mut placed: Vec<Vec<i32>> = view.partitions.iter().map(Partition::target).collect();
-    // A move between shards can make a further move between nodes possible. No step makes the nodes less even,
-    // so both loops end.
+    // Balancing the shards can make a further move between nodes possible, so the two kinds of move
+    // alternate. No move makes the nodes less balanced, so both loops terminate.
     even_replicas(&mut load, &mut placed);
     loop {
         shards::even(shards::Role::Replica, view, layout, &mut load, &mut placed);
@@ -170,8 +171,8 @@ pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
     changed.map(|(partition, after)| Move::new(partition, after)).collect()
 }
 
-/// Moves one replica at a time from the node with the most to the node with the fewest. Returns whether any
-/// moved.
+/// Moves one replica at a time from the node with the most replicas to the node with the fewest. Returns
+/// whether any replica moved.
 fn even_replicas(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
     let mut by_node: BTreeMap<i32, BTreeSet<usize>> = BTreeMap::new();
@@ -191,7 +192,8 @@ fn even_replicas(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
     has_changed
 }
 
-/// Returns the two nodes that differ the most, and a partition that can move from the first to the second.
+/// Returns the two nodes whose replica counts differ the most, and a partition whose replica can move from
+/// the first node to the second.
 fn next_replica(
     load: &Load,
     by_node: &BTreeMap<i32, BTreeSet<usize>>,
@@ -206,8 +208,8 @@ fn next_replica(
     None
 }
 
-/// Moves one preferred leadership at a time from the node with the most to the replica node with the fewest.
-/// Returns whether any moved.
+/// Moves one preferred leadership at a time from the node that has the most to the node that has the fewest,
+/// among the nodes with a replica of the partition. Returns whether any leadership moved.
 fn even_leaders(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
     while let Some((to, at)) = next_leader(load, placed) {

@@ -1,12 +1,12 @@
 //! Balances replicas or preferred leaders over shards, once the nodes are balanced. Pure.
 //!
-//! A partition's shard on each node is fixed by its Raft group, so only the choice of nodes can change. Two
-//! nodes exchange partitions as long as that lowers the sum of the squared counts on their shards: first
-//! within each topic, then over all topics. If no pair of nodes can improve, several nodes rotate partitions
-//! in a ring.
+//! On each node, a partition's Raft group id determines its shard, so a plan can only choose the nodes.
+//! Imbalance is measured as the sum of the squares of the per-shard counts. Two nodes exchange partitions as
+//! long as that lowers the sum: first within each topic, then over all topics. If no pair of nodes can lower
+//! the sum, several nodes form a ring in which each node passes one partition to the next.
 //!
 //! Invariants: neither the nodes nor any topic become less balanced. Every step lowers a sum, so the search
-//! terminates and a second plan is empty.
+//! terminates, and planning again after the plan is applied yields no moves.
 
 use std::collections::BTreeMap;
 
@@ -141,9 +141,9 @@ impl Search<'_> {
         self.count(at, 1);
     }
 
-    /// Moves partitions from one node to the other as long as that improves the balance. Unless `from` has
-    /// more partitions, each move is paired with one in the opposite direction. Returns whether anything
-    /// moved.
+    /// Moves partitions from `from` to `to` as long as that improves the balance. Unless `from` has more
+    /// partitions than `to`, each move is paired with a move in the opposite direction. Returns whether
+    /// anything moved.
     fn exchange(&mut self, scope: Scope, range: std::ops::Range<usize>, from: i32, to: i32) -> bool {
         let mut forth = self.candidates(range.clone(), from, to);
         let mut back = self.candidates(range, to, from);
@@ -190,7 +190,8 @@ impl Search<'_> {
     }
 }
 
-/// Steps between nodes that form a ring with a positive total gain; empty if there is none (Bellman-Ford).
+/// Finds steps between nodes that form a ring with a positive total gain, using Bellman-Ford. Returns an
+/// empty list if there is no such ring.
 fn gaining_ring(gains: &[((i32, i32), i64)]) -> Vec<(i32, i32)> {
     let mut totals: BTreeMap<i32, i64> =
         gains.iter().flat_map(|((from, to), _)| [(*from, 0), (*to, 0)]).collect();
@@ -283,14 +284,15 @@ mod tests {
         );
     }
 
-    /// Checks that no shard leads much more than its share after one plan, and that a second plan is empty.
+    /// Checks that after one plan no shard leads many more partitions than the average, and that a second
+    /// plan is empty.
     fn check_rebalance(case @ (nodes, shards, factor, partitions, is_wide): (i32, u16, i32, i32, bool)) {
         let topics = if is_wide { vec![partitions] } else { vec![1; partitions as usize] };
         let (before, layout) = aligned(nodes, shards, factor.min(nodes), &topics);
         let after = rebalanced(before, &layout);
         let share = f64::from(partitions) / f64::from(nodes) / f64::from(shards);
         let most = range(&after.partitions, &layout, 1).1;
-        assert!(most as f64 <= 1.25 * share + 2.0, "{most} leaders with a share of {share}: {case:?}");
+        assert!(most as f64 <= 1.25 * share + 2.0, "one shard leads {most} partitions, but the average is {share}: {case:?}");
         assert_eq!(rebalance_shards(&after, &layout), [], "{case:?}");
     }
 

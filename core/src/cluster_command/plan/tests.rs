@@ -5,7 +5,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::cluster_command::view::Node;
 
-/// Nodes 1 to `racks.len()`, up, in these racks.
+/// Builds a view with nodes 1 to `racks.len()`, all up and in these racks, and one topic whose partitions
+/// have these replicas.
 pub(in crate::cluster_command) fn view_of(racks: &[Option<&str>], partitions: &[&[i32]]) -> View {
     let mut view = View::default();
     for (at, rack) in racks.iter().enumerate() {
@@ -62,7 +63,7 @@ fn drain_moves_all_replicas_and_prefers_an_existing_replica_as_leader() {
 fn drain_reports_stuck_partitions_unless_shrinking() {
     let view = view_of(&[None; 3], &[&[1, 2, 3], &[2, 3], &[1]]);
     let told = drain(&view, 1, false);
-    assert_eq!(told.stuck, ["t-0"], "t-2 goes to another node");
+    assert_eq!(told.stuck, ["t-0"], "only t-0 is stuck, because the replica of t-2 can move to another node");
     assert_eq!(told.moves.len(), 1);
     let shrunk = drain(&view, 1, true);
     assert!(shrunk.stuck.is_empty());

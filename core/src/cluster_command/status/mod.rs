@@ -1,4 +1,5 @@
-//! `cluster status` and `cluster health`: renders a [`View`] as a table, as JSON, or as a health verdict.
+//! `cluster status` and `cluster health`: renders a [`View`] as a table, as JSON, or as the result of a
+//! health check.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ const NAMED_MAX: usize = 10;
 /// `cluster status`.
 pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
     let mut text = format!(
-        "cluster {}  metadata leader {}  nodes {} ({} up)  partitions {} ({} offline, {} under-replicated, {} moving)\n",
+        "cluster {}  active controller {}  nodes {} ({} up)  partitions {} ({} offline, {} \
+         under-replicated, {} reassigning)\n",
         printable(&view.cluster_id),
         view.controller.map_or("unknown".to_owned(), |node| node.to_string()),
         view.nodes.len(),
@@ -45,7 +47,7 @@ pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
         ]
     };
     let rows: Vec<Vec<String>> = view.nodes.iter().map(row).collect();
-    let head = ["NODE", "STATE", "KAFKA", "RACK", "METADATA GROUP", "LEADS", "HOLDS"];
+    let head = ["NODE", "STATE", "KAFKA", "RACK", "METADATA QUORUM", "LEADERS", "REPLICAS"];
     text.push_str(&table(&head, &rows));
     let mut json = json(view);
     let mut rows = Vec::new();
@@ -83,8 +85,8 @@ fn place(view: &View, id: i32, node: &Node) -> String {
     match &node.member {
         Some(_) if view.controller == Some(id) => "leader".to_owned(),
         Some(member) if member.is_voter && member.lag == 0 => "voter".to_owned(),
-        Some(member) if member.is_voter => format!("voter, {} behind", member.lag),
-        Some(member) => format!("joining, {} behind", member.lag),
+        Some(member) if member.is_voter => format!("voter, lag {}", member.lag),
+        Some(member) => format!("joining, lag {}", member.lag),
         None if view.quorum_error.is_some() => "unknown".to_owned(),
         None => "-".to_owned(),
     }
@@ -179,15 +181,16 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
         match answers.get(id) {
             _ if !node.is_up => problems.push(format!("node {id} ({}) is down", node.address)),
             Some(Err(error)) => {
-                problems.push(format!("node {id} ({}) cannot be reached from here: {error}", node.address));
+                problems.push(format!("node {id} ({}) cannot be reached from this machine: {error}", node.address));
             }
             _ => {}
         }
         match &node.member {
             _ if view.quorum_error.is_some() => {}
             Some(member) if member.is_voter && node.is_up && !member.is_heard => problems.push(format!(
-                "node {id} is up, but the active controller has no contact with its voter: its disk is \
-                 being replaced, or the two nodes cannot reach each other"
+                "node {id} is up, but the active controller has no contact with the node's member of the \
+                 metadata quorum: the node's disk is being replaced, or the two nodes cannot reach each \
+                 other"
             )),
             Some(member) if member.is_voter => {}
             _ => problems.push(format!("node {id} is not (yet) a voter in the metadata quorum")),

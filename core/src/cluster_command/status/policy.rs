@@ -17,7 +17,9 @@ use crate::config::tables::{broker_synonyms, topic_configs};
 /// Kafka's resource type of a broker.
 const BROKER: i8 = 4;
 
-/// Settings whose effect depends on which node is the controller or a leader, besides the defaults of topic configs.
+/// Settings that should be the same on all nodes, because otherwise the behaviour depends on which node is
+/// the active controller or a partition's leader. The broker defaults of topic configs are also compared, but
+/// are not listed here.
 const SHARED: [&str; 10] = [
     "auto.create.topics.enable",
     "auto.leader.rebalance.enable",
@@ -31,7 +33,7 @@ const SHARED: [&str; 10] = [
     "transaction.state.log.replication.factor",
 ];
 
-/// The nodes that have each value of each setting.
+/// For each setting, the values in use and the nodes that use each value.
 pub(in crate::cluster_command) type Values = BTreeMap<String, BTreeMap<String, Vec<i32>>>;
 
 /// Queries every node that is up for its effective settings. Nodes that do not respond are omitted.
@@ -60,7 +62,7 @@ pub(in crate::cluster_command) fn read(view: &View, access: &Access) -> Values {
 pub(in crate::cluster_command) fn warnings(view: &View, values: &Values) -> Vec<String> {
     let mut warnings = Vec::new();
     let nodes = view.nodes.len();
-    // The replication factor of internal topics is raised automatically.
+    // Internal topics are skipped, because their replication factor is raised automatically.
     let topics_with = |replicas: usize| {
         let partitions =
             view.partitions.iter().filter(|one| !one.is_internal && one.target().len() == replicas);

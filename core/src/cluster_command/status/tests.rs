@@ -1,4 +1,4 @@
-//! Tests of the tables and the verdict.
+//! Tests of the output of `cluster status` and the result of `cluster health`.
 
 use kafka_protocol::messages::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
 use kafka_protocol::messages::{BrokerId, TopicName};
@@ -45,11 +45,10 @@ fn agreed() -> Answers {
 
 #[test]
 fn the_table_of_a_cluster() {
-    let lines = "cluster cid  metadata leader 2  nodes 3 (3 up)  partitions 2 (0 offline, 0 under-replicated, 0 moving)\n\
-                 NODE  STATE  KAFKA    RACK  METADATA GROUP  LEADS  HOLDS\n\
-                 1     up     h1:9092  a     voter           1      2\n\
-                 2     up     h2:9092  -     leader          1      2\n\
-                 3     up     h3:9092  -     voter           0      2\n";
+    let lines = "cluster cid  active controller 2  nodes 3 (3 up)  partitions 2 (0 offline, 0 under-replicated, 0 \
+         reassigning)\nNODE  STATE  KAFKA    RACK  METADATA QUORUM  LEADERS  REPLICAS\n1     up     h1:9092  \
+         a     voter            1        2\n2     up     h2:9092  -     leader           1        2\n3     \
+         up     h3:9092  -     voter            0        2\n";
     assert_eq!(status(&three()).text, lines);
     let json = status(&three()).json;
     assert_eq!(json["nodes"][1]["metadata_group"]["voter"], true);
@@ -87,7 +86,7 @@ fn health_reports_every_problem() {
     assert!(!outcome.is_well);
     for part in [
         "node 3 (h3:9092) is down",
-        "node 1 (h1:9092) cannot be reached from here: connection refused",
+        "node 1 (h1:9092) cannot be reached from this machine: connection refused",
         "node 2 is not (yet) a voter",
         "1 partition(s) without a leader: t-0",
         "1 partition(s) with replicas that are not in sync: t-1",
@@ -97,8 +96,8 @@ fn health_reports_every_problem() {
     }
 }
 
-/// A rolling restart continues once the cluster is healthy. While the lost disk's replica still counts
-/// towards a quorum, stopping the next node would lose the majority.
+/// The cluster must be unhealthy while the replica on a lost disk still counts towards a quorum. Otherwise a
+/// rolling restart would stop the next node, and the partition would lose its majority.
 #[test]
 fn replaced_disk_is_unhealthy_until_the_lost_replica_is_removed() {
     let mut view = three();
@@ -131,7 +130,7 @@ fn leaderless_metadata_quorum_is_reported_first() {
         "{}",
         outcome.text
     );
-    assert_eq!(outcome.text.lines().count(), 1, "no node is blamed for it");
+    assert_eq!(outcome.text.lines().count(), 1, "no problem must be reported for individual nodes");
 }
 
 #[test]

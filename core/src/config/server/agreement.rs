@@ -1,7 +1,7 @@
 //! Checks that a node's own addresses and its peer list are consistent. Pure.
 //!
-//! A peer list that is wrong on one node of three is otherwise detected late, when the nodes connect. Every
-//! inconsistency that is visible within one node file is rejected here.
+//! Without these checks, a mistake in one node's peer list would be detected only when the nodes connect.
+//! Every inconsistency that is visible within one node file is rejected here.
 
 use super::settings::Settings;
 use super::{DEFAULT_LISTENER, Listener, Peer, ServerConfig, ServerConfigError};
@@ -13,7 +13,8 @@ impl Settings {
         self.check_peer_addresses(config)?;
         if let Some(own) = config.peers.get(&config.node_id) {
             let node = config.node_id;
-            // With secured listeners, the peer entry may refer to one of them; that was already checked.
+            // If the node has secured listeners, its peer entry may refer to one of them. That case was
+            // already checked when the listeners were built.
             if config.security.listeners.is_empty() && config.listeners.contains_key(DEFAULT_LISTENER) {
                 self.check_own("advertise.kafka", &own.kafka, &format!("peers.{node}.kafka"))?;
             }
@@ -31,16 +32,16 @@ impl Settings {
                 let Endpoint { host, port } = endpoint;
                 if *port == 0 || is_wildcard(host) {
                     let problem = format!(
-                        "{what} of peer {node} is {host}:{port}, which cannot be connected to; specify a \
-                         concrete host and port"
+                        "the {what} address of peer {node} is {host}:{port}, which cannot be connected to; \
+                         specify a concrete host and port"
                     );
                     return Err(self.error(&key, problem));
                 }
                 if let Some((other, _)) = seen.iter().find(|(_, other)| *other == endpoint) {
-                    let problem = format!("{what} of peer {node} is {host}:{port}, which is also {other}");
+                    let problem = format!("the {what} address of peer {node} is {host}:{port}, which is also {other}");
                     return Err(self.error(&key, problem));
                 }
-                seen.push((format!("{what} of peer {node}"), endpoint));
+                seen.push((format!("the {what} address of peer {node}"), endpoint));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The node file: TOML, flattened into keys with the line of each.
+//! Reads the node file (TOML) and flattens it into dotted keys, recording the line number of each key.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -61,7 +61,7 @@ impl Source<'_> {
         Ok(())
     }
 
-    /// One `[[peers]]`, as `peers.ID.…`.
+    /// Adds one `[[peers]]` table to the settings, under the keys `peers.ID.…`.
     fn peer(&self, item: &Spanned<DeValue<'_>>, settings: &mut Settings) -> Result<(), ServerConfigError> {
         let at = item.span().start;
         let Some(table) = item.get_ref().as_table() else {
@@ -90,7 +90,8 @@ fn separator(key: &str) -> &'static str {
     if matches!(key, "authorization.super_users" | "kafka.super.users") { ";" } else { "," }
 }
 
-/// A value as text; numbers as they are written, lists of scalars joined by the separator.
+/// Converts a value to text. Numbers are kept as written, and the elements of a list are joined by
+/// `separator`.
 fn scalar_text(value: &DeValue<'_>, separator: &str) -> Result<String, &'static str> {
     match value {
         DeValue::String(text) => Ok(text.to_string()),

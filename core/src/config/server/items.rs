@@ -34,7 +34,8 @@ impl Settings {
                 None if is_second => ("advertise", part.trim().to_owned()),
                 None => {
                     let problem =
-                        format!("'{part}' has no key: write KEY=VALUE, and a list as {MECHANISMS}=ONE+TWO");
+                        format!("'{part}' has no key: write KEY=VALUE, and join the elements of a list with \
+                             '+', as in {MECHANISMS}=ONE+TWO");
                     return refuse(origin, problem);
                 }
             };

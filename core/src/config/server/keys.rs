@@ -29,7 +29,8 @@ impl Settings {
                 ["kafka", ..] => true,
                 ["listeners", _, of_listener] => OF_LISTENERS.contains(&of_listener),
                 ["peers", _, "kafka" | "raft"] => true,
-                // Marker for the table itself, which enables ACLs even when it is empty.
+                // This key records that the `[authorization]` table exists. The table enables ACLs even when
+                // it is empty.
                 ["authorization"] if value.is_empty() => true,
                 ["authorization"] => {
                     let problem = "authorization is a table: write [authorization] on a line of its own";

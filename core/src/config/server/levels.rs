@@ -1,6 +1,6 @@
 //! Validates log levels in the format of `--log`: `info`, `info,chronik_core=debug`. An unknown word is
-//! rejected with a suggestion. The filter itself would treat it as a module name and silence all other
-//! modules.
+//! rejected with a suggestion. Without this check, the `tracing` filter would treat the word as a module name
+//! and silence all other modules.
 
 use crate::config::suggest::nearest;
 

@@ -119,8 +119,8 @@ impl Settings {
         Ok(Draft { name, bind_key, advertise_key, bind, advertise })
     }
 
-    /// Finds the listener that this node's entry in the peer list refers to. A listener without an advertised
-    /// address takes it from that entry.
+    /// Finds the listener that this node's entry in the peer list refers to. If that listener has no
+    /// advertised address, the entry's address becomes its advertised address.
     fn find_listed(
         &self,
         drafts: &mut [Draft],
@@ -133,8 +133,8 @@ impl Settings {
         let is_alone = drafts.len() == 1;
         let mut silent: Vec<&mut Draft> =
             drafts.iter_mut().filter(|draft| draft.advertise.is_none()).collect();
-        // The advertised port usually equals the bound port. If it does not, only the sole listener or the
-        // default listener can be meant.
+        // The advertised port usually equals the bound port. If no listener has that port, the entry can
+        // refer only to the node's sole listener or to the default listener.
         let meant = silent
             .iter()
             .position(|draft| draft.bind.port == listed.port)

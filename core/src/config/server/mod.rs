@@ -81,7 +81,8 @@ pub struct Listener {
     pub advertise: Endpoint,
 }
 
-/// A node of the cluster as listed in the node file. The addresses are used for first contact.
+/// A node of the cluster as listed in the node file. The addresses are used to make the first connection to
+/// that node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Its Kafka address.

@@ -293,7 +293,8 @@ impl Settings {
     /// Builds the static config layer: the configs of `[kafka]`, plus those derived from the node's own keys.
     fn kafka(&self, config: &ServerConfig, given: ConfigMap) -> Result<ConfigMap, ServerConfigError> {
         let mut kafka = given;
-        // Other nodes, which the node file does not list, may have joined a node that started alone.
+        // If the node file lists at most this node but sets a Raft address, other nodes may have joined
+        // since, so the size of the cluster is unknown.
         let may_have_grown = config.raft.is_some() && config.peers.len() <= 1;
         let nodes = i16::try_from(config.peers.len().max(1)).ok().filter(|_| !may_have_grown);
         let nodes = nodes.unwrap_or(i16::MAX);

@@ -206,19 +206,21 @@ fn addresses_that_contradict_one_another_are_refused_in_one_line() {
         ),
         (
             "[[peers]]\nid = 4\nkafka = \"host4:9092\"\nraft = \"host2:5001\"",
-            "raft of peer 4 is host2:5001, which is also raft of peer 2",
+            "the raft address of peer 4 is host2:5001, which is also the raft address of peer 2",
         ),
         (
             "[[peers]]\nid = 4\nkafka = \"host4:5001\"\nraft = \"host4:5001\"",
-            "raft of peer 4 is host4:5001, which is also kafka of peer 4",
+            "the raft address of peer 4 is host4:5001, which is also the kafka address of peer 4",
         ),
         (
             "[[peers]]\nid = 4\nkafka = \"host4:9092\"\nraft = \"0.0.0.0:5001\"",
-            "raft of peer 4 is 0.0.0.0:5001, which cannot be connected to; specify a concrete host and port",
+            "the raft address of peer 4 is 0.0.0.0:5001, which cannot be connected to; specify a concrete \
+             host and port",
         ),
         (
             "[[peers]]\nid = 4\nkafka = \"host4:0\"\nraft = \"host4:5001\"",
-            "kafka of peer 4 is host4:0, which cannot be connected to; specify a concrete host and port",
+            "the kafka address of peer 4 is host4:0, which cannot be connected to; specify a concrete host \
+             and port",
         ),
     ];
     let (head, advertised) = NODE_FILE.split_once("[advertise]").unwrap();

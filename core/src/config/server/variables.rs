@@ -12,7 +12,8 @@ use crate::config::suggest::nearest;
 
 /// Prefix of all variables.
 const PREFIX: &str = "CHRONIK_";
-/// Variables of the project's tests and tools, which a server started by them inherits.
+/// Variables that the project's tests and tools use. They are accepted because a server started by a test or
+/// tool inherits them.
 const OF_TESTS: &[&str] = &[
     "CHRONIK_CHAOS_SECONDS",
     "CHRONIK_CHAOS_SEED",
@@ -164,7 +165,8 @@ mod tests {
         for rest in text.split(PREFIX).skip(1) {
             let end = rest.find(|c: char| !(c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_'));
             let name = rest[..end.unwrap_or(rest.len())].trim_end_matches('_');
-            // Skip `CHRONIK_*` in a comment, and the test prefix, which code joins with a suffix.
+            // Skip names that are incomplete: `CHRONIK_*` in a comment, and the test prefix, to which code
+            // appends a suffix.
             let is_beginning = OF_TESTS_PREFIX.strip_prefix(PREFIX) == Some(&format!("{name}_"));
             if !name.is_empty() && !is_beginning {
                 named.insert(format!("{PREFIX}{name}"));

@@ -1,7 +1,7 @@
 //! A consumer group member using Kafka's classic protocol: joins, receives an assignment, heartbeats, commits
 //! and leaves.
 //!
-//! As group leader it uses the range assignor, which every consumer supports.
+//! When this member is the group leader, it uses the range assignor, which every consumer supports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;

@@ -1,8 +1,8 @@
 //! `consume`: prints a range of records to standard output, standalone or as a member of a group.
 //!
-//! Fetched records are flushed before any wait, so a pipe's reader gets them immediately. When that reader
-//! exits, so does the command, even if no records arrive. Offsets are committed only for records that have
-//! been written out.
+//! The output is flushed before any wait, so a process that reads it through a pipe gets the records
+//! immediately. If that process exits, the command exits too, even if no records arrive. Offsets are
+//! committed only for records that have been written out.
 
 mod format;
 mod member;
@@ -104,7 +104,7 @@ fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<
         }
         is_member = is_member && member.beat(brokers)?;
     }
-    // Commit the last round only if all of it has been written.
+    // Commit the records of the last fetch only if all of them have been written to the output.
     if outcome.is_ok() && printer.is_flushed {
         written.clone_from(&reader.positions);
     }
@@ -126,8 +126,8 @@ fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
     Ok(flag)
 }
 
-/// Returns the positions at which a group member resumes: the later of its own previous position and the
-/// committed offset, or else `--from`.
+/// Returns the position at which a group member resumes in each partition. This is the member's own previous
+/// position or the committed offset, whichever is later. If there is neither, `--from` applies.
 fn shared_positions(
     brokers: &mut Brokers,
     args: &ConsumeArgs,

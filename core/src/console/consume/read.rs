@@ -1,5 +1,5 @@
-//! Fetches records from the leaders of a topic's partitions, also when the leaders change, and never skips a
-//! record silently.
+//! Fetches records from the leaders of a topic's partitions. Follows leader changes, and never skips a record
+//! silently.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -57,7 +57,7 @@ pub(super) struct Reader {
     topic: String,
     pub(super) positions: Vec<Position>,
     leaders: Vec<Option<i32>>,
-    /// The time since which some partition has been unreadable.
+    /// The time at which a partition became unreadable, or `None` if all partitions are readable.
     stuck: Option<Instant>,
     is_idle: bool,
 }
@@ -98,7 +98,7 @@ impl Reader {
             sleep(wait);
             return Ok(false);
         }
-        // As long as any leader has records, no leader waits for new ones.
+        // Let the leaders wait for new records only if the previous round of fetches returned none.
         let count = u32::try_from(by_leader.len()).unwrap_or(1).max(1);
         let wait = if self.is_idle { wait / count } else { Duration::ZERO };
         let mut has_records = false;
@@ -135,7 +135,8 @@ impl Reader {
         wait: Duration,
     ) -> io::Result<FetchResponse> {
         let topic = FetchTopic::default().with_topic(topic_name(&self.topic)).with_partitions(partitions);
-        // From version 13 on the id is sent instead of the name, so that no offset is read in a re-created topic.
+        // From Fetch version 13 on, the topic id is sent instead of the name. If the topic is deleted and
+        // re-created, the fetch then fails instead of reading the new topic at the old offsets.
         let topic = topic.with_topic_id(brokers.topic_id(&self.topic));
         let request = FetchRequest::default()
             .with_replica_id(BrokerId(-1))

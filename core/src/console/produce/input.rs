@@ -57,7 +57,7 @@ struct Cutter<R> {
     input: BufReader<R>,
     delimiter: Bytes,
     is_text: bool,
-    /// The last line ended with CR: an LF that follows belongs to it.
+    /// Whether the previous line ended with CR. If so, an LF that follows is part of the same line ending.
     is_after_cr: bool,
     number: u64,
 }
@@ -128,8 +128,8 @@ impl<R: Read> Cutter<R> {
                 break;
             }
             if line.len() > RECORD_BYTES_MAX {
-                // Keep scanning for the end of the line. That needs only the bytes that may begin the
-                // delimiter.
+                // The line is too long, but its end must still be found. Keep only the last bytes, which may
+                // be the start of the delimiter.
                 is_too_long = true;
                 line.drain(..line.len() - self.delimiter.len());
             }

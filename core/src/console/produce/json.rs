@@ -18,7 +18,7 @@ const ORIGIN: [&str; 3] = ["topic", "partition", "offset"];
 /// The members of an object, in order and with their duplicates.
 struct Members<'a>(Vec<(String, &'a RawValue)>);
 
-/// The record of a line; `now_ms` is its timestamp unless it has one.
+/// Parses a line into a record. If the line has no timestamp, `now_ms` is used.
 pub(super) fn from_json(line: &[u8], now_ms: i64) -> Result<Record, String> {
     serde_json::from_slice::<IgnoredAny>(line).map_err(|error| format!("invalid JSON: {error}"))?;
     let Members(fields) = serde_json::from_slice(line).map_err(|_| "not a JSON object")?;
@@ -67,7 +67,7 @@ fn bytes(raw: &RawValue) -> Result<Option<Bytes>, String> {
     Ok((text != "null").then(|| Bytes::copy_from_slice(text.as_bytes())))
 }
 
-/// A list of `[name, value]`, or an object.
+/// Parses the headers, given as a list of `[name, value]` pairs or as an object.
 fn headers(raw: &RawValue) -> Result<Vec<(Bytes, Option<Bytes>)>, String> {
     if let Ok(Members(members)) = serde_json::from_str(raw.get()) {
         return members.into_iter().map(|(name, value)| Ok((name.into(), bytes(value)?))).collect();
@@ -78,7 +78,7 @@ fn headers(raw: &RawValue) -> Result<Vec<(Bytes, Option<Bytes>)>, String> {
     pairs.into_iter().flatten().map(header).collect()
 }
 
-/// Unix milliseconds, as a number or as text. −1 is Kafka's value for none.
+/// Parses a timestamp in Unix milliseconds, given as a number or a string. In Kafka, −1 means no timestamp.
 fn timestamp(raw: &RawValue) -> Result<Option<i64>, String> {
     let text = raw.get();
     let number = text.trim_matches('"').parse().ok().filter(|ms| *ms >= -1);

@@ -1,7 +1,7 @@
-//! `produce`: the lines of standard input or a file as records, each acknowledged by a majority.
+//! `produce`: sends each line of standard input or of a file as a record, with `acks=all`.
 //!
-//! A thread reads ahead of the network; lines that have been read are sent at once, so that a typed line is
-//! stored without delay.
+//! A separate thread reads the input while earlier lines are being sent. Lines are sent as soon as they have
+//! been read, so that a typed line is stored without delay.
 
 mod input;
 mod json;
@@ -123,7 +123,7 @@ impl Tally {
         let Self { stored, not_stored, told } = self;
         let mut text = format!("{stored} record(s) stored in {topic}");
         if *not_stored > 0 {
-            text.push_str(&format!(", {not_stored} not"));
+            text.push_str(&format!(", {not_stored} not stored"));
         }
         if given_up.is_some() {
             text.push_str("; the rest of the input was not sent");

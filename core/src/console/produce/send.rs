@@ -269,8 +269,8 @@ fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Failure> {
     }
 }
 
-/// Returns a progress measure: the number of remaining records, then the reversed number of batches. It
-/// decreases whenever records are stored or dropped, or a batch is split.
+/// Returns a measure of the remaining work: the number of records, and then the number of batches in reverse
+/// order. The measure decreases whenever records are stored or dropped, or a batch is split.
 fn left(queues: &BTreeMap<usize, Queue>) -> (usize, std::cmp::Reverse<usize>) {
     let batches = queues.values().flatten();
     let records = batches.clone().map(Vec::len).sum();
@@ -296,8 +296,9 @@ fn judge(code: i16) -> Verdict {
     }
 }
 
-/// Removes the records that the response names from the first batch. If it names none, splits the batch in
-/// half, or drops it if it has a single record.
+/// Handles a rejected batch at the front of the queue. Removes the records that the response identifies as
+/// invalid. If the response identifies none, splits the batch in half, or drops the batch if it has a single
+/// record. Returns the removed records.
 fn narrow(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Unsent> {
     let Some(mut batch) = queue.pop_front() else { return Vec::new() };
     let why = said(row.error_code, row.error_message.as_ref());

@@ -160,5 +160,5 @@ fn shown(bindings: &[Binding]) -> String {
         ]
     };
     let rows: Vec<Vec<String>> = bindings.iter().map(row).collect();
-    table(&["PRINCIPAL", "MAY", "OPERATION", "RESOURCE", "PATTERN", "NAME", "FROM"], &rows)
+    table(&["PRINCIPAL", "PERMISSION", "OPERATION", "RESOURCE", "PATTERN", "NAME", "HOST"], &rows)
 }

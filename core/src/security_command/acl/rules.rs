@@ -21,7 +21,8 @@ type Who<'a> = (Option<&'a str>, Option<&'a str>, Option<Permission>);
 /// Returns the bindings to add.
 ///
 /// # Errors
-/// The first binding that could have no effect, or not the intended one.
+/// If a binding would have no effect, or would not have the intended effect. The first such binding is
+/// reported.
 pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
     let resources = resources(&args.resources);
     if resources.is_empty() {
@@ -34,7 +35,7 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
         let operations = operations(args, resource);
         if operations.is_empty() {
             return Err(format!(
-                "the given role needs no permission on {resource} '{name}': remove this resource"
+                "--producer or --consumer needs no permission on {resource} '{name}': remove this resource"
             ));
         }
         for (principal, host, permission) in who(args) {
@@ -57,7 +58,7 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
     Ok(bindings)
 }
 
-/// Returns the filters that match the result of [`bindings`] for the same flags. Fewer flags match more
+/// Returns the filters that match the result of [`bindings`] for the same flags. Omitting a flag matches more
 /// bindings.
 ///
 /// # Errors
@@ -162,7 +163,8 @@ fn resources(args: &ResourceArgs) -> Vec<Resource<'_>> {
     named.chain(args.cluster.then_some((ResourceType::Cluster, CLUSTER_NAME))).collect()
 }
 
-/// The operations on a resource of this type: those that are named, or those of the role.
+/// Returns the operations for a resource of this type: those given with `--operation`, or those that
+/// `--producer` and `--consumer` imply.
 fn operations(args: &RuleArgs, resource: ResourceType) -> Vec<Operation> {
     let mut operations = args.operation.clone();
     let of_producer = match resource {
@@ -184,7 +186,8 @@ fn operations(args: &RuleArgs, resource: ResourceType) -> Vec<Operation> {
     operations
 }
 
-/// Rejects a name that ends with `*`. It would be a literal character, which no topic name contains.
+/// Rejects a name such as `orders-*`. Unless it is the whole name, `*` is a literal character rather than a
+/// wildcard, and no topic name contains it.
 fn check_star(resource: ResourceType, name: &str) -> Result<(), String> {
     match name.strip_suffix('*') {
         Some(beginning) if !beginning.is_empty() => Err(format!(

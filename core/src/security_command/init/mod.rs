@@ -93,8 +93,8 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
     let mut files = Vec::new();
     let (authority, all, users) = match &found {
         None => {
-            // Use a unique name: CAs with the same name would be confused, and errors would be less
-            // informative.
+            // Give the CA a unique name. Two CAs with the same name could be mistaken for each other, which
+            // would make TLS errors less informative.
             let tag: String = random_text().chars().take(8).collect();
             let authority = Authority::new(&format!("chronik CA {tag}"), DAYS).map_err(text)?;
             let all = joined(&[], &new)?;
@@ -211,8 +211,8 @@ fn certificate(args: &InitArgs, node: &NodePlace, authority: &Authority) -> Resu
     authority.node(&hosts, DAYS).map_err(text)
 }
 
-/// Returns a node's data directory. It is absolute, because the node may be started from anywhere. Nodes on
-/// the same machine never share one.
+/// Returns a node's data directory. The path is absolute, because the node may be started from any working
+/// directory. Nodes on the same machine never share a data directory.
 fn data_dir(args: &InitArgs, node: &NodePlace, all: &[NodePlace], own: &Path) -> Result<PathBuf, String> {
     let is_alone = all.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
     let place = match &args.data_dir {

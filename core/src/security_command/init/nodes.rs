@@ -13,10 +13,11 @@ use crate::config::server::parse_endpoint;
 const ADMIN_PORT: u16 = 9644;
 /// The default Raft port of a node is this number plus the node id.
 const RAFT_PORTS_FROM: u16 = 5_000;
-/// Number of nodes from which the replication factor is three and the minimum ISR is two.
+/// With this many nodes or more, the node files set the replication factor to three and the minimum ISR to
+/// two.
 const NODES_FOR_MAJORITY: usize = 3;
 
-/// A node, as `--node` and `start --peer` name it.
+/// A node with its addresses, as given to `--node` or `start --peer`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodePlace {
     /// Its id.
@@ -27,7 +28,7 @@ pub struct NodePlace {
     pub raft: Endpoint,
 }
 
-/// A node as a command line names it.
+/// A node as specified on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeName {
     /// With its addresses.
@@ -110,7 +111,7 @@ impl fmt::Display for Address<'_> {
     }
 }
 
-/// The nodes that a node file lists.
+/// Returns the nodes in the peer list of a node file.
 pub(super) fn listed(text: &str) -> Result<Vec<NodePlace>, String> {
     #[derive(Deserialize)]
     struct File {
@@ -130,7 +131,7 @@ pub(super) fn listed(text: &str) -> Result<Vec<NodePlace>, String> {
         .collect()
 }
 
-/// The node that a node file is for.
+/// Returns the `node_id` of a node file.
 pub(super) fn node_id(text: &str) -> Option<i32> {
     let table: toml::Table = toml::from_str(text).ok()?;
     i32::try_from(table.get("node_id")?.as_integer()?).ok()
@@ -152,7 +153,7 @@ pub(super) fn joined(known: &[NodePlace], new: &[NodePlace]) -> Result<Vec<NodeP
     for (index, (id, address)) in addresses().enumerate() {
         if let Some((other, _)) = addresses().take(index).find(|(_, other)| *other == address) {
             return Err(format!(
-                "node {id} has the address {}, which node {other} has already",
+                "node {id} has the address {}, which node {other} already uses",
                 Address(address)
             ));
         }
@@ -178,7 +179,7 @@ pub(super) fn file(
     let data_dir = data_dir.to_str().ok_or_else(|| format!("{} is not valid UTF-8", data_dir.display()))?;
     // A JSON string is also a valid TOML string.
     let data_dir = serde_json::Value::from(data_dir);
-    // Nodes on one machine need a port each.
+    // Nodes on the same machine each need their own admin port.
     let before =
         all.iter().take_while(|other| other.id != *id).filter(|other| other.kafka.host == kafka.host);
     let admin_port = ADMIN_PORT.saturating_add(u16::try_from(before.count()).unwrap_or(0));
@@ -285,9 +286,9 @@ mod tests {
             file(2).contains("admin = \"127.0.0.1:9644\"") && file(2).contains("bind = \"0.0.0.0:9093\"")
         );
         assert!(file(2).contains("min_insync_replicas = 2"));
-        assert_eq!(listed(&file(2)), Ok(all.clone()), "the list is read again");
+        assert_eq!(listed(&file(2)), Ok(all.clone()), "the peer list must parse back to the same nodes");
         let twice = joined(&all, &nodes(&["4=b:9094,b:5001"])).unwrap_err();
-        assert_eq!(twice, "node 4 has the address b:5001, which node 3 has already");
+        assert_eq!(twice, "node 4 has the address b:5001, which node 3 already uses");
         let moved = joined(&all, &nodes(&["2=c:1,c:2"])).unwrap();
         assert_eq!((moved.len(), moved[1].kafka.host.as_str()), (3, "c"));
     }

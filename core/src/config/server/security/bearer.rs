@@ -7,10 +7,10 @@ use super::kafka::keys_anywhere;
 use crate::config::server::ServerConfigError;
 use crate::config::server::settings::{Settings, shown};
 
-/// Kafka's default.
+/// Default clock skew, in seconds, as in Kafka.
 const SKEW_S: u64 = 30;
-/// Maximum clock skew, in seconds. A larger skew means a wrong clock, and would extend every token's lifetime
-/// by as much.
+/// Maximum clock skew, in seconds. A larger skew indicates a wrong clock, and allowing it would extend every
+/// token's lifetime by the same amount.
 const SKEW_S_MAX: u64 = 3600;
 
 /// Keys of `[oauth]` and Kafka's names for them.
@@ -50,7 +50,8 @@ impl Settings {
         })
     }
 
-    /// Returns the value on which the `[oauth]` key and every occurrence of its Kafka config must agree.
+    /// Returns the value of a setting that can be given as an `[oauth]` key or as a Kafka config. All
+    /// occurrences must have the same value.
     fn one<T: PartialEq>(
         &self,
         [own, config]: [&str; 2],

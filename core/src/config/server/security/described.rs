@@ -1,5 +1,6 @@
-//! The security configs that DescribeConfigs reports for a node, under Kafka's names. Kafka has one entry for
-//! all listeners; if the listeners differ, the entry shows its default.
+//! The security configs that DescribeConfigs reports for a node, under Kafka's names. Each config has a
+//! single entry for all listeners. If the listeners have different values, the entry shows the config's
+//! default.
 
 use chronik_security::client::Protocol;
 use chronik_security::tls::{ClientAuth, TlsSettings};

@@ -133,8 +133,8 @@ impl Settings {
         }
     }
 
-    /// Returns the path of a key store, which must be PEM. Without a type it is taken to be a Java key store,
-    /// unless its extension indicates PEM.
+    /// Returns the path of a key store, which must be PEM. If no store type is set, the file is assumed to be
+    /// a Java key store, unless its extension indicates PEM.
     fn store(
         &self,
         key: &str,

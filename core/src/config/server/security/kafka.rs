@@ -42,8 +42,9 @@ const OF_MECHANISM: [&str; 6] = [
 /// message.
 const MECHANISMS: [&str; 5] = ["gssapi", "oauthbearer", "plain", "scram-sha-256", "scram-sha-512"];
 
-/// Validates one config of `[kafka]` and returns it in normalized form. Returns `None` for a config that only
-/// feeds the node's own settings; Kafka has no DescribeConfigs entry for those either.
+/// Validates one config of `[kafka]` and returns it in normalized form. Returns `None` for a config that is
+/// used only to build the node's own settings and is not reported by DescribeConfigs. Kafka does not report
+/// such configs either.
 ///
 /// # Errors
 /// A description of the problem.

@@ -53,8 +53,9 @@ impl Settings {
     }
 
     /// Parses `listener.security.protocol.map`. An unknown listener name is rejected, because a typo would
-    /// leave the intended listener unsecured. Entries that require no security are exempt, because Kafka's
-    /// maps also list the controller listeners.
+    /// leave the intended listener unsecured. There are two exceptions, because maps copied from Kafka
+    /// contain such entries: a PLAINTEXT entry (such as for a controller listener), and an entry whose name
+    /// is its own protocol.
     fn protocol_map(&self, names: &[String]) -> Result<Vec<(String, Protocol)>, ServerConfigError> {
         let mut map = Vec::new();
         for item in split_list(self.text(PROTOCOL_MAP).unwrap_or_default()) {

@@ -117,7 +117,8 @@ fn a_listener_is_one_item_of_a_command_line_or_variable() {
         ("X", "'X' is not of the form NAME=BIND[,ADVERTISE][,KEY=VALUE...]"),
         (
             "X=h:1,sasl_mechanisms=PLAIN,OAUTHBEARER",
-            "'OAUTHBEARER' has no key: write KEY=VALUE, and a list as sasl_mechanisms=ONE+TWO",
+            "'OAUTHBEARER' has no key: write KEY=VALUE, and join the elements of a list with '+', as in \
+             sasl_mechanisms=ONE+TWO",
         ),
         (
             "X=h:1,security_protocl=SSL",

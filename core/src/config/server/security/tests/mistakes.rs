@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A listener with TLS, from line 1 on.
+/// The first five lines of a node file: a certificate and a listener.
 const TLS: &str = "[tls]\ncertificate = \"c.pem\"\nkey = \"c.key\"\n[listeners.X]\nbind = \"127.0.0.1:1\"\n";
 const PLAIN: &str = "[listeners.X]\nbind = \"127.0.0.1:1\"\n";
 
