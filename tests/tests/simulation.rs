@@ -1,8 +1,8 @@
-//! Simulations of one node and of three nodes, with fresh seeds on every run of the suite. A failure prints
-//! its seed.
+//! Simulations of one node and of three nodes. Every run of the suite uses fresh (newly chosen random) seeds.
+//! A failure prints its seed.
 //!
-//! Use the filter `fresh_seeds --exact` for one node and `fresh_seeds_of_clusters` for three. These variables
-//! select the seeds:
+//! Use the test filter `fresh_seeds --exact` for one node and `fresh_seeds_of_clusters` for three. These
+//! environment variables select the seeds:
 //!
 //! - `CHRONIK_SEED=n` runs only seed `n`.
 //! - `CHRONIK_SEEDS=n` runs `n` fresh seeds.
@@ -46,11 +46,11 @@ fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
             );
             eprintln!("{counts:?}");
             eprintln!(
-                "pairs of feature and fault: {} missing, the rarest {:?}",
+                "feature-fault pairs: {} never occurred, the rarest was {:?}",
                 pairs.missing().len(),
                 pairs.rarest()
             );
-            assert_eq!(failures, 0, "seeds that failed");
+            assert_eq!(failures, 0, "some seeds failed");
             return;
         }
         let report = match run(&plan(first + done)) {
@@ -88,7 +88,8 @@ fn fresh_seeds_of_clusters() {
     fresh(FRESH_CLUSTERS, |seed| RunPlan::mixed(seed, 3));
 }
 
-/// Three nodes whose disks fill up, or one of which is restored from an older copy of its disk.
+/// Simulates three nodes with one of two incidents: disks that fill up, or a node that is restored from an
+/// older copy of its disk.
 #[test]
 fn fresh_seeds_of_incidents() {
     fresh(FRESH, |seed| {
@@ -102,7 +103,8 @@ fn fresh_seeds_of_outages() {
     fresh(FRESH / 2, RunPlan::with_outages);
 }
 
-/// The outage runs would prove nothing unless they contained early acknowledgements and a permitted loss.
+/// Checks that the runs of `fresh_seeds_of_outages` contain early acknowledgements and at least one permitted
+/// loss. Otherwise they would prove nothing.
 #[test]
 fn outages_lose_batches_that_were_acknowledged_early() {
     let loses = |seed| {
@@ -142,8 +144,8 @@ fn same_seed_gives_same_run() {
     }
 }
 
-/// Runs one scripted workload with a crash at each disk write step, and with a second crash during the
-/// recovery that follows.
+/// Runs one scripted workload many times, with a crash at a different disk write each time. Some runs crash a
+/// second time during recovery.
 #[test]
 #[expect(clippy::print_stderr, reason = "prints the number of crash points")]
 fn a_crash_at_every_write() {
@@ -160,8 +162,8 @@ fn a_crash_at_every_write() {
     assert!(steps > 300, "{whole:?}");
     let stride = number("CHRONIK_STRIDE").unwrap_or(1);
     let crash_at = |first: u64| {
-        // The crash point in the recovery varies with the first crash point. Only every third gets a second
-        // crash, to keep the suite fast.
+        // The crash point in the recovery depends on the first crash point. Only every third crash point gets
+        // a second crash, to keep the suite fast.
         let again = first.is_multiple_of(3).then_some(1 + (first * 7) % 40);
         let seconds = [None, again].into_iter().take(1 + usize::from(again.is_some()));
         seconds.map(move |second| {
@@ -226,8 +228,8 @@ fn planted_bugs_are_found() {
 #[test]
 fn planted_bugs_of_transactions_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // Each bug has a node count and a first seed. That seed is known to have detected it, which keeps the
-    // suite fast.
+    // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
+    // detected the bug, which keeps the suite fast.
     let bugs = [
         (Bug::MarkerNotAwaited, 3, 129),
         (Bug::StableOffsetAhead, 3, 13),
@@ -241,7 +243,8 @@ fn planted_bugs_of_transactions_are_found() {
                 1 => RunPlan::random(seed),
                 nodes => RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, nodes) },
             };
-            // It takes many transactions for a leader to fail just before one of their markers is committed.
+            // This bug shows only if a leader fails just before a transaction marker is committed, which
+            // takes many transactions.
             let churns = bug == Bug::MarkerNotAwaited;
             RunPlan { transacts: true, churns, compacts: !churns, ..plan }
         });
@@ -255,8 +258,8 @@ fn planted_bugs_of_transactions_are_found() {
 #[test]
 fn planted_bugs_of_producer_state_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // Each bug has a node count and a first seed. That seed is known to have detected it, which keeps the
-    // suite fast.
+    // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
+    // detected the bug, which keeps the suite fast.
     let bugs = [
         (Bug::AbortedForgotten, 3, 11),
         (Bug::CatchUpStateLost, 3, 7),
@@ -274,7 +277,8 @@ fn planted_bugs_of_producer_state_are_found() {
 #[test]
 fn planted_bugs_of_direct_writes_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // Each bug's first seed is known to have detected it, which keeps the suite fast.
+    // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
+    // suite fast.
     let bugs = [
         (Bug::PlacedUnchecked, 305),
         (Bug::PlacedNotSynced, 1),
@@ -301,7 +305,8 @@ fn a_planted_bug_of_the_segment_pool_is_found() {
 #[test]
 fn planted_bugs_of_clusters_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // Each bug's first seed is known to have detected it, which keeps the suite fast.
+    // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
+    // suite fast.
     let bugs = [
         (Planted::WipedVotes, 4_001),
         (Planted::DurableBeforeWrite, 89),
@@ -324,12 +329,13 @@ fn planted_bugs_of_clusters_are_found() {
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
-/// Bugs that keep a full or a restored node from recovering.
+/// Bugs that keep a node from recovering from a full disk or from a restored backup.
 #[cfg(debug_assertions)]
 #[test]
 fn planted_bugs_of_incidents_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // Each bug's first seed is known to have detected it, which keeps the suite fast.
+    // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
+    // suite fast.
     let bugs = [
         (Bug::DiskLowIgnored, Incident::FullDisks, 27),
         (Bug::LogStartNotShared, Incident::FullDisks, 13),
@@ -351,7 +357,8 @@ fn planted_bugs_of_incidents_are_found() {
 #[test]
 fn planted_bugs_of_write_caching_are_found() {
     use chronik_tests::sim::{Bug, Caching, Planted};
-    // Each bug's first seed is known to have detected it, which keeps the suite fast.
+    // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
+    // suite fast.
     let bugs = [
         (Bug::EarlyByMajority, 0),
         (Bug::CachedCountsAsMatched, 1),
@@ -366,7 +373,8 @@ fn planted_bugs_of_write_caching_are_found() {
         (Bug::CacheWindowUnbounded, 11),
     ];
     let find = |(bug, first): (Bug, u64)| {
-        // Only the model knows the latest offset that a client may expect.
+        // This bug is detected by the model, which knows the latest offset that a client may expect. The
+        // model tracks produced batches only in lossless runs.
         let caching =
             Some(if bug == Bug::LatestBehindAcknowledged { Caching::Lossless } else { Caching::Lossy });
         find_planted(Planted::Within(bug), first, |seed| RunPlan { caching, ..RunPlan::with_outages(seed) });
@@ -379,7 +387,8 @@ fn planted_bugs_of_write_caching_are_found() {
 #[test]
 fn planted_bugs_of_authorization_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // Each bug's first seed is known to have detected it, which keeps the suite fast.
+    // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
+    // suite fast.
     let bugs = [(Bug::RightsOutlived, 24), (Bug::RightsOutliveImage, 96)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
@@ -393,7 +402,8 @@ fn planted_bugs_of_authorization_are_found() {
 #[test]
 fn planted_bugs_of_groups_are_found() {
     use chronik_tests::sim::{Bug, Planted};
-    // Each bug's first seed is known to have detected it, which keeps the suite fast.
+    // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
+    // suite fast.
     let bugs = [
         (Bug::AssignedWhileOwned, 0),
         (Bug::HeartbeatAnsweredEarly, 0),
@@ -430,7 +440,7 @@ fn find_planted(planted: chronik_tests::sim::Planted, first: u64, plan: impl Fn(
     let (seed, why) = found.unwrap_or_else(|| {
         panic!("{planted:?} was not found within {seeds} seeds; CHRONIK_SEEDS=n tries more")
     });
-    eprintln!("{planted:?} by seed {seed}: {}", why.chars().take(200).collect::<String>());
+    eprintln!("{planted:?} detected by seed {seed}: {}", why.chars().take(200).collect::<String>());
 }
 
 /// Number of seeds tried per planted bug. Most bugs are detected within eighty seeds. A change to the broker

@@ -1,8 +1,9 @@
-//! A record of what clients sent and received, and the checks of Jepsen's Kafka workload over that record.
+//! The history of a test: everything that its clients sent and received. The history is verified with the
+//! checks of Jepsen's Kafka workload.
 //!
-//! Real clients produce a history: see [`crate::workload`], and programs in other languages, whose output
-//! [`lines`] parses. Record values are unique across the whole history. [`check`] is pure and does not depend
-//! on a broker. Its own tests plant each kind of anomaly.
+//! Histories come from real clients: either those of [`crate::workload`], or programs in other languages,
+//! whose output is parsed by [`lines`]. Record values are unique across the whole history. [`check`] is pure
+//! and does not depend on a broker. Its unit tests verify that it detects each kind of anomaly.
 
 pub mod check;
 pub mod lines;
@@ -47,8 +48,8 @@ pub struct Send {
 pub struct Poll {
     /// ID of the consumer.
     pub consumer: u32,
-    /// Counter of this consumer's assignments and seeks. While it is unchanged, the consumer's positions only
-    /// move forward.
+    /// Counter that increases whenever this consumer gets a new assignment or seeks. While the counter is
+    /// unchanged, the consumer's positions may only move forward.
     pub assignment: u64,
     /// Source partition.
     pub place: Place,

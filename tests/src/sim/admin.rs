@@ -44,7 +44,8 @@ const LEADERS_WAIT_US: u64 = 990_000;
 /// Names of the topics that clients create. `kept` is never deleted.
 const NAMES: [&str; 5] = ["kept", "comes-and-goes", "b", "c", "retained"];
 
-/// Maximum number of replacement names for a topic name whose state is unknown.
+/// Maximum number of times that one of [`NAMES`] is replaced. Clients switch to a new topic name when a
+/// request for the old name has an unknown outcome.
 const SUCCESSORS_MAX: u32 = 4;
 
 /// An admin request.
@@ -103,7 +104,8 @@ impl Names {
         }
     }
 
-    /// Replaces `name` with a new name, because its state stays unknown until the end of the run.
+    /// Replaces `name` with a new name, because the state of that topic stays unknown until the end of the
+    /// run.
     fn succeed(&mut self, name: &str) {
         let slot = NAMES.into_iter().find(|slot| *slot != "kept" && self.current(slot) == name);
         if let Some(number) = slot.map(|slot| self.successors.entry(slot).or_insert(0))
@@ -362,7 +364,7 @@ impl World {
             (AdminAsk::Configure(name, ..), ControllerReply::IncrementalAlterConfigs(reply)) => {
                 (name, reply.responses[0].error_code)
             }
-            (ask, reply) => return Err(format!("{ask:?} was answered with {reply:?}")),
+            (ask, reply) => return Err(format!("unexpected response to {ask:?}: {reply:?}")),
         };
         match code {
             0 => {}
@@ -378,13 +380,14 @@ impl World {
                 self.clients.admin.busy.remove(name);
                 return Ok(());
             }
-            // INVALID_CONFIG: compaction is unavailable until every node has been seen.
+            // INVALID_CONFIG: compaction cannot be enabled until the controller knows that every node
+            // supports it.
             40 if self.plan.compacts => {
                 self.count("not compacted yet");
                 self.clients.admin.busy.remove(name);
                 return Ok(());
             }
-            code => return Err(format!("{ask:?} was refused with {code}")),
+            code => return Err(format!("{ask:?} was rejected with error code {code}")),
         }
         self.count("changed");
         self.clients.admin.busy.remove(name);
@@ -396,9 +399,10 @@ impl World {
                 let Some(view) = view else {
                     return Err(format!("{name} was created but is missing on node {node}, which responded"));
                 };
-                // A node other than the active controller may learn of the leaders later. Also, a full disk
-                // keeps a leader from writing its first entry, and the response only waits for a limited
-                // time.
+                // Require leaders only on a single node, and only if the response came before
+                // `LEADERS_WAIT_US`. In a cluster, a node other than the active controller may learn of the
+                // leaders later. A later response means that the wait timed out, which happens when a full
+                // disk keeps a leader from writing its first entry.
                 let here = self.plan.nodes == 1 && self.now_us() < asked_us + LEADERS_WAIT_US;
                 if here && view.partitions.iter().any(|partition| partition.leader.is_none()) {
                     return Err(format!(
@@ -448,10 +452,10 @@ impl World {
             segment_ms: (None, Vec::new()),
         });
         if topic.deleted {
-            return Err(format!("{name} with id {id} was deleted and is back"));
+            return Err(format!("{name} with id {id} was deleted but has reappeared"));
         }
         if view.partitions.len() < topic.partitions.len() {
-            return Err(format!("{name} had {} partitions", topic.partitions.len()));
+            return Err(format!("{name} has lost partitions: it had {} before", topic.partitions.len()));
         }
         self.clients.admin.known.insert(name, Name::Present(id));
         for (number, partition) in view.partitions.iter().enumerate() {
@@ -499,7 +503,8 @@ impl World {
                     self.topic_appeared(view)?;
                 }
                 (known, view, open) => {
-                    return Err(format!("{name} was {known:?}, {open:?} was asked for, now it is {view:?}"));
+                    return Err(format!("{name} was {known:?} and the unresolved request is {open:?}, but the metadata has \
+                         {view:?}"));
                 }
             }
         }

@@ -20,7 +20,8 @@ impl World {
     /// Checks a response and updates the model from it.
     ///
     /// `stale` lists the Raft groups that already had a newer leader on another node when `node` responded.
-    /// For these groups the response may briefly be older than what the new leader has reported.
+    /// For a short time, a response for such a group may show an older state than the new leader has
+    /// reported.
     pub(super) fn check_answer(
         &mut self,
         node: usize,
@@ -81,7 +82,7 @@ impl World {
                 self.clients.producers[number].asking = false;
                 let Ok(id) = given else { return Ok(()) };
                 if !self.model.producer_ids.insert(id) {
-                    return Err(format!("producer id {id} was given out twice"));
+                    return Err(format!("producer id {id} was allocated twice"));
                 }
                 self.clients.producers[number].id = Some(id);
                 Ok(())
@@ -140,14 +141,15 @@ impl World {
                 },
                 _ => false,
             };
-            // A quiescent leader cannot detect that its process was paused. It serves fetches of its own
-            // data, which is committed, until its peer connections time out. All other requests wait for its
-            // quorum.
+            // A quiescent leader cannot detect that its process was paused. Until its peer connections time
+            // out, it keeps serving fetches from its own data, all of which is committed. For all other
+            // requests, it first confirms its leadership with a quorum.
             let knows_us = match reply {
                 Reply::Fetch(_) => self.nodes[pending.node].resumed_us.max(*since_us),
                 _ => *since_us,
             };
-            // A request sent before that deadline may be served from the state at the time it was sent.
+            // A request that was sent before the deadline may be served from the state at the time of
+            // sending, so only later requests count as violations.
             if answers && knows_us + STALE_US_MAX < pending.asked_us {
                 self.tells_all = true;
                 return Err(format!(
@@ -177,11 +179,12 @@ impl World {
                 self.count("producer gave up");
                 return Ok(());
             }
-            // Only a producer that is new to the partition may be rejected. It then stops sending.
+            // At the producer limit, only a producer that is new to the partition may be rejected. That
+            // producer then stops sending.
             ErrorCode::ThrottlingQuotaExceeded if self.plan.small_limits => {
                 self.count("refused at a limit");
                 let Some(lane) = self.lane(item).filter(|_| item.again.is_none()) else {
-                    return Err(format!("refused at the limit of producers: {item:?}"));
+                    return Err(format!("a known producer was rejected at the producer limit: {item:?}"));
                 };
                 (lane.dead, lane.timed_out) = (true, true);
                 return Ok(());
@@ -218,9 +221,10 @@ impl World {
 
     /// Returns whether the producer stops sending to the partition because an earlier request failed.
     ///
-    /// As in Kafka, a partition accepts any first sequence number from a new producer. The first request may
-    /// time out, or be rejected by a full or stopping shard, before it is appended. If the second is then
-    /// appended, the first never can be, and the producer has to start over.
+    /// As in Kafka, a partition accepts any first sequence number from a new producer. The producer's first
+    /// request may time out, or be rejected by a shard that is out of space or shutting down, before it is
+    /// appended. If the second request is then appended, the first can never be appended, and the producer
+    /// has to start over.
     fn gives_up(&mut self, item: &InRequest) -> bool {
         let Some(lane) = self.lane(item) else { return false };
         lane.dead |= lane.timed_out;
@@ -295,14 +299,14 @@ impl World {
                 let told = Bounds { high_watermark: floor.high_watermark.max(told.log_start), ..told };
                 self.model.bounds(place, floor, told)?;
                 let within = told.log_start <= offset && offset <= floor.shown.max(floor.high_watermark);
-                return if within { Err(format!("{place:?}: {offset} is not out of range")) } else { Ok(()) };
+                return if within { Err(format!("{place:?}: OFFSET_OUT_OF_RANGE for offset {offset}, which is in range")) } else { Ok(()) };
             }
             code => return self.may_fail(place, code),
         }
         self.trace(outcome.high_watermark.0 as u64);
         self.model.bounds(place, floor, told)?;
         if offset < told.log_start {
-            return Err(format!("{place:?}: {offset} was read, the log starts at {}", told.log_start));
+            return Err(format!("{place:?}: a fetch at offset {offset} succeeded, but the log start offset is {}", told.log_start));
         }
         self.fetched_to.extend(end_of(&outcome.records).map(|end| (place, end)));
         let seen = read(&outcome.records, place, self.is_compacted(place))
@@ -323,7 +327,7 @@ impl World {
         let Some((first, last)) = seen.first().zip(seen.last()) else {
             // If the fetch has a second partition, that partition may have used up the size limit.
             let empty = offset < told.high_watermark && single;
-            return if empty { Err(format!("{place:?}: nothing at {offset} of {told:?}")) } else { Ok(()) };
+            return if empty { Err(format!("{place:?}: a fetch at offset {offset} returned no records, although the bounds are {told:?}")) } else { Ok(()) };
         };
         if first.offset > offset || last.offset < offset || last.offset >= told.high_watermark {
             return Err(format!(

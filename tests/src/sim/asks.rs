@@ -267,8 +267,8 @@ impl World {
     /// deleted concurrently.
     fn place_to_commit(&mut self, group: &str) -> Option<(Place, Target)> {
         let snapshot = self.some_snapshot()?;
-        // Clusters without reassignments are used to detect planted bugs from known seeds, so they always use
-        // the topic that is never deleted.
+        // Runs with several nodes and no reassignments are used to detect planted bugs with known seeds. They
+        // therefore always use the topic that is never deleted.
         let topic = match self.plan.moves || self.plan.nodes == 1 {
             true => {
                 let topics = snapshot.topics.values().filter(|topic| &*topic.name != CONSUMER_OFFSETS);
@@ -288,7 +288,8 @@ impl World {
         }
     }
 
-    /// Commits an offset for a consumer group, using the identity of its member if it has one.
+    /// Commits an offset for a consumer group. If the group has a member, the request uses that member's ID
+    /// and generation.
     pub(super) fn commit_offset(&mut self, group: String) {
         let Some((place, target)) = self.place_to_commit(&group) else { return };
         if !self.clients.committing.insert((group.clone(), place)) {

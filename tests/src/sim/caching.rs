@@ -1,9 +1,10 @@
-//! Write caching checks: tracks every early acknowledgement until its Raft index is committed, and injects
-//! faults right after some of them (core/docs/safety.md, rule 33). Part of the [`World`].
+//! Checks for write caching, as part of the [`World`]. An *early acknowledgement* is a Produce response that
+//! is sent before the batch is committed. This module tracks each one until its Raft index is committed, and
+//! injects faults right after some of them (core/docs/safety.md, rule 33).
 //!
-//! An acknowledged batch may be lost only if a majority of its voters lost power before syncing it. Runs with
-//! [`Caching::Lossless`] replace such a power cut with a process kill, so that every other check applies
-//! unchanged.
+//! An acknowledged batch may be lost only if a majority of the partition's voters lost power before syncing
+//! it. Runs with [`Caching::Lossless`] replace such a power cut with a process kill, so that every other
+//! check applies unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,7 @@ const STRIKES_MAX: u32 = 6;
 /// The way a run uses `write.caching`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caching {
-    /// A majority never loses power with unsynced batches. All clients take part.
+    /// A majority of the voters never loses power while it has unsynced batches. All simulated clients run.
     Lossless,
     /// Any set of nodes may lose power. Non-transactional producers are checked only by this module, not by
     /// the model.
@@ -49,7 +50,7 @@ struct Promise {
     acknowledged_us: u64,
 }
 
-/// The entries of a replica that are in memory only.
+/// The range of a replica's entries that have not been synced to disk.
 #[derive(Clone, Copy, Debug)]
 struct Unsynced {
     group: RaftGroupId,
@@ -69,7 +70,8 @@ pub struct Ledger {
     /// Time at which each node's process last exited.
     ended_us: BTreeMap<usize, u64>,
     strikes: u32,
-    /// Each follower's cache report with the highest index, by node and Raft group.
+    /// For each follower and Raft group, the cache report with the highest index. A cache report tells the
+    /// leader which entries are in the follower's write cache.
     old_reports: BTreeMap<(usize, RaftGroupId), CacheReport>,
     /// Index of each Raft group's latest membership change.
     changed_at: BTreeMap<RaftGroupId, RaftIndex>,
@@ -90,7 +92,7 @@ impl World {
         }
     }
 
-    /// Checks and records a response that leaves its node, if it is an early acknowledgement.
+    /// If a response that the node is sending is an early acknowledgement, checks and records it.
     pub(super) fn note_early_ack(&mut self, node: usize, id: u64, reply: &Reply) -> Result<(), String> {
         let (Some(pending), Reply::Produce(outcomes)) = (self.pending.get(&id), reply) else { return Ok(()) };
         // A response for several partitions may have been delayed by one of the other partitions.
@@ -144,8 +146,11 @@ impl World {
         })
     }
 
-    /// Checks that every voter has received the entry and has synced an entry after the last membership
-    /// change, and that no older early acknowledgement is overdue for its commit.
+    /// Checks the conditions for an early acknowledgement:
+    ///
+    /// - Every voter has received the entry.
+    /// - Every voter has synced an entry after the last membership change.
+    /// - No older early acknowledgement has waited longer than `flush.ms` for its commit.
     fn check_promise(&self, promise: &Promise) -> Result<(), String> {
         let Promise { group, index, term, .. } = *promise;
         let lacks = |node: &&usize| {
@@ -198,7 +203,7 @@ impl World {
                 self.ledger.outages.iter().filter(took_it).map(|outage| outage.0).collect();
             if lost_by.len() * 2 <= promise.voters.len() {
                 return Err(format!(
-                    "{promise:?} is lost, though only {lost_by:?} lost power before their sync"
+                    "{promise:?} was lost, although only the nodes {lost_by:?} lost power before syncing it"
                 ));
             }
             self.count("excused losses");
@@ -246,8 +251,8 @@ impl World {
         self.ledger.ended_us.insert(node, now_us);
     }
 
-    /// May schedule a fault for the window in which the batch is not yet synced. A fault is more likely after
-    /// a membership change.
+    /// Randomly schedules a fault for the time in which the batch is acknowledged but not yet synced. A fault
+    /// is more likely after a membership change.
     fn plan_strike(&mut self, promise: &Promise) {
         let is_after_change = promise.changed_at.0 > 0 && promise.index.0 <= promise.changed_at.0 + 6;
         let may_strike =
@@ -267,8 +272,8 @@ impl World {
         self.queue.after(after_us, Happening::Strike(promise.voters.clone()));
     }
 
-    /// With each new cache report, redelivers a report from an older term that has a higher index. Real peer
-    /// connections never do this.
+    /// When a follower sends a cache report, also redelivers its report from an older term, if that one has a
+    /// higher index. Real peer connections never do this.
     pub(super) fn repeat_old_reports(&mut self, from: usize, out: &PeerOut) {
         let PeerMessage::Cached(reports) = &out.message else { return };
         for report in reports {
@@ -282,7 +287,7 @@ impl World {
         }
     }
 
-    /// Produces to the partitions whose leader on this node has just applied a membership change.
+    /// Produces to each partition that this node leads and for which it has just applied a membership change.
     pub(super) fn produce_after_changes(&mut self, node: usize, shard: usize) {
         if self.plan.caching.is_none() || self.phase != Phase::Work {
             return;

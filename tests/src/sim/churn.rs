@@ -1,8 +1,8 @@
 //! A topic that transactions write to while it is truncated, reassigned, deleted and re-created.
 //!
-//! Owned by the `World`. A consumer cannot predict the contents of such a topic, so the committed history is
-//! checked instead: each record's transaction marker must match the outcome reported to its producer, and no
-//! transaction may stay open. `producers` checks the state of the replicas.
+//! Owned by the `World`. A consumer cannot predict the contents of such a topic, so the checks use the
+//! committed history instead. Each record's transaction marker must match the outcome that was reported to
+//! its producer, and no transaction may stay open. The `producers` module checks the state of the replicas.
 
 use chronik_core::metadata::requests::ControllerRequest;
 use chronik_core::shard::message::{DeleteItem, Request};
@@ -60,7 +60,8 @@ impl World {
             let fate = known.map(|(_, fate)| *fate);
             if fate.is_none_or(|fate| fate == if commits { Fate::Aborted } else { Fate::Committed }) {
                 return Err(format!(
-                    "{CHURN}: transaction {number} of mover {mover} is {fate:?}; committed: {commits}"
+                    "{CHURN}: transaction {number} of producer {mover} was reported as {fate:?}, but its \
+                     marker has commit = {commits}"
                 ));
             }
         }

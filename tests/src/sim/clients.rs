@@ -1,8 +1,8 @@
 //! The simulated clients: their sent batches, their pending requests and the choice of their next operation.
 //!
-//! A request gets exactly one response, or is lost with the process that received it. A request with a
-//! timeout gets its response in time. Clients can reach every running node, regardless of network partitions
-//! between the nodes, and trust the metadata of any node.
+//! A request gets exactly one response, unless the process that received it exits. A request with a timeout
+//! must get its response by a deadline. Clients can reach every running node, regardless of network
+//! partitions between the nodes, and trust the metadata of any node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -35,14 +35,14 @@ const LATE_US_MAX: u64 = 20_000_000;
 /// Time within which a cluster is expected to have its first topic, despite any faults.
 const FORMING_US_MAX: u64 = 60_000_000;
 
-/// Time after a request's timeout at which a client abandons a silent connection.
+/// Time that a client keeps waiting after a request's timeout before it abandons an unresponsive connection.
 const PATIENCE_US: u64 = 300_000;
 
 /// Maximum number of in-flight batches per producer and partition.
 const WINDOW: usize = 3;
 
-/// Number of recent batches per producer that a broker recognizes as duplicates. A producer never gets
-/// further ahead than this of a batch that it may have to resend.
+/// Number of recent batches per producer that a broker recognizes as duplicates. A producer never sends more
+/// than this many batches beyond one that it may have to resend.
 const REMEMBERED: u64 = 5;
 
 /// An unacknowledged batch of an idempotent producer.
@@ -66,7 +66,8 @@ pub struct Lane {
     pub(super) last: Option<(Sent, i64)>,
     /// Whether a request with one of these batches has timed out. See `World::gives_up`.
     pub(super) timed_out: bool,
-    /// Destination of the in-flight batches: the node and its start count.
+    /// Destination of the in-flight batches: the node, and the number of times that it has started (which
+    /// identifies its process).
     pub(super) sent_to: (usize, u64),
     /// Whether the topic was deleted or the producer has stopped sending to this partition.
     pub(super) dead: bool,
@@ -182,7 +183,8 @@ impl Clients {
     pub fn new(rng: &mut SmallRng, plan: &RunPlan) -> Self {
         let paces_us = match plan.nodes {
             1 => [600, 4_000, 20_000],
-            // The slowest pace, because a revoked permission may remain in effect for some seconds.
+            // Use the slowest pace so that the run lasts long enough, because a revoked permission may remain
+            // in effect for several seconds.
             _ if plan.rights => [50_000; 3],
             _ => [6_000, 20_000, 50_000],
         };
@@ -265,7 +267,7 @@ impl World {
             };
         }
         if self.plan.churns {
-            // These clients get more steps than others, because a transaction takes many.
+            // The transactional producers get extra steps, because each transaction takes many steps.
             if self.rng.random_bool(0.04) { self.churn() } else { self.move_on() }
         }
         if self.plan.transacts && self.rng.random_bool(0.3) {
@@ -321,7 +323,7 @@ impl World {
         let now_us = self.now_us();
         let late = |pending: &&Pending| pending.deadline_us < now_us && !self.nodes[pending.node].paused;
         match self.pending.values().find(late) {
-            Some(pending) => Err(format!("never answered by node {}: {:?}", pending.node, pending.asked)),
+            Some(pending) => Err(format!("node {} never responded to {:?}", pending.node, pending.asked)),
             None => Ok(()),
         }
     }
@@ -405,7 +407,7 @@ impl World {
             if self.clients.gone.remove(&id) {
                 return Ok(());
             }
-            return Err(format!("request {id} was answered twice"));
+            return Err(format!("request {id} got two responses"));
         };
         if matches!(reply, Reply::Unavailable) {
             self.count("unavailable");
@@ -419,9 +421,10 @@ impl World {
             self.not_decided(pending.asked);
             return Ok(());
         }
-        // At the timeout, a node forwards the active controller's response even if it has not applied the
-        // change itself, because its disk was full the whole time. The change is still committed, which the
-        // end of the run verifies. Nodes count whole milliseconds.
+        // Treat a response that arrives at the timeout as an unknown outcome. If a node's disk was full the
+        // whole time, the node forwards the active controller's response at the timeout without having
+        // applied the change itself. The change is still committed, which is verified at the end of the run.
+        // The timeout is reduced by 1 ms because nodes count whole milliseconds.
         let late_us = u64::from(super::admin::TIMEOUT_MS - 1) * 1_000;
         if matches!(pending.asked, Asked::Admin(_) | Asked::Rights(_))
             && self.now_us() >= pending.asked_us + late_us

@@ -51,12 +51,13 @@ impl Model {
             match last.get(&key) {
                 Some(found) if found.offset >= known.offset => {}
                 Some(found) if is_deleted => {
-                    return Err(format!("{place:?}: {found:?} is back, {known:?} had deleted its key {key}"));
+                    return Err(format!("{place:?}: {found:?} has reappeared, although the tombstone {known:?} deleted its \
+                         key {key}"));
                 }
                 // An unacknowledged tombstone may have followed the value, and may itself have been removed.
                 _ if is_deleted || self.may_be_deleted(place, key) => {}
                 found => {
-                    return Err(format!("{place:?}: {known:?} of key {key} is gone, there is {found:?}"));
+                    return Err(format!("{place:?}: the latest record {known:?} of key {key} is missing; found {found:?}"));
                 }
             }
         }

@@ -1,10 +1,14 @@
 //! Members of a consumer group that uses the new protocol. They join, leave, pause and send wrong member
 //! epochs.
 //!
-//! A member reads its assigned partitions until it has revoked them, or until no heartbeat has been accepted
-//! for a part of its session timeout. The checks are that no two members read the same partition, that no
-//! coordinator forgets state that a member has seen, and that each member has its share of the partitions at
-//! the end.
+//! A member reads its assigned partitions until it revokes them, or until its lease expires. The lease is
+//! shorter than the session timeout, and each accepted heartbeat renews it.
+//!
+//! The module checks that:
+//!
+//! - no two members read the same partition
+//! - no coordinator forgets state that a member has seen
+//! - each member has its share of the partitions at the end
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,18 +31,19 @@ use super::world::{Phase, World};
 use crate::groups::{about, joining};
 
 pub const GROUP: &str = "consumers";
-/// Time for which a member keeps reading after sending a heartbeat that was accepted.
+/// Duration of a member's lease: the time for which it keeps reading after sending a heartbeat that was
+/// accepted.
 const LEASE_US: u64 = 2_000_000;
 /// Session timeout. It exceeds the lease because a deposed coordinator may briefly accept heartbeats.
 pub const SESSION_US: u64 = LEASE_US + STALE_US_MAX;
-/// Time within which the consumer group must be stable after the faults end: the sessions of vanished members
-/// expire, and a few heartbeats follow.
+/// Time within which the consumer group must be stable after the faults end. It allows for the sessions of
+/// crashed members to expire, and for a few more heartbeats.
 const REST_US_MAX: u64 = SESSION_US + 3_000_000;
-/// Extra time for classic members. They wait one session for a vanished member to join, and another for a
-/// member with a leftover join to sync.
+/// Extra time for a group with classic members. A classic rebalance may wait one session timeout for a
+/// crashed member to rejoin, and another for a SyncGroup from a member whose JoinGroup was left over.
 const CLASSIC_WAITS_US: u64 = 2 * SESSION_US;
-/// Length of a period without membership changes. Each follows twice as long a period with changes, so that
-/// faults also hit a stable consumer group.
+/// Length of the periods without membership changes. They alternate with periods of changes that are twice as
+/// long, so that some faults happen while the consumer group is stable.
 const CALM_US: u64 = 200_000;
 
 /// The members.
@@ -111,8 +116,8 @@ impl World {
             (self.plan.migrates && self.rng.random_ratio(2, 3)).then(|| Classic::new(self.rng.random()));
         let successor = Consumer { life: member.life + 1, classic, ..Consumer::default() };
         let ask = match whim {
-            // Keep this case rare, because a member that the others wait for blocks the rebalance for a whole
-            // session.
+            // Keep this case rare, because a crashed or paused member blocks a classic rebalance for a whole
+            // session timeout.
             0 if self.plan.migrates && self.rng.random_ratio(29, 30) => return,
             0 if self.rng.random() => return *member = successor,
             0 => return member.sleeps_until_us = now_us + self.rng.random_range(0..2 * SESSION_US),
@@ -127,7 +132,8 @@ impl World {
                 beat.member_epoch += 1_000;
                 ConsumerAsk::Lie
             }
-            // A consumer group that converts to the classic protocol does lose its epoch.
+            // Skip this check in runs with migrations, because a group that converts to the classic protocol
+            // legitimately loses its epoch.
             6..10 if !self.plan.migrates => {
                 let ask = Asked::Consumer(ConsumerAsk::Describe(self.consumers.epoch));
                 return self.ask_modern(ask, ModernRequest::ConsumerGroupDescribe(about(GROUP)));
@@ -253,10 +259,10 @@ impl World {
             }
             14..=16 => {}
             25 | 69 if now_us < member.lease_ends_us && !is_stale => {
-                return Err(format!("the coordinator has lost {member:?}"));
+                return Err(format!("the coordinator has forgotten a member whose lease is still valid: {member:?}"));
             }
             25 | 69 | 110 => *member = Consumer { life: member.life, ..Consumer::default() },
-            _ => return Err(format!("fatal for a client: {:?}", answer.fault)),
+            _ => return Err(format!("the heartbeat got an error that is fatal for a client: {:?}", answer.fault)),
         }
         self.check_owners()
     }

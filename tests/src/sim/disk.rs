@@ -1,4 +1,5 @@
-//! The simulated disk as a node sees it, including the planted bug if there is one.
+//! The simulated disk as a node sees it. If the run has a planted bug, this wrapper applies the bug's effect
+//! on the disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use chronik_wal::disk::{DirEntry, Disk, DiskFile, Mapping, OpenMode, SimDisk};
 
 use super::setup::Planted;
 
-/// A [`SimDisk`] that skips the syncs that the planted bug selects.
+/// A [`SimDisk`] that skips certain syncs, depending on the planted bug.
 pub struct NodeDisk {
     /// The underlying disk.
     pub inner: SimDisk,

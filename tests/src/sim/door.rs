@@ -1,5 +1,5 @@
 //! Authentication and authorization on a simulated node. Uses the same functions as the server's handlers,
-//! with the node's published metadata and its own clocks.
+//! with the node's published metadata and the node's clocks.
 //!
 //! Authentication takes two requests from the user, so that a password can change in between.
 
@@ -34,7 +34,8 @@ const AUTHENTICATE: i16 = 36;
 /// A node's authorization decision for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The request is served. The client authenticated with the user's password of this number.
+    /// The request is served. The value is the sequence number of the password that the client authenticated
+    /// with.
     Served(u32),
     /// The client is still authenticating and will retry.
     LogsIn,
@@ -49,7 +50,7 @@ pub enum Verdict {
 /// A connection of a user.
 struct Session {
     client: Client,
-    /// Number of the password that the client presents.
+    /// Sequence number of the password that the client presents. A user's passwords are numbered from 1.
     password: u32,
     /// The client's final SASL token, while authentication is in progress.
     exchange: Option<Vec<u8>>,

@@ -16,8 +16,8 @@ use super::node::{NOTING, OUTDATED};
 use super::setup::{Planted, RunPlan};
 use super::world::{Happening, Phase, World};
 
-/// Maximum wall clock skew, in milliseconds. With more skew, a producer's records would count as being from
-/// the future.
+/// Maximum wall clock skew, in milliseconds. With more skew, a node would reject a producer's timestamps as
+/// too far in the future.
 pub const WALL_OFF_MS_MAX: i64 = 1_500_000;
 
 /// Maximum number of disks lost in a run, one at a time.
@@ -42,12 +42,13 @@ pub struct Weather {
     thinned_us: Option<u64>,
     /// Counter of network partitions, so that the end of an older partition does not heal a newer one.
     cut: u64,
-    /// Crash points of a scripted run: a disk write step, and optionally a step of the recovery that follows.
+    /// Crash points of a scripted run: the disk operation at which the node crashes, and optionally the one
+    /// at which it crashes again during recovery.
     scripted: Option<(u64, Option<u64>)>,
 }
 
-/// Maximum duration of a clean shutdown of a single-node cluster, which only waits for its own disk. The disk
-/// is healthy by then, but if it was full before, the node retries only after a second.
+/// Maximum duration of a clean shutdown of a single-node cluster. Such a shutdown waits only for the node's
+/// own disk. The disk is healthy by then, but if it was full before, the node may take a second to retry.
 const STOP_US_MAX: u64 = 1_500_000;
 
 /// The active faults of one node.
@@ -270,7 +271,8 @@ impl World {
         }
     }
 
-    /// Crashes most of these nodes at the same instant, each by a process kill or a power cut.
+    /// Crashes each of these nodes with a probability of three in four, all at the same instant. Each crash
+    /// is a process kill or a power cut.
     pub(super) fn strike(&mut self, nodes: &[usize]) -> Result<(), String> {
         for &node in nodes {
             let weather = &self.weather.nodes[node];
@@ -296,7 +298,7 @@ impl World {
         let full = is_full.then_some("ended by a full disk");
         let outdated = (why.starts_with(OUTDATED) && self.was_restored(node)).then_some("found outdated");
         let Some(doom) = self.weather.nodes[node].doom.take().or(full).or(outdated) else {
-            return Err(format!("node {node} died without a cause: {why}"));
+            return Err(format!("node {node} exited without an injected fault: {why}"));
         };
         self.count(doom);
         self.trace(self.nodes[node].disk.steps());
@@ -317,9 +319,10 @@ impl World {
         Ok(())
     }
 
-    /// Flips a bit in the WAL of a node that was shut down cleanly. After a crash, a flipped bit in the last
-    /// WAL write would look like a torn write. A clean shutdown marks that write as durable
-    /// (core/docs/safety.md, rule 3).
+    /// Flips a bit in the WAL of a node that was shut down cleanly.
+    ///
+    /// This is not done after a crash, because a flipped bit in the last WAL write would then look like a
+    /// torn write. A clean shutdown marks that write as durable (core/docs/safety.md, rule 3).
     fn rot(&mut self, node: usize) {
         let disk = &self.nodes[node].disk;
         let is_wal = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
@@ -418,8 +421,9 @@ impl World {
         }
     }
 
-    /// Whether a disk may be lost now: a cluster exists that can restore the data, and all data of earlier
-    /// lost disks has been restored. Losing two of three copies at once would lose a majority.
+    /// Whether a disk may be lost now. The cluster must have formed, so that it can restore the data, and the
+    /// data of all previously lost disks must have been restored. Losing two of three copies at once would
+    /// lose the majority.
     fn may_lose_a_disk(&self) -> bool {
         let formed = !self.model.topics.is_empty();
         formed
@@ -440,7 +444,7 @@ impl World {
     }
 
     /// Whether a client may request fewer replicas for a partition. This is not allowed right after a disk
-    /// loss, because a leader cannot distinguish a lost disk from one that is about to be lost.
+    /// loss, because the leader may not have detected the loss yet and would still count on that replica.
     pub(super) fn may_thin(&mut self) -> bool {
         let now_us = self.now_us();
         if self.weather.lost_us.is_some_and(|at_us| now_us < at_us + NOTICED_US) {
@@ -452,10 +456,11 @@ impl World {
 
     /// Whether a client may add a partition to a topic.
     ///
-    /// The new partition gets as many replicas as the topic's first partition has at that time. With a
-    /// reduced replica count and one replica on a node whose disk loss is still undetected, it would never
-    /// have a quorum (core/docs/safety.md, rule 27). When the count may be reduced, the request therefore
-    /// excludes disk losses, as a request for fewer replicas does.
+    /// The new partition gets as many replicas as the topic's first partition has at that time. If that
+    /// number has been reduced, and one replica is assigned to a node whose disk loss is still undetected,
+    /// the new partition would never have a quorum (core/docs/safety.md, rule 27). While the number may be
+    /// reduced, adding a partition and losing a disk are therefore mutually exclusive, as they are for a
+    /// request for fewer replicas.
     pub(super) fn may_grow(&mut self) -> bool {
         let now_us = self.now_us();
         if !self.is_thinning() && !self.is_any_thin() {
@@ -505,8 +510,8 @@ impl World {
                 self.node_died(node, &why)
             }
             Err(_) if self.weather.nodes[node].rotten || is_outdated => {
-                // Data that the metadata or the node itself depends on is unusable, so the operator replaces
-                // the disk.
+                // The node cannot start because its metadata or its own state is unusable. Replace the disk,
+                // as an operator would.
                 self.replace_by_an_empty_one(node);
                 self.queue.after(100_000, Happening::Start(node));
                 Ok(())

@@ -35,7 +35,7 @@ const COMPARE_BYTES: usize = 1 << 20;
 /// Time without requests after which every Raft group must be quiescent.
 const CALM_US: u64 = 3_000_000;
 
-/// Duration for which no Raft group may then send a message.
+/// Length of the period after `CALM_US` in which no Raft group may send a message.
 const QUIET_US: u64 = 3_000_000;
 
 /// Progress of the final read.
@@ -53,8 +53,8 @@ pub struct Reading {
     read: BTreeMap<Place, (Bounds, Vec<Seen>)>,
 }
 
-/// Maximum number of probes that a node with a recently full disk may reject. This corresponds to one or two
-/// seconds of virtual time.
+/// Maximum number of probe batches that a node may reject because its disk was recently full. A probe tests
+/// whether a partition accepts writes. The number corresponds to one or two seconds of virtual time.
 const PROBES_REFUSED_MAX: u64 = 100_000;
 
 impl World {
@@ -68,7 +68,7 @@ impl World {
             self.tells_all = true;
             let unsettled = self.unsettled();
             return Err(format!(
-                "not settled: {unsettled:?}, {} requests in flight: {waiting:?}",
+                "the cluster did not settle: {unsettled:?}, {} requests in flight: {waiting:?}",
                 self.pending.len()
             ));
         }
@@ -205,8 +205,8 @@ impl World {
                 let (applied, configuration) = (driver.applied(group), driver.configuration(group));
                 let members = host.shard.partitions().get(&group).map(|partition| &partition.members);
                 text += &format!(
-                    "node {}: {:?}, resting {}, last {last:?}, commit {commit:?}, applied {applied:?}, {configuration:?}, {members:?}, \
-                     progress {:?}; ",
+                    "node {}: {:?}, quiescent {}, last {last:?}, commit {commit:?}, applied {applied:?}, \
+                     {configuration:?}, {members:?}, progress {:?}; ",
                     node.number,
                     driver.leadership(group),
                     driver.is_resting(group),
@@ -265,8 +265,8 @@ impl World {
         Ok(())
     }
 
-    /// Resends each producer's last batch, which must get the same response as long as it is in the partition
-    /// log. As in Kafka, a deleted batch may be forgotten at a restart.
+    /// Resends each producer's last batch. The broker must return the original offset as long as the batch is
+    /// in the partition log. As in Kafka, a restart may make the broker forget a batch that has been deleted.
     fn repeat_newest(&mut self) {
         for (place, target) in self.places() {
             for number in 0..self.clients.producers.len() {
@@ -395,7 +395,7 @@ impl World {
                 self.clients.reading.tasks.pop_front();
                 self.check_time(place, timestamp, answers[0].offset.0)
             }
-            (asked, reply) => Err(format!("{asked:?} was answered with {reply:?}")),
+            (asked, reply) => Err(format!("unexpected response to {asked:?}: {reply:?}")),
         }
     }
 
@@ -448,14 +448,16 @@ impl World {
                 Some(earlier) if earlier.offset >= log_start => {
                     // The log start offset may have advanced since, so the result is certain only for a
                     // partition without retention.
-                    self.retained(place, format!("{earlier:?} is earlier than {offset} for {timestamp}"))
+                    self.retained(place, format!("the lookup of timestamp {timestamp} returned offset {offset}, but {earlier:?} is \
+                         an earlier match"))
                 }
                 _ => Ok(()),
             };
         }
         let first = read.iter().find(|seen| seen.timestamp >= timestamp && seen.offset >= log_start);
         let why = format!(
-            "the search for {timestamp} found {offset}, not {first:?}; the log starts at {log_start}"
+            "the lookup of timestamp {timestamp} returned offset {offset} instead of {first:?}; the log \
+             start offset is {log_start}"
         );
         self.retained(place, why)
     }

@@ -65,8 +65,8 @@ impl World {
                 self.count("not available nearby");
                 Ok(())
             }
-            // A follower returns this only below the log start offset. The log of a leader from an older term
-            // may also end below the requested offset.
+            // A follower returns this error only for an offset below its log start offset. A deposed leader
+            // may also return it, if its log ends before the requested offset.
             ErrorCode::OffsetOutOfRange => {
                 self.count("out of range nearby");
                 Ok(())
@@ -128,7 +128,7 @@ impl World {
         self.count("epoch told");
         let floor = if stale.is_empty() { floor } else { Bounds::default() };
         let checked = self.model.epoch_end(place, query, floor, answer);
-        checked.map_err(|why| format!("{place:?}: {query:?} was answered with {answer:?}: {why}"))
+        checked.map_err(|why| format!("{place:?}: {query:?} returned {answer:?}: {why}"))
     }
 }
 

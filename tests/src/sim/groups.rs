@@ -3,8 +3,8 @@
 //!
 //! Once the member has received its generation and assignment, every coordinator of the consumer group must
 //! know both, even after a leader change. No coordinator may report the member as unknown or its generation
-//! as stale. A member whose join got no response may or may not be in the consumer group, so it continues in
-//! a new one.
+//! as stale. If a JoinGroup request gets no response, the member may or may not be in the consumer group, so
+//! it switches to a new consumer group.
 
 use bytes::Bytes;
 use chronik_core::coordinator::{GroupResponse, RequestKind};
@@ -37,7 +37,7 @@ pub struct Member {
     pub(super) id: Option<StrBytes>,
     /// The generation, once the member has joined.
     pub(super) generation: Option<i32>,
-    /// Whether the member has received its assignment. From then on, no coordinator may lose it.
+    /// Whether the member has received its assignment. From then on, no coordinator may forget the member.
     settled: bool,
     asking: bool,
 }
@@ -116,7 +116,7 @@ impl World {
             GroupResponse::JoinGroup(response) => response.error_code,
             GroupResponse::SyncGroup(response) => response.error_code,
             GroupResponse::Heartbeat(response) => response.error_code,
-            response => return Err(format!("{ask:?} was answered with {response:?}")),
+            response => return Err(format!("unexpected response to {ask:?}: {response:?}")),
         };
         match (ask, code, response) {
             // MEMBER_ID_REQUIRED.
@@ -142,7 +142,7 @@ impl World {
             _ if ASK_AGAIN.contains(&code) => self.count("member to ask again"),
             (ask, code, _) => {
                 let member = &self.clients.member;
-                return Err(format!("{ask:?} of {member:?} of {} was refused with {code}", member.group()));
+                return Err(format!("{ask:?} from {member:?} in group {} was rejected with error code {code}", member.group()));
             }
         }
         Ok(())
@@ -152,7 +152,7 @@ impl World {
     pub(super) fn member_commit_refused(&self, code: i16) -> Result<(), String> {
         match ASK_AGAIN.contains(&code) {
             true => Ok(()),
-            false => Err(format!("a commit of {:?} was refused with {code}", self.clients.member)),
+            false => Err(format!("an offset commit of {:?} was rejected with error code {code}", self.clients.member)),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Multi-step incidents that need an operator: disks that fill up, and a node that is restored from an older
 //! copy of its disk. Part of the [`World`].
 //!
-//! Each incident has its own runs, without other faults. Combined with a second fault, a restore can lose
-//! acknowledged records before any node can detect it (core/docs/safety.md, rule 8).
+//! A run with an incident has no other faults. The reason is that a restore combined with a second fault can
+//! lose acknowledged records before any node can detect the restore (core/docs/safety.md, rule 8).
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,8 @@ const RESTORE_US: u64 = 4_000_000;
 pub enum Incident {
     /// One disk runs out of space, then a second one runs low. DeleteRecords must still reach every replica.
     FullDisks,
-    /// A node starts from an older copy of its disk. It must catch up, or stop until its disk is replaced.
+    /// A node starts from an older copy of its disk. It must either catch up, or exit and refuse to start
+    /// until its disk is replaced.
     Restore,
 }
 
@@ -119,7 +120,8 @@ impl World {
                 let (start, end) = (partition.log_start.0, partition.high_watermark.0);
                 (start < end.min(*before)).then(|| {
                     format!(
-                        "node {} keeps {start}..{end} of group {group}, deleted below {before}",
+                        "node {} still has offsets {start}..{end} of Raft group {group}, although records \
+                         below {before} were deleted",
                         node.number
                     )
                 })

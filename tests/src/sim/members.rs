@@ -10,12 +10,12 @@ use super::setup::node_number;
 use super::world::World;
 
 impl World {
-    /// Describes any unfinished membership change or recovery from a disk loss. Another disk may be lost only
-    /// if there is none.
+    /// Returns a description of an unfinished membership change or an unfinished recovery from a disk loss,
+    /// if there is one. Another disk may be lost only if this returns `None`.
     pub(super) fn not_whole(&self) -> Option<String> {
         let Some(snapshot) = self.newest_snapshot() else { return Some("no metadata".into()) };
         if let Some((node, registered)) = self.on_another_disk(&snapshot) {
-            return Some(format!("node {node} is registered as {registered:?}"));
+            return Some(format!("node {node} is registered with another directory ID, {registered:?}"));
         }
         let topics = snapshot.topics.values();
         let mut views = topics.flat_map(|topic| topic.partitions.iter().map(move |view| (&topic.name, view)));

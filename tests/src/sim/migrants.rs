@@ -1,4 +1,5 @@
-//! Members of `consumers` that use the classic protocol, with eager or cooperative rebalancing.
+//! The classic protocol, with eager or cooperative rebalancing, for the group members of the `consumers`
+//! module.
 //!
 //! Each new member picks its protocol at random, so the consumer group migrates back and forth while faults
 //! occur. Even then, no partition may have two owners.
@@ -131,7 +132,7 @@ impl Classic {
             27 => self.next = Next::Join,
             22 => (self.next, *reads) = Default::default(),
             25 => (self.next, *reads, self.id) = Default::default(),
-            _ => return Err(format!("fatal for a classic client: {code}")),
+            _ => return Err(format!("a classic member got the fatal error code {code}")),
         }
         Ok(Word::Nothing)
     }

@@ -34,7 +34,7 @@ const FEATURES: [(&str, &str); 17] = [
     ("read-ahead", "bytes read ahead"),
 ];
 
-/// Each fault, with the report counters of which any one shows that it occurred.
+/// Each fault, with its report counters. The fault occurred if any of these counters is above zero.
 const FAULTS: [(&str, &[&str]); 12] = [
     ("process kill", &["process killed"]),
     ("torn power cut", &["power cut, torn"]),
@@ -97,7 +97,7 @@ impl RunPlan {
     #[must_use]
     pub fn with_outages(seed: u64) -> Self {
         let mixed = Self::mixed(seed, if seed % 5 == 4 { 1 } else { 3 });
-        // Group members and their records would only lengthen the run.
+        // Disable groups and ACLs, which would only make the run longer.
         let plain = Self { groups: false, streams: false, migrates: false, rights: false, ..mixed };
         Self { caching: Some(Caching::Lossy), power_cuts: true, operations: 400, ..plain }
     }

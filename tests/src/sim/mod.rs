@@ -1,5 +1,5 @@
 //! Deterministic simulation of a single node or a cluster. The real shards run over simulated disks and peer
-//! connections, in virtual time, from one seed.
+//! connections, in virtual time. One seed determines the whole run.
 //!
 //! `chronik_core::node::data` starts a node, as it does in the server. A queue of steps (`node`) replaces
 //! glommio, the storage device and the helper threads, and `network` replaces the peer connections.
@@ -18,7 +18,8 @@
 //! Meanwhile a fourth node may join, and `faults` injects these faults:
 //!
 //! - process kills and power cuts, at any write and also during recovery
-//! - failed writes and syncs, full, slow or wiped disks, and bit flips in the WAL of a stopped node
+//! - failed writes and syncs
+//! - full, slow or wiped disks, and bit flips in the WAL of a stopped node
 //! - network partitions, paused processes and clock jumps
 //! - restarts of a single-node cluster with a different shard count
 //!
@@ -28,14 +29,15 @@
 //! its assigned node, and every partition must accept a record. All data is then read twice, before and after
 //! a final power cut.
 //!
-//! Each fresh seed selects its own features and faults (`mix`). Every replica's producer and transaction
-//! state is compared with the full history (`producers`), even for a topic that is truncated and re-created
-//! (`churn`). With `write.caching`, every early acknowledgement is tracked until the batch is committed or
-//! its loss is shown to be permitted (`caching`).
+//! A *fresh* seed is one that is newly chosen for each test run. Each fresh seed selects its own combination
+//! of features and faults (`mix`). Every replica's producer and transaction state is compared with the full
+//! history (`producers`), even for a topic that is truncated and re-created (`churn`). With `write.caching`,
+//! a batch can be acknowledged before it is committed. Each such *early acknowledgement* is tracked until the
+//! batch is committed, or until its loss is shown to be permitted (`caching`).
 //!
-//! `tests/tests/simulation.rs` runs fresh seeds, a scripted workload that is crashed at every disk write, and
-//! planted bugs that must be detected. A failure prints its seed. To replay it, run `CHRONIK_SEED=n cargo
-//! test -p chronik-tests --test simulation fresh_seeds`.
+//! `tests/tests/simulation.rs` runs three kinds of tests: fresh seeds, a scripted workload that is crashed at
+//! every disk write, and planted bugs (deliberate defects that the checks must detect). A failure prints its
+//! seed. To replay it, run `CHRONIK_SEED=n cargo test -p chronik-tests --test simulation fresh_seeds`.
 //!
 //! `core/docs/safety.md` lists the tests that cover each safety rule.
 

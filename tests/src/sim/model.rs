@@ -1,8 +1,8 @@
 //! The reference model: each partition log as the clients know it, built only from responses. Pure.
 //!
-//! A single node commits only what is durable. So everything that a response has reported about a partition
-//! log must hold permanently, across restarts: a record at an offset, a high watermark, a log start offset.
-//! This keeps the checks simple and strict.
+//! A single node commits only what is durable. Everything that a response has reported about a partition log
+//! must therefore stay true, even across restarts. This covers the record at each offset, the high watermark
+//! and the log start offset. That rule keeps the checks simple and strict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ impl Default for Retention {
     }
 }
 
-/// One topic. Re-creating a name creates a new one.
+/// The known state of one topic. A topic that is deleted and created again gets a new model.
 #[derive(Debug)]
 pub struct TopicModel {
     /// Name of the topic.
@@ -83,7 +83,7 @@ pub struct Model {
     pub order: BTreeMap<(usize, Place), BTreeMap<u64, i64>>,
     /// Tombstones sent to compacted topics, by partition and key.
     pub tombstones: BTreeMap<(Place, u8), Vec<u64>>,
-    /// Reported epoch and end offset, by partition and requested leader epoch.
+    /// The epoch and end offset that OffsetForLeaderEpoch returned, by partition and requested leader epoch.
     pub epoch_ends: BTreeMap<(Place, i32), (i32, i64)>,
     /// Number of acknowledged records.
     pub acknowledged: u64,
@@ -104,11 +104,11 @@ impl Model {
         if let Some(known) = topic.partitions.get(&place.1) {
             return match known.group == group {
                 true => Ok(()),
-                false => Err(format!("{place:?} was group {}, now it is {group}", known.group)),
+                false => Err(format!("the Raft group of {place:?} changed from {} to {group}", known.group)),
             };
         }
         if !self.groups.insert(group) {
-            return Err(format!("group {group} of {place:?} served another partition before"));
+            return Err(format!("Raft group {group} of {place:?} was used by another partition before"));
         }
         topic.partitions.insert(place.1, PartitionModel { group, ..PartitionModel::default() });
         Ok(())
@@ -131,7 +131,7 @@ impl Model {
                 known.record, seen.offset, seen.record
             )),
             Some(known) if known.epoch.is_some() && seen.epoch.is_some() && known.epoch != seen.epoch => {
-                Err(format!("{place:?}: {known:?} is now {seen:?}: another leader epoch"))
+                Err(format!("{place:?}: the leader epoch of a record changed from {known:?} to {seen:?}"))
             }
             Some(known) => {
                 known.epoch = known.epoch.or(seen.epoch);
@@ -270,8 +270,8 @@ impl Model {
         let kept: u64 = partition.log.range(partition.log_start..).map(|(_, seen)| seen.batch_bytes).sum();
         match young {
             Some(young) if bytes == u64::MAX || kept < bytes => Err(format!(
-                "{place:?}: record {} at offset {} is gone; the log starts at {}, deletions were asked up to {}, {kept} \
-                 bytes are left and retention is {:?}",
+                "{place:?}: record {} at offset {} is missing; the log start offset is {}, deletions were \
+                 requested up to {}, {kept} bytes are left and retention is {:?}",
                 young.record, young.offset, partition.log_start, partition.delete_asked, retention
             )),
             _ => Ok(()),

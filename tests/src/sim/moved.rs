@@ -1,8 +1,8 @@
-//! Checks what `read_committed` consumers see of the transactions in `movers`.
+//! Checks what `read_committed` consumers see of the transactions that the `movers` module writes.
 //!
 //! One reader per partition fetches continuously. Like Kafka's consumers, it skips aborted batches using the
-//! list in the fetch response. A record that it has seen cannot be taken back, so it must see no aborted
-//! record and no duplicate, and each producer's records must be in order. The last stable offset must never
+//! list in the fetch response. A delivered record cannot be withdrawn, so a reader must never see an aborted
+//! record or a duplicate, and each producer's records must be in order. The last stable offset must never
 //! move backwards.
 //!
 //! At the end, every transaction must be either fully visible or not visible at all, and each consumer
@@ -121,7 +121,7 @@ impl World {
         reader.stable = reader.stable.max(told);
         let (next, found) = committed(&outcome, reader.next)?;
         if next > told.max(reader.next) {
-            return Err(format!("{TOPIC}-{partition}: read up to {next}, {told} is the last stable offset"));
+            return Err(format!("{TOPIC}-{partition}: read up to offset {next}, beyond the last stable offset {told}"));
         }
         reader.next = next;
         reader.is_at_end = told == outcome.high_watermark.0 && next >= told;
@@ -145,7 +145,7 @@ impl World {
             (0..self.movers.all.len()).all(|mover| of_producer(mover).is_sorted_by(|one, next| one < next));
         match in_order {
             true => Ok(()),
-            false => Err(format!("{TOPIC}-{partition}: repeated or out of order among {count} records")),
+            false => Err(format!("{TOPIC}-{partition}: the {count} records read contain a duplicate or are out of order")),
         }
     }
 
@@ -224,7 +224,8 @@ impl World {
                 let is_whole = there == partitions.len();
                 if !is_whole && (there > 0 || *fate == Fate::Committed) {
                     return Err(format!(
-                        "{}: {there} of the {} records of transaction {number}, which is {fate:?}",
+                        "{}: only {there} of the {} records of transaction {number} are visible, and its \
+                         outcome is {fate:?}",
                         id(mover),
                         partitions.len()
                     ));
@@ -236,7 +237,7 @@ impl World {
             }
             if self.readers.offsets.get(&mover) != Some(&newest) {
                 let told = self.readers.offsets.get(&mover);
-                return Err(format!("{}: the group's offset is {told:?}, {newest} was committed", id(mover)));
+                return Err(format!("{}: the group's offset is {told:?}, but the latest committed transaction is {newest}", id(mover)));
             }
         }
         let found: Vec<Vec<Moved>> = self.readers.all.iter().map(|reader| reader.found.clone()).collect();

@@ -1,6 +1,6 @@
-//! Transactional producers. Each writes to some partitions of a dedicated topic, commits a consumer group's
-//! offset in the same transaction, and ends the transaction. `moved` checks what `read_committed` consumers
-//! see.
+//! Transactional producers, called *movers* in the code. Each writes to some partitions of a dedicated topic,
+//! commits a consumer group's offset in the same transaction, and ends the transaction. The `moved` module
+//! checks what `read_committed` consumers see.
 //!
 //! A producer has one request in flight at a time, and retries a request that got no response. After a fatal
 //! error, a new producer takes over the transactional ID, and the old one may still write as a zombie. Every
@@ -60,8 +60,8 @@ pub(super) enum Fate {
 /// The next action of a producer.
 #[derive(Clone, Debug)]
 enum Step {
-    /// Adds the partitions to write to, including the `__consumer_offsets` partition. Transaction version 1
-    /// only.
+    /// Adds partitions to the transaction: those that the producer will write to, and the group's
+    /// `__consumer_offsets` partition. Used only with transaction version 1.
     Add(Vec<(String, i32)>),
     Write(&'static str, i32),
     CommitOffset,
@@ -72,12 +72,12 @@ enum Step {
 #[derive(Clone, Debug)]
 pub enum MoverAsk {
     MakeTopic,
-    /// A deletion in the topic of `churn`.
+    /// A DeleteRecords or DeleteTopics request for the topic of the `churn` module.
     Churn,
     ProducerId(usize),
     Coordinator(usize),
     Write(usize),
-    /// A write from an older incarnation of a producer.
+    /// A write from a zombie: a producer whose transactional ID has been taken over.
     ZombieWrites,
     CommitOffset(usize),
 }
@@ -381,7 +381,7 @@ impl World {
             }
             (MoverAsk::CommitOffset(mover), Reply::Group(response)) => {
                 let GroupResponse::TxnOffsetCommit(response) = *response else {
-                    return Err(format!("a transactional commit was answered with {response:?}"));
+                    return Err(format!("unexpected response to TxnOffsetCommit: {response:?}"));
                 };
                 let error = ErrorCode::from_wire(response.topics[0].partitions[0].error_code);
                 if error == ErrorCode::None {
@@ -390,7 +390,7 @@ impl World {
                 }
                 self.mover_refused(mover, error)
             }
-            (ask, reply) => Err(format!("{ask:?} was answered with {reply:?}")),
+            (ask, reply) => Err(format!("unexpected response to {ask:?}: {reply:?}")),
         }
     }
 
@@ -419,7 +419,7 @@ impl World {
                 self.count(if fate == Fate::Committed { "commits" } else { "aborts" });
             }
             (TransactionAnswer::Refused(error), _) => return self.mover_refused(mover, error),
-            (answer, step) => return Err(format!("{step:?} of {} was answered with {answer:?}", id(mover))),
+            (answer, step) => return Err(format!("unexpected response to {step:?} of {}: {answer:?}", id(mover))),
         }
         Ok(())
     }
@@ -454,7 +454,7 @@ impl World {
                 self.replace_mover(mover);
                 Ok(())
             }
-            error => Err(format!("{} was refused with {error:?}: {:?}", id(mover), self.movers.all[mover])),
+            error => Err(format!("{} got the unexpected error {error:?}: {:?}", id(mover), self.movers.all[mover])),
         }
     }
 
@@ -476,9 +476,10 @@ impl World {
         this.steps.clear();
         let Some(old) = this.producer.take() else { return };
         let sequences = std::mem::take(&mut this.sequences);
-        // A transaction whose commit is in flight may still include the zombie's write. A version 1 client
-        // learns of its commit before the partitions do, and keeps its epoch. Anything it writes before
-        // beginning the next transaction therefore joins the committed one.
+        // Skip the zombie write if it could legitimately be committed. This can happen in two cases. First, a
+        // transaction whose commit is in flight may still include the write. Second, a version 1 client
+        // learns of its commit before the partitions do, and keeps its epoch. Anything that it writes before
+        // it begins the next transaction therefore becomes part of the committed one.
         let is_unknown = this.transactions.get(&this.number).is_some_and(|(_, fate)| *fate == Fate::Unknown);
         let may_commit = is_unknown || (this.version == 1 && !this.has_begun);
         if self.phase == Phase::Work && !may_commit && self.rng.random_bool(0.5) {

@@ -40,7 +40,8 @@ struct Link {
     /// Counter of connects and disconnects. Messages and events from an older epoch are dropped.
     epoch: u64,
     up: bool,
-    /// Start count of the process at the other end.
+    /// Number of times that the node at the other end had started when the connection was opened. It
+    /// identifies that node's process.
     run: u64,
     fails: u32,
     refused_told: bool,

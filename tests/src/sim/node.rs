@@ -1,8 +1,13 @@
-//! A simulated node: its real shards, with stand-ins for each shard's pump, WAL task and helper threads.
+//! A simulated node: its real shards, with stand-ins for each shard's pump (the event loop that drives the
+//! shard), WAL task and helper threads.
 //!
-//! Everything runs on one thread in virtual time, with the same ordering guarantees as the real runtime: a
-//! mailbox is FIFO per sender, one WAL write is in flight at a time, and helper threads start jobs in order
-//! but finish them in any order. The seed determines all other ordering.
+//! Everything runs on one thread in virtual time, with the same ordering guarantees as the real runtime:
+//!
+//! - A shard's mailbox delivers the messages of each sender in order.
+//! - A shard has one WAL write in flight at a time.
+//! - Helper threads start jobs in order, but finish them in any order.
+//!
+//! The seed determines all other ordering.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -46,7 +51,7 @@ const TURN_RETRY_US: u64 = 50_000;
 /// Maximum time before an idle shard checks its timers, as in the pump.
 const IDLE_WAIT_MS: u64 = 1_000;
 
-/// First mailbox sender ID that stands for a peer connection instead of a shard.
+/// Lowest mailbox sender ID that denotes a peer connection. Lower IDs denote shards.
 const LINKS: usize = 1 << 16;
 
 /// An event inside a node.
@@ -73,7 +78,7 @@ pub enum Told {
     Peer(usize, PeerOut),
     /// A user's request needs authorization.
     Came(Coming),
-    /// The process exits for this reason.
+    /// The process exits, with the given reason.
     Died(String),
 }
 
@@ -81,8 +86,8 @@ pub enum Told {
 pub struct Host {
     /// The shard itself.
     pub shard: Shard,
-    /// Bytes of entries that recovery found in the WAL and did not know to be committed. They stay in memory
-    /// regardless of the memory budget.
+    /// Size in bytes of the entries that recovery found in the WAL and that were not known to be committed.
+    /// These entries stay in memory regardless of the memory budget.
     opened_bytes: usize,
     inbox: VecDeque<Event>,
     /// Time and number of the next scheduled shard step.
@@ -205,7 +210,7 @@ impl Node {
     /// # Errors
     /// Returns the reason why the node failed to start.
     pub fn start(&mut self, shards: u16, rng: &mut SmallRng) -> Result<(), String> {
-        assert!(self.hosts.is_empty(), "one process at a time");
+        assert!(self.hosts.is_empty(), "the node is already running");
         self.starts += 1;
         let disk = NodeDisk { inner: self.disk.clone(), planted: self.planted };
         let data = Path::new(DATA);
@@ -350,7 +355,7 @@ impl Node {
                 let disk = NodeDisk { inner: self.disk.clone(), planted: self.planted };
                 let done = job.run(&disk);
                 if self.disk.has_crashed() {
-                    return told.push(Told::Died("the machine stopped in a job".to_owned()));
+                    return told.push(Told::Died("the machine crashed during a helper thread's job".to_owned()));
                 }
                 let delay_us = self.delay(rng);
                 self.queue.after(delay_us, Step::Arrive(shard, Event::JobDone(id, done)));
@@ -519,7 +524,7 @@ impl Node {
             }
         };
         if self.disk.has_crashed() {
-            return told.push(Told::Died("the machine stopped in a WAL write".to_owned()));
+            return told.push(Told::Died("the machine crashed during a WAL write".to_owned()));
         }
         match written {
             Err(error) if error.is_passing() && self.planted != Some(Planted::RefusedTurnPassedOver) => {
@@ -556,8 +561,8 @@ fn registration(identity: &Identity, start: u64) -> Broker {
     let listener = endpoint(node_number(identity.node));
     Broker {
         directory: Uuid::from_bytes(identity.directory),
-        // Space incarnations far apart, as random ones would be, because request IDs are counted up from this
-        // value.
+        // Request IDs are counted up from the incarnation, so keep incarnations far apart, as random ones
+        // would be.
         incarnation: Uuid::from_u128(u128::from(start) << 40),
         rack: None,
         listeners: BTreeMap::from([("PLAINTEXT".to_owned(), listener)]),

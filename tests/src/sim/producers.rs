@@ -42,7 +42,8 @@ struct Producer {
 pub(super) struct Expected {
     producers: BTreeMap<i64, Producer>,
     aborted: Vec<AbortedTransaction>,
-    /// The offsets of all abort markers, including those of transactions without a batch in this partition.
+    /// The offsets of all abort markers, including the markers of transactions that wrote no batch to this
+    /// partition.
     abort_markers: Vec<KafkaOffset>,
     /// Each producer's first marker after the prefix, if the history has one: its offset, and whether it
     /// commits.
@@ -115,11 +116,12 @@ impl Expected {
         }
     }
 
-    /// Compares the open and aborted transactions. They must also be correct at every offset while a replica
-    /// catches up.
+    /// Compares a replica's open and aborted transactions with the expected ones. They must be correct at
+    /// every offset, even while the replica is catching up.
     pub(super) fn check_transactions(&self, partition: &Partition) -> Result<(), String> {
-        // A lagging replica may have received its state from a later offset. It need not block consumers at a
-        // transaction that is known to commit, or that has been deleted together with its marker.
+        // A lagging replica may have received its producer state from a later offset. Two kinds of open
+        // transaction are therefore ignored, because they need not block consumers: those that are known to
+        // commit, and those that have been deleted together with their marker.
         let matters = |(id, _): &(i64, KafkaOffset)| {
             self.next_markers
                 .get(id)
@@ -137,9 +139,10 @@ impl Expected {
         let mut expected = self.aborted.clone();
         expected.retain(|aborted| aborted.last_offset >= partition.log_start);
         expected.sort_unstable_by_key(|aborted| aborted.first_offset);
-        // Compaction removes aborted records, which then need not be listed. It also removes markers, after
-        // which a replay may mistake earlier transactions for the beginning of an aborted one. `check_listed`
-        // checks the effect on consumers.
+        // A compacted partition may differ from the history in two ways. Compaction removes aborted records,
+        // and their transaction then need not be listed. It also removes markers, so a replay of the log may
+        // treat earlier transactions as the beginning of an aborted one. `check_listed` checks that consumers
+        // are not affected.
         let is_known = |found: &AbortedTransaction| self.abort_markers.contains(&found.last_offset);
         match found == expected || (partition.is_compacted() && found.iter().all(is_known)) {
             true => Ok(()),

@@ -115,8 +115,8 @@ pub fn end_of(pieces: &[bytes::Bytes]) -> Option<i64> {
     batches.last().map(|(info, _)| info.next_offset().0)
 }
 
-/// Checks that a batch without records is the only batch of its response. A consumer gets one only at the end
-/// of the partition log.
+/// Checks that a response with an empty batch has no other batches. A consumer receives an empty batch only
+/// at the end of the partition log.
 ///
 /// # Errors
 /// Fails if an empty batch comes with other batches.
@@ -124,7 +124,7 @@ pub fn check_no_empty_batch(pieces: &[bytes::Bytes]) -> Result<(), String> {
     let batches = pieces.iter().flat_map(|piece| batch::batches(piece)).flatten();
     let counts: Vec<_> = batches.map(|(info, _)| info.record_count).collect();
     match counts.len() > 1 && counts.contains(&0) {
-        true => Err(format!("a response has batches with {counts:?} records")),
+        true => Err(format!("a response has an empty batch among others; record counts: {counts:?}")),
         false => Ok(()),
     }
 }
@@ -167,7 +167,7 @@ fn read_batch(bytes: &[u8], place: Place, epoch: i32, seen: &mut Vec<Seen>) -> R
         let is_compacted = record.key == Some(&[key_of(number)]);
         let deletes = is_compacted && is_tombstone(number);
         if record.value != (!deletes).then(|| value(number, place)).as_deref() {
-            return Err(format!("record {number} does not hold what was sent, or was sent elsewhere"));
+            return Err(format!("record {number} has a wrong value, or was sent to another partition"));
         }
         let offset = record.offset.0;
         let (timestamp, epoch) = (record.timestamp, Some(epoch));

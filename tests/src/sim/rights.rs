@@ -2,8 +2,8 @@
 //! produce or fetch is authorized by the node that receives it (core/docs/safety.md, rule 30).
 //!
 //! Each password and each ACL binding is tracked as a separate [`Fact`], with at most one change in flight.
-//! The result of a change is known once it is acknowledged. A node may lag behind it for at most
-//! [`RIGHTS_HOLD_MS`].
+//! The result of a change is known once the change is acknowledged. A node may keep using the old value for
+//! at most [`RIGHTS_HOLD_MS`].
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ const PUBLISHED_US: u64 = 1_000_000;
 /// A security setting whose value is tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fact {
-    /// The number of a user's current password, or 0 for none.
+    /// The sequence number of a user's current password, or 0 if the user has none.
     Password(&'static str),
     /// Whether this ACL binding for all topics exists (1) or not (0).
     Binding(&'static str, Operation, Permission),
@@ -127,8 +127,8 @@ impl World {
             Fact::Binding(_, _, Permission::Deny) => newest == 1,
             _ => newest == 0,
         };
-        // Most users should have some access. A revoked permission stays revoked for a while, because
-        // otherwise a node that still honors it would never be detected.
+        // Grant more often than revoke, so that most users have some access. A revoked permission still stays
+        // revoked for a while, because otherwise the test could not detect a node that keeps honouring it.
         let chance = match opens {
             true if history.changes.is_empty() => 1.0,
             true => 0.3,
@@ -177,7 +177,7 @@ impl World {
             // The request had no effect.
             ControllerReply::NotController => 35,
             ControllerReply::Refused(..) => 7,
-            reply => return Err(format!("{fact:?} was answered with {reply:?}")),
+            reply => return Err(format!("unexpected response to a change of {fact:?}: {reply:?}")),
         };
         let now_us = self.now_us();
         self.rights.told_us = now_us;
@@ -191,14 +191,15 @@ impl World {
                 }
                 self.count("rights settled");
             }
-            // UNSUPPORTED_VERSION: passwords and ACLs are unavailable until every node has been seen.
+            // UNSUPPORTED_VERSION: passwords and ACLs cannot be changed until the controller knows that every
+            // node supports them.
             35 => {
                 history.busy_until_us = 0;
                 history.changes.pop();
             }
             // NOT_CONTROLLER, REQUEST_TIMED_OUT.
             41 | 7 => self.rights_not_decided(fact),
-            code => return Err(format!("a change of {fact:?} was refused with {code}")),
+            code => return Err(format!("a change of {fact:?} was rejected with error code {code}")),
         }
         Ok(())
     }
@@ -211,8 +212,8 @@ impl World {
         }
     }
 
-    /// Sends a request that needs a permission as a random user, to be authorized by the receiving node.
-    /// Returns any other request unsent.
+    /// If the request needs a permission, sends it on behalf of a random user and returns `None`. The
+    /// receiving node then authorizes it. Returns any other request unchanged, for the caller to send.
     pub(super) fn ask_as_user(
         &mut self,
         node: usize,

@@ -18,7 +18,8 @@ impl World {
                 *self.report.counts.entry(name).or_default() += counter.get();
             }
         }
-        // In a cluster, the batches may be followed by the blocks of a batch that a new leader has replaced.
+        // Skip clusters, because there a file's batches may be followed by leftover blocks of a batch that a
+        // new leader has replaced.
         if !self.plan.pools || self.plan.nodes > 1 || !node.is_up() {
             return Ok(());
         }

@@ -39,8 +39,8 @@ pub fn node_number(node: NodeId) -> usize {
 /// Unix time at the start of a run.
 pub const WALL_START_MS: i64 = 1_750_000_000_000;
 
-/// A planted bug that the simulator must detect. Most are injected between the shard and the disk or the
-/// clients.
+/// A planted bug: a deliberate defect that the simulator must detect. Most are injected between the shard and
+/// the disk, or between the shard and the clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// A WAL write is reported as durable before it is written.
@@ -86,7 +86,7 @@ pub struct RunPlan {
     pub crashes: u32,
     /// Whether a crash may be a power cut. If false, every crash is a process kill.
     pub power_cuts: bool,
-    /// Disks may be full or slow, or return errors, each of which terminates the process.
+    /// Disks may be full or slow, or return errors. A disk error terminates the process.
     pub disk_faults: bool,
     /// A node may restart with a different shard count.
     pub reshard: bool,
@@ -100,7 +100,8 @@ pub struct RunPlan {
     pub wipes: bool,
     /// Bits in a stopped node's WAL may flip. This counts toward the same limit as lost disks.
     pub bit_rot: bool,
-    /// Replicas are reassigned, and topic names with an unknown state are replaced by new ones.
+    /// Replicas are reassigned. If a request leaves a topic in an unknown state, clients switch to a new
+    /// topic name.
     pub moves: bool,
     /// One of the topics is compacted.
     pub compacts: bool,
@@ -121,14 +122,15 @@ pub struct RunPlan {
     pub balances: bool,
     /// Some batches are large and are written directly to their partition files.
     pub places: bool,
-    /// Partitions with large batches reuse the files of deleted segments for new segments.
+    /// Partitions with large batches use the segment pool: new segments reuse the files of deleted segments.
     pub pools: bool,
     /// Fetches from files trigger read-ahead.
     pub reads_ahead: bool,
     /// Nodes keep a disk reserve, start their WALs with short segments, and have a small memory budget for
     /// recovery.
     pub watches_space: bool,
-    /// All topics have `write.caching`, and WAL writes are slow enough for it to matter.
+    /// If set, all topics have `write.caching` enabled. WAL writes are slowed down, so that batches are
+    /// acknowledged before they are synced.
     pub caching: Option<Caching>,
     /// The incident of a run that has no other faults.
     pub incident: Option<Incident>,
@@ -136,12 +138,13 @@ pub struct RunPlan {
     pub rights: bool,
     /// The run has a consumer group that uses the new protocol, and a share group.
     pub groups: bool,
-    /// The consumer group of `groups` is a streams group.
+    /// With `groups`: use a streams group instead of the consumer group.
     pub streams: bool,
-    /// Some members of the consumer group of `groups` use the classic protocol. Not combined with `streams`.
+    /// With `groups`: some members of the consumer group use the classic protocol. Not combined with
+    /// `streams`.
     pub migrates: bool,
-    /// The disk write step at which to crash, counted from the start, and optionally the step at which to
-    /// crash again during the recovery.
+    /// The disk operation at which to crash, counted from the start of the run, and optionally the one at
+    /// which to crash again during recovery.
     pub crash_at_steps: Option<(u64, Option<u64>)>,
     /// The planted bug that the run should detect.
     pub planted: Option<Planted>,
@@ -306,7 +309,7 @@ pub fn data_setup(
     seed: u64,
     wall_ms: i64,
 ) -> DataSetup {
-    // A node that joins lists the nodes of the cluster, and itself.
+    // A joining node's peer list has the founding nodes and the node itself.
     let listed = (0..founders).chain((number >= founders).then_some(number)).map(peer).collect();
     DataSetup {
         node: node_id(number),

@@ -1,9 +1,12 @@
 //! Members of a share group that accept, release and abandon the records of a dedicated topic.
 //!
-//! No record may be delivered twice with the same delivery count, beyond the delivery limit, or after it was
-//! accepted. The share group's start offset may pass a record only if a member has accepted it or its
-//! delivery attempts are used up, including attempts whose responses were lost. At the end, the start offset
-//! must have passed all records, and the share group is deleted.
+//! The module checks that:
+//!
+//! - No record is delivered twice with the same delivery count, more often than the delivery limit, or after
+//!   it was accepted.
+//! - The share group's start offset passes a record only if a member has accepted the record or its delivery
+//!   attempts are used up. Attempts whose responses were lost count too.
+//! - At the end, the start offset has passed all records. The share group is then deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +37,7 @@ use crate::topics::{GROUP_RESOURCE, alteration, text};
 pub const TOPIC: &str = "queue";
 pub const PARTITIONS: usize = 4;
 pub const ASK_MS: u64 = 10_000;
-/// Number of partitions, starting from the first, that receive records.
+/// Number of partitions that receive records, starting from partition 0.
 const USED: usize = 2;
 const BATCH_RECORDS: i64 = 3;
 const WRITE_TIMEOUT_US: u64 = 1_000_000;
@@ -77,14 +80,14 @@ pub struct Sharers {
 struct Partition {
     records: BTreeMap<i64, Record>,
     start: i64,
-    /// Number of fetches that may have acquired records that no member received.
+    /// Number of fetches whose outcome is unknown. Each may have acquired records that no member received.
     lost_count: usize,
 }
 
 #[derive(Debug, Default)]
 struct Record {
     counts: BTreeSet<i16>,
-    /// The partition's `lost_count` when this record was last fetched successfully, or produced.
+    /// The value of the partition's `lost_count` when this record was produced or last delivered.
     lost_before: usize,
     may_be_accepted: bool,
     accepted_us: Option<u64>,
@@ -313,7 +316,8 @@ impl World {
                 || !record.counts.insert(count)
             {
                 return Err(format!(
-                    "offset {offset} of {sent:?} is delivered with count {count}: {record:?}"
+                    "invalid delivery of offset {offset} with delivery count {count}; the response has \
+                     offsets {sent:?}: {record:?}"
                 ));
             }
             record.lost_before = lost_before;
@@ -338,7 +342,7 @@ impl World {
             !record.may_be_accepted && seen + under_way + partition.lost_count - record.lost_before < limit
         };
         let lost = partition.records.range(..partition.start).find(|(_, record)| is_lost(record));
-        lost.map_or(Ok(()), |lost| Err(format!("a record is lost below {row:?}: {lost:?}")))
+        lost.map_or(Ok(()), |lost| Err(format!("the start offset {row:?} has passed an unprocessed record: {lost:?}")))
     }
 
     /// Returns whether all records have been processed and the share group has been deleted. Called after the

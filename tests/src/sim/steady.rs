@@ -8,7 +8,8 @@ use super::world::World;
 /// Time within which healthy nodes must have exchanged messages, regardless of faults on other nodes.
 const STEADY_US: u64 = 8_000_000;
 
-/// The time since which a node has been healthy, and the start count of that process.
+/// The time since which a node has been healthy, and the node's start count at that time (to detect
+/// restarts).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Steady {
     since_us: u64,
@@ -41,7 +42,7 @@ impl World {
 }
 
 /// Whether a running node is a voter in the metadata quorum. A node with a new disk does not count toward a
-/// majority until it is.
+/// majority until it has become a voter.
 fn votes_on_metadata(node: &Node) -> bool {
     let (driver, group) = (node.hosts[0].shard.driver(), RaftGroupId::METADATA);
     let own = driver.state(group).zip(driver.configuration(group));

@@ -157,10 +157,12 @@ impl Watch {
             if let Some(before) = before
                 && (now.high_watermark < before.high_watermark || now.log_start < before.log_start)
             {
-                return Err(format!("group {group} on node {node}: {before:?} has become {now:?}"));
+                return Err(format!("group {group} on node {node}: the high watermark or log start offset moved backwards, \
+                     from {before:?} to {now:?}"));
             }
             self.look_at_committed(node, shard, group, from, applied)?;
-            // Check after a start, a Raft snapshot or a new log start offset, and periodically.
+            // Check the producer state periodically, and also after a node start, a Raft snapshot or a change
+            // of the log start offset.
             if before.is_none_or(|before| before.log_start != now.log_start || from / 16 != applied / 16) {
                 self.check_producers(node, partition, &[])?;
             }
@@ -171,8 +173,8 @@ impl Watch {
         Ok(())
     }
 
-    /// Checks that a peer ID identifies one incarnation of a replica, and that this incarnation never loses
-    /// what it had on its disk (core/docs/safety.md, rule 8).
+    /// Checks that a peer ID is only ever used on one disk of one node, and that the replica with this ID
+    /// never loses entries that it had on that disk (core/docs/safety.md, rule 8).
     fn remembers(
         &mut self,
         node: usize,
@@ -186,7 +188,8 @@ impl Watch {
         let known = *self.disks.entry((group, peer)).or_insert((node, disk));
         if known != (node, disk) {
             return Err(format!(
-                "group {group}: replica {peer} lived on disk {} of node {}, now on disk {disk} of node {node}",
+                "group {group}: replica {peer} was on disk {} of node {}, but is now on disk {disk} of node \
+                 {node}",
                 known.1, known.0
             ));
         }
@@ -212,7 +215,8 @@ impl Watch {
     ) -> Result<(), String> {
         let history = self.histories.entry(group).or_default();
         let driver = shard.driver();
-        // Replicas of a compacted partition log differ in the placeholders for removed batches.
+        // Do not compare entry contents in a compacted partition log, because its replicas have different
+        // placeholders for removed batches.
         let is_compacted = shard.partitions().get(&group).is_some_and(|partition| partition.is_compacted());
         if history.topic.is_none() {
             history.topic = shard.partitions().get(&group).map(|partition| partition.name.topic.clone());
@@ -308,8 +312,9 @@ impl Watch {
             })
     }
 
-    /// Returns, for each partition that a topic with this name has ever had, the record values of its ended
-    /// transactions and whether each was committed.
+    /// Returns the records of all completed transactions in the topic `topic`, as pairs of value and whether
+    /// it was committed. There is one list per partition, including the partitions of deleted topics with the
+    /// same name.
     #[must_use]
     pub fn ended_in(&self, topic: &str) -> Vec<Vec<(u64, bool)>> {
         let of_topic = self.histories.iter().filter(|(_, history)| history.topic.as_deref() == Some(topic));

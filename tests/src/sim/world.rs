@@ -48,7 +48,7 @@ pub struct Report {
     pub steps: u64,
     /// A hash of everything that happened, in order.
     pub trace: u64,
-    /// Number of write steps on all disks.
+    /// Number of write operations on all disks.
     pub disk_steps: u64,
     /// Number of acknowledged records.
     pub acknowledged: u64,
@@ -126,13 +126,13 @@ pub enum Happening {
     Start(usize),
     /// A paused process resumes.
     Resume(usize),
-    /// The network heals, unless a newer partition has started.
+    /// The network heals, unless a newer network partition has started.
     Heal(u64),
     /// A network event.
     Network(NetEvent),
 }
 
-/// A run.
+/// The complete state of one simulation run.
 pub struct World {
     pub(super) plan: RunPlan,
     pub(super) rng: SmallRng,
@@ -255,7 +255,7 @@ impl World {
         while self.phase != Phase::Done {
             self.report.steps += 1;
             if self.report.steps > STEPS_MAX {
-                return Err(self.told_at("the run does not end"));
+                return Err(self.told_at("the run exceeded its maximum number of steps"));
             }
             if let Err(why) = self.step() {
                 return Err(self.told_at(&why));
@@ -363,13 +363,13 @@ impl World {
             }
         }
         turned.into_iter().for_each(|shard| self.produce_after_changes(node, shard));
-        // Allow some slack: one produce slice may exceed the limit when nothing else is in memory, and the
-        // broker's own writes do not reserve memory.
+        // Allow some slack, for two reasons. The batches of one Produce request may exceed the limit when
+        // nothing else is in memory, and the broker's own writes do not reserve memory.
         let slack = if self.plan.places { 192 << 10 } else { 64 << 10 };
         let bytes = self.nodes[node].tail_bytes() as u64;
         let bound = self.tail_bytes_max;
         if bytes > bound + slack {
-            return Err(format!("{bytes} bytes of entries in memory, the bound is {bound}"));
+            return Err(format!("{bytes} bytes of entries are in memory, but the limit is {bound}"));
         }
         if self.nodes[node].has_stopped() {
             return self.node_stopped(node);

@@ -23,7 +23,7 @@ const EXAMPLES_MAX: usize = 5;
 
 /// A kind of anomaly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "the table above says what each is")]
+#[allow(missing_docs, reason = "the table in the module documentation describes each variant")]
 pub enum Kind {
     Lost,
     Inconsistent,
@@ -78,7 +78,7 @@ pub fn check(history: &History) -> Findings {
     findings.read = history.polls.iter().map(|poll| poll.records.len()).sum();
     for place in places {
         let last = history.last_reads.iter().rfind(|(of, _)| of == place);
-        let (_, last) = last.unwrap_or_else(|| panic!("there is no last read of {place:?}"));
+        let (_, last) = last.unwrap_or_else(|| panic!("there is no final read of {place:?}"));
         let sends: Vec<&Send> = history.sends.iter().filter(|send| send.place == *place).collect();
         let polls: Vec<&Poll> = history.polls.iter().filter(|poll| poll.place == *place).collect();
         Partition { place, sends, polls, last }.check(&mut findings);
@@ -158,7 +158,7 @@ impl Partition<'_> {
                 }
                 match by_value.get(value) {
                     None => {
-                        findings.add(Kind::Invented, || format!("{place:?} at {offset}: {value} in a poll"))
+                        findings.add(Kind::Invented, || format!("{place:?} at {offset}: a consumer read {value}, which no producer sent"))
                     }
                     Some(send) if send.outcome == Outcome::Refused && !log.values().any(|v| v == value) => {
                         findings.add(Kind::Refused, || format!("{send:?} was read at {offset}"));
@@ -209,8 +209,8 @@ impl Partition<'_> {
         }
     }
 
-    /// Checks, from the highest offset down, that no record was sent after one with a higher offset was
-    /// acknowledged.
+    /// Checks real-time order: a record that was sent after another record was acknowledged must have the
+    /// higher offset. Walks the records from the highest offset down.
     fn order_in_time(&self, offset_of: &BTreeMap<u64, i64>, findings: &mut Findings) {
         let acknowledged = self.sends.iter().filter_map(|send| match send.outcome {
             Outcome::Acknowledged(_) => Some((*offset_of.get(&send.value)?, *send)),
