@@ -38,7 +38,7 @@ pub enum Security {
 }
 
 const READERS: &[Reader] = &[Reader {
-    measures: ["out", "broker CPU a GB out"],
+    measures: ["out", "broker CPU per GB consumed"],
     arguments: "-c 2 --client native",
     aims: Some((1.1, 0.4)),
 }];
